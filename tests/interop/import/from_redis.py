@@ -339,6 +339,16 @@ class Move(unittest.TestCase):
         self.assertEqual(sorted(self.new.keys()), sorted(old.keys()))
         self.assertLess(self.new.ttl("sess:0"), HOUR * 0.6)
 
+    def test_a_logout_between_two_runs_is_found_once_its_user_is_resumed(self):
+        old, user = self.server(), ("--tenant", self.tenant, "--subject", "user1")
+        fill(old, 2)
+        self.ends(self.begin(old, "--once"), "IMPORTED")
+        old.delete("sess:1")
+        self.jeton("suspend", *user)
+        run = self.follow(old)
+        self.jeton("resume", *user)
+        self.assertEqual(self.ends(run, "UNCERTAIN", stop=True)["vanished"], 1)
+
     def test_neither_a_rehearsal_nor_another_redis_hinders_an_import(self):
         old, other = self.server(), self.server()
         fill(old, 3)

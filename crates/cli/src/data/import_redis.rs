@@ -209,6 +209,8 @@ async fn copy(
     }
     say("Copying the last changes.");
     copy_all(copier, &mut all, &mut signals).await?;
+    // A suspension may have hidden some at first.
+    copier.find_vanished(args.delete_vanished, &mut all).await?;
     Ok(all)
 }
 

@@ -107,9 +107,9 @@ impl Counts {
             ),
             (
                 self.doubted,
-                "keys are in doubt, because they may have been logged out since an earlier run, or \
-                 Redis may have gone back. If no app has used Jeton, and Redis has lost no data, \
-                 add --again",
+                "keys are in doubt, because a logout, a restart of Redis or a change of \
+                 redis_subjects may have come since an earlier run. If no app has used Jeton, and \
+                 Redis has lost no data, add --again",
             ),
             (
                 self.vanished,

@@ -94,13 +94,20 @@ impl Copier<'_> {
         let as_it_was = KnownKey {
             state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
             value: old.value,
-            // The rules may be newer than the copy.
-            subject: if is_same { subject } else { old.subject },
+            subject: old.subject,
             ends: ends.filter(|_| is_trusted),
             copy_ends: ends,
             was_there: true,
             ..self.unknown(key, shard)
         };
+        // The rules are newer than the copy. Only a write gives it its user.
+        if has_copy && is_same && subject.is_some() && subject != old.subject {
+            counts.doubted += u64::from(!self.copies_again);
+            return Some(KnownKey {
+                value: if self.copies_again { 0 } else { value },
+                ..as_it_was
+            });
+        }
         if has_copy && (is_same || is_trusted) {
             counts.there += u64::from(is_same);
             return Some(as_it_was);
@@ -127,6 +134,7 @@ impl Copier<'_> {
     /// Counts or deletes the copies whose keys have left Redis while no run was following. This
     /// needs a complete pass first.
     pub async fn find_vanished(&mut self, deletes: bool, counts: &mut Counts) -> Result<()> {
+        counts.vanished = 0;
         let mut cursor = self.journal.has_unmet_keys().then(|| Bytes::from("0"));
         while let Some(at) = cursor {
             let scan = vec!["SCAN".into(), at, "COUNT".into(), "200".into()];
