@@ -71,8 +71,8 @@ impl RedisConnection {
                     continue;
                 }
             };
-            // Without access control, any password will do.
-            let password = key.as_ref().map_or("none", |key| key.reveal());
+            // A node without access control would report any other password as unchecked.
+            let password = key.as_ref().map_or("", |key| key.reveal());
             let answers = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
             match answers.into_iter().next() {
                 Some(RedisAnswer::Error(error)) => {
