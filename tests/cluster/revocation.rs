@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use futures::future::join_all;
-use jeton_client::{Check, Cut, NewFamily, Rotation, Validation};
+use jeton_client::{Check, Cut, Error, NewFamily, Rotation, UnixMs, Validation};
 use jeton_core::reply::{Refusal, RevocationCause};
 use tokio::time::Instant;
 
@@ -113,5 +113,22 @@ async fn nothing_from_before_a_cut_succeeds_after_it() -> Result<()> {
             );
         }
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_strict_tenant_rejects_revocations_that_would_miss_their_aim() -> Result<()> {
+    let world = World::new(&[]).await?;
+    let (tenant, seconds) = (world.tenant_on(0)?, UnixMs(1_800_000_000));
+    let ann = || Cut::of_subject("ann");
+    let twice = ann().attribute("role", "admin").attribute("role", "owner");
+    for cut in [ann().subject("bob"), twice, ann().created_before(seconds)] {
+        let strict = tenant.strict().revoke_where(cut.clone(), PATIENCE).await;
+        assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{cut:?}: {strict:?}");
+        tenant.revoke_where(cut, PATIENCE).await?;
+    }
+    tenant.strict().revoke_where(ann().subject("ann"), PATIENCE).await?;
+    let strict = tenant.strict().revoke_access_token("a", CLIENT, Some(seconds), PATIENCE).await;
+    assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{strict:?}");
     Ok(())
 }

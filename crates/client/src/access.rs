@@ -1,5 +1,7 @@
 //! Access tokens: revoking them, and checking whether they may still be used.
 
+use std::sync::Once;
+
 use jeton_core::access::{Access, AccessClaims, Claims};
 use jeton_core::command::{RevokeAccessToken, Signal, TrackAccessToken};
 use jeton_core::ids::{ClientId, Jti, Position, SubjectId, UnixMs};
@@ -14,12 +16,14 @@ use crate::client::Deadline;
 use crate::client::tenant::{Tenant, done, positioned, read, revoked};
 use crate::error::Error;
 use crate::id::{IntoId, checked};
+use crate::revocation::TIME_MIN;
 
 impl Tenant {
     /// Revokes an access token (RFC 7009) by its `jti` and the client that it was issued to.
     /// Another client's token with the same `jti` stays valid. The token is denied until five
     /// seconds after `expires_at`, its `exp` claim. Without `expires_at`, it is denied until the
     /// tenant's `access_ttl_max` has passed. An expired token is no error: the result is `Unknown`.
+    /// A [strict](Tenant::strict) tenant rejects an expiry before 2001, which has the wrong unit.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `expires_at` is further ahead than `access_ttl_max`, and the
@@ -32,6 +36,11 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
         let (jti, client) = (checked("jti", jti)?, checked("client", client)?);
+        if expires_at.is_some_and(|end| end < TIME_MIN) {
+            static LOGGED: Once = Once::new();
+            let problem = "is before 2001: give milliseconds".to_owned();
+            self.fail_if_strict(Error::violation("expires_at", problem), &LOGGED)?;
+        }
         let revoke = RevokeAccessToken { jti, client, expires_at };
         revoked(self.change(self.header(None)?, &revoke, deadline).await?)
     }

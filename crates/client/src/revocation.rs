@@ -1,5 +1,7 @@
 //! Revocations by criteria: what to revoke, how much matched, and how far the sweep is.
 
+use std::sync::Once;
+
 use jeton_core::command::{Except, RevokeGrant, RevokeWhere};
 use jeton_core::ids::{
     ClientId, DeviceId, FamilyId, GrantId, Position, RequestId, SessionId, SubjectId, UnixMs,
@@ -22,6 +24,20 @@ use crate::error::Error;
 use crate::id::IntoId;
 use crate::transport::retry::Repeat;
 
+/// The beginning of 2001. An earlier time was given in another unit.
+pub(crate) const TIME_MIN: UnixMs = UnixMs(978_307_200_000);
+
+/// Whether a criterion has replaced another value, which the caller probably meant to revoke, too.
+#[derive(Debug, Clone)]
+struct Replaced(bool);
+
+impl Replaced {
+    fn set<T: PartialEq>(&mut self, criterion: &mut Option<T>, value: Option<T>) {
+        self.0 |= criterion.is_some() && *criterion != value;
+        *criterion = value;
+    }
+}
+
 /// Selects everything that matches *all* criteria and was made before the revocation. The
 /// revocation is in force at once, however much matches.
 #[derive(Debug, Clone)]
@@ -29,13 +45,14 @@ pub struct Cut {
     checks: Checks,
     pub(crate) revoke: RevokeWhere,
     grant: Option<GrantId>,
+    replaced: Replaced,
     pub(crate) request: Option<RequestId>,
 }
 
 impl Cut {
     fn new() -> Self {
         let (checks, revoke) = (Checks::default(), RevokeWhere::default());
-        Self { checks, revoke, grant: None, request: None }
+        Self { checks, revoke, grant: None, replaced: Replaced(false), request: None }
     }
 
     /// Everything of a subject: "log out everywhere".
@@ -78,7 +95,7 @@ impl Cut {
         if region.is_empty() {
             self.checks.0.push(Violation::new("region", "is empty: name one, or leave it out"));
         }
-        self.revoke.matching.region = Some(region.into());
+        self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
         self
     }
 
@@ -87,7 +104,7 @@ impl Cut {
     #[must_use]
     pub fn ip(mut self, range: &str) -> Self {
         match range.parse::<IpRange>() {
-            Ok(range) => self.revoke.matching.ip = Some(range),
+            Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
             Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
         }
         self
@@ -98,10 +115,24 @@ impl Cut {
     pub fn attribute(mut self, name: &str, value: &str) -> Self {
         let attributes = &mut self.revoke.matching.attributes;
         match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
-            Ok(at) => attributes[at].1 = value.into(),
+            Ok(at) => {
+                self.replaced.0 |= *attributes[at].1 != *value;
+                attributes[at].1 = value.into();
+            }
             Err(at) => attributes.insert(at, (name.into(), value.into())),
         }
         self
+    }
+
+    fn check(&self, tenant: &Tenant) -> Result<(), Error> {
+        static LOGGED: Once = Once::new();
+        self.checks.done()?;
+        let problem = match self.revoke.matching.created_before {
+            _ if self.replaced.0 => "has two values for one criterion: revoke once for each",
+            Some(before) if before < TIME_MIN => "has a time before 2001: give milliseconds",
+            _ => return Ok(()),
+        };
+        tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &LOGGED)
     }
 
     /// Returns the revocation of a grant, if the cut names one.
@@ -119,22 +150,23 @@ impl Cut {
 setters!(self: Cut {
     /// Only what belongs to this subject.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
-        self.revoke.matching.subject = self.checks.id("subject", subject);
+        self.replaced.set(&mut self.revoke.matching.subject, self.checks.id("subject", subject));
 
     /// Only what belongs to this client.
     pub fn client(client: impl IntoId<ClientId>) =>
-        self.revoke.matching.client = self.checks.id("client", client);
+        self.replaced.set(&mut self.revoke.matching.client, self.checks.id("client", client));
 
     /// Only what is on this device.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.revoke.matching.device = self.checks.id("device", device);
+        self.replaced.set(&mut self.revoke.matching.device, self.checks.id("device", device));
 
     /// Only this session, and everything bound to it.
     pub fn session(session: impl IntoId<SessionId>) =>
-        self.revoke.matching.session = self.checks.id("session", session);
+        self.replaced.set(&mut self.revoke.matching.session, self.checks.id("session", session));
 
     /// Only what was created before this time, which must not be in the future.
-    pub fn created_before(before: UnixMs) => self.revoke.matching.created_before = Some(before);
+    pub fn created_before(before: UnixMs) =>
+        self.replaced.set(&mut self.revoke.matching.created_before, Some(before));
 
     /// Spares this family, if it is active. If it is bound to a revoked session, it ends with that
     /// session. At most 16 families and sessions together.
@@ -233,7 +265,7 @@ impl Tenant {
         cut: Cut,
         deadline: impl Into<Deadline>,
     ) -> Result<(RevokedMatching, Option<FullMatchCount>), Error> {
-        cut.checks.done()?;
+        cut.check(self)?;
         let (header, of_grant) = (self.header(cut.request)?, cut.of_grant_alone()?);
         let make = || {
             Request::RevokeWhere(match &of_grant {
@@ -269,7 +301,7 @@ impl Tenant {
         cut: &Cut,
         deadline: impl Into<Deadline>,
     ) -> Result<FullMatchCount, Error> {
-        cut.checks.done()?;
+        cut.check(self)?;
         if cut.grant.is_some() {
             let problem = "can't be counted before it is revoked: list its families";
             return Err(Error::violation("grant", problem.to_owned()));
