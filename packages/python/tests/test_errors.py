@@ -6,6 +6,7 @@ import asyncio
 import copy
 import pickle
 import threading
+from datetime import datetime
 from typing import Any
 
 import pytest
@@ -60,6 +61,33 @@ def test_wrong_arguments_are_named() -> None:
         assert isinstance(error.value, jeton.Error) and "\ud800" not in str(error.value)
     with pytest.raises(jeton.Error):
         jeton.OpaqueToken("short")
+
+
+def test_mistaken_revocations_fail_only_on_a_strict_tenant(
+    jeton_endpoint: str, jeton_tenant: str
+) -> None:
+    naive = datetime.fromisoformat("2020-01-01")
+    calls: list[Any] = [
+        lambda it: it.revoke_where(subject="mia", created_before=600),
+        lambda it: it.revoke_where(subject="mia", created_before=naive),
+        lambda it: it.revoke_where(subject="mia", attributes=iter([])),
+        lambda it: it.revoke_access_token("naive", "web", expires_at=naive),
+    ]
+    with Client(jeton_endpoint) as client:
+        acme: Any = client.tenant(jeton_tenant)
+        for call in calls:
+            assert not isinstance(call(acme), jeton.Refusal)
+            with pytest.raises(jeton.InvalidRequest):
+                call(acme.strict())
+
+
+def test_an_expiry_in_the_wrong_unit_still_revokes(jeton_endpoint: str, jeton_tenant: str) -> None:
+    with Client(jeton_endpoint) as client:
+        acme: Any = client.tenant(jeton_tenant).strict()
+        claims = [jeton.Claims(jti="early", client="web", position=acme.position())]
+        assert acme.check_access(claims)[0].active
+        acme.revoke_access_token("early", "web", expires_at=600)
+        assert not acme.check_access(claims)[0].active
 
 
 def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:

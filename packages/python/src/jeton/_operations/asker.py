@@ -89,6 +89,8 @@ def with_criteria(method: F) -> F:
 
     @wraps(method)
     def checked(self: Asker, /, **arguments: Any) -> Any:
+        if arguments.get("attributes"):  # An iterator is true even if it is empty.
+            arguments["attributes"] = pairs(arguments["attributes"])
         named = {name: value for name, value in arguments.items() if name in _CRITERIA}
         named |= {name: None for name in named if named[name] == blanks.get(name)}
         self._check_named(named)

@@ -41,6 +41,9 @@ from jeton.model import (
 )
 from jeton.tokens import Token
 
+_UNIX_MS_MIN = 978_307_200_000
+"""The start of 2001. An earlier time was made from the wrong unit."""
+
 
 class Revocations(Asker):
     """See `docs/reference/revocation.md` and `access.md`."""
@@ -85,12 +88,13 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Revocation | Refusal:
-        """Denies an access token by its `jti` until it has expired."""
-        request = m.RevokeAccessTokenRequest(
-            jti=jti,
-            client=client,
-            expires_at_unix_ms=maybe_unix_ms(expires_at),
-        )
+        """Denies an access token by its `jti` until it has expired.
+
+        An expiry before 2001 counts as none: the token is denied as long as the tenant allows.
+        """
+        expiry = self._zoned_unix_ms(expires_at, "expires_at")
+        expiry = expiry if expiry and expiry >= _UNIX_MS_MIN else None
+        request = m.RevokeAccessTokenRequest(jti=jti, client=client, expires_at_unix_ms=expiry)
         return _revocation(await self._ask(m.REVOKE_ACCESS_TOKEN, request, timeout, request_id))
 
     @with_criteria
@@ -119,6 +123,10 @@ class Revocations(Asker):
         `grant` stands alone: it ends all that belongs to it, and what is made later from such
         records. With `dry_run` nothing is revoked, and only `matched` is answered.
         """
+        before = self._zoned_unix_ms(created_before, "created_before")
+        if before is not None and before < _UNIX_MS_MIN:
+            error = invalid("created_before", "is before 2001: give seconds since 1970")
+            self._raise_if_strict(error, "it matches nothing")
         request = m.RevokeWhereRequest(
             subject=subject or "",
             client=client or "",
@@ -128,7 +136,7 @@ class Revocations(Asker):
             region=region or "",
             ip=ip or "",
             attributes=pairs(attributes),
-            created_before_unix_ms=maybe_unix_ms(created_before),
+            created_before_unix_ms=before,
             whole_tenant=whole_tenant,
             except_family_ids=[family_id(it) for it in listed(except_families, "except_families")],
             except_sessions=listed(except_sessions, "except_sessions"),
@@ -289,6 +297,13 @@ class Revocations(Asker):
         request = m.SendSignalRequest(subject=subject, event=event, details=text)
         answer = await self._ask(m.SEND_SIGNAL, request, timeout, request_id)
         return unless_refused(answer, lambda: Done(answer.position))
+
+    def _zoned_unix_ms(self, at: datetime | float | None, field: str) -> int | None:
+        """Checks for a naive time: that of `utcnow()` may be hours early, and revoke too little."""
+        if isinstance(at, datetime) and at.utcoffset() is None:
+            error = invalid(field, "has no time zone: give one, such as timezone.utc")
+            self._raise_if_strict(error, "it counts as local time")
+        return maybe_unix_ms(at)
 
 
 def _revocation(
