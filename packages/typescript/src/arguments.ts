@@ -9,6 +9,9 @@ import { types } from "node:util";
 
 import { invalid, type Violation } from "./error.js";
 
+/** The start of 2001. An earlier time was made from the wrong unit. */
+export const UNIX_MS_MIN = 978_307_200_000;
+
 /** The fields of a record and of its consumption: one object may serve to put a code and to redeem it. */
 const RECORD = `kind key value when created lifetimeMs expiresAt idleMs indexKeys roots familyId preconditions
   authenticatedAt madeFrom guesser revokeOnReplay keepValue`;
@@ -101,6 +104,15 @@ export function blank(given: object, isBlank: (value: unknown) => boolean, path 
   return Object.entries(given)
     .filter(([name, value]) => name !== "includeDead" && isBlank(value))
     .map(([name]) => ({ field: path + name, problem }));
+}
+
+/** Returns the empty or unusable criteria and roots that `Object.entries` overlooks, such as getters of a class. */
+export function overlooked(given: object): Violation[] {
+  return [...SHAPES.criteria, "familyId"]
+    .filter((name) => name in given && !Object.keys(given).includes(name))
+    .map((field) => ({ field, value: Reflect.get(given, field) as unknown }))
+    .filter(({ field, value }) => isEmpty(value) || RULES.get(field)?.holds(value) === false)
+    .map(({ field }) => ({ field, problem: "has no usable value, and would stand for all users" }));
 }
 
 /** Returns a list. @throws JetonError `INVALID_REQUEST` for anything else. */

@@ -81,8 +81,7 @@ export class Tenant {
    * @throws JetonError if the subject is missing or empty, or if the user was not logged out.
    */
   async logOut(subject: string, options: ReasonOptions = {}): Promise<RevokedWhere> {
-    const what = { where: { subject }, reason: options.reason };
-    return accepted(await this.strict().revocations.revoke(what, options));
+    return accepted(await this.strict().revocations.revoke({ where: { subject } }, options));
   }
 
   /** Where the cluster is: read it before you check a password, and pass it as `authenticatedAt`. */

@@ -3,7 +3,7 @@
  * `docs/reference/access.md`.
  */
 
-import { isMissing, listed, usable } from "../arguments.js";
+import { isMissing, listed, UNIX_MS_MIN, usable } from "../arguments.js";
 import { malformed } from "../error.js";
 import {
   AccessDenied_Basis as WireBasis,
@@ -93,7 +93,7 @@ export class AccessTokens {
    */
   async track(
     token: AccessClaims & {
-      /** Its `exp`. Default: as late as the tenant allows. */
+      /** Its `exp`. By default, and for a time before 2001: as late as the tenant allows. */
       readonly expiresAt?: Date | undefined;
     },
     options?: ChangeOptions,
@@ -122,11 +122,9 @@ export class AccessTokens {
     },
     options?: ChangeOptions,
   ): Promise<Revoked | Refused> {
-    const request = {
-      jti: usable(token, "accessToken").jti,
-      client: token.client,
-      expiresAtUnixMs: unixMs(token.expiresAt, "expiresAt"),
-    };
+    const expiry = unixMs(usable(token, "accessToken").expiresAt, "expiresAt") ?? 0n;
+    const expiresAtUnixMs = expiry < UNIX_MS_MIN ? undefined : expiry;
+    const request = { jti: token.jti, client: token.client, expiresAtUnixMs };
     return decided(await this.#scope.send("revokeAccessToken", request, options), revoked);
   }
 }

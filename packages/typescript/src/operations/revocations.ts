@@ -1,6 +1,6 @@
 /** Revocation: in force at the position of the answer, on every node, however much it hits. */
 
-import { blank, isEmpty, usable } from "../arguments.js";
+import { blank, isEmpty, UNIX_MS_MIN, usable } from "../arguments.js";
 import { invalid, malformed } from "../error.js";
 import type {
   MatchCount,
@@ -132,9 +132,10 @@ export class Revocations {
     this.#scope = scope;
   }
 
-  /** Revokes all that matches, in one step. */
-  async revoke(what: RevokeWhere, options?: ChangeOptions): Promise<RevokedWhere | Refused> {
-    const answer = await this.#scope.send("revokeWhere", this.#request(what, false), options);
+  /** Revokes all that matches, in one step. A reason in `what` has precedence over one in `options`. */
+  async revoke(what: RevokeWhere, options?: ReasonOptions): Promise<RevokedWhere | Refused> {
+    const request = this.#request(what, false, options?.reason);
+    const answer = await this.#scope.send("revokeWhere", request, options);
     return decided(answer, ({ position, matched, predicate, keptFamilyIds, keptSessions }) => ({
       outcome: "revoked",
       position,
@@ -247,19 +248,24 @@ export class Revocations {
     return refusal ? refused(refusal, position) : { outcome: "sent", position };
   }
 
-  #request(what: RevokeWhere, dryRun: boolean): Asked<"revokeWhere"> {
+  #request(what: RevokeWhere, dryRun: boolean, reason?: string): Asked<"revokeWhere"> {
     const { where } = usable(what, "revocation");
     const criteria: Criteria = where === "whole tenant" ? {} : usable(where, "criteria", "where.");
     const violations = blank(criteria, isEmpty, "where.");
     if (violations.length > 0) {
       throw invalid(...violations);
     }
+    this.#scope.narrowing(criteria);
+    if (Number(criteria.createdBefore) < UNIX_MS_MIN) {
+      const problem = "is before 2001, and would match nothing: a Date takes milliseconds";
+      this.#scope.mistake("time", invalid({ field: "where.createdBefore", problem }));
+    }
     return {
       subject: criteria.subject ?? "",
       client: criteria.client ?? "",
       device: criteria.device ?? "",
       wholeTenant: where === "whole tenant",
-      reason: what.reason ?? "",
+      reason: what.reason ?? reason ?? "",
       session: criteria.session ?? "",
       region: criteria.region ?? "",
       ip: criteria.ip ?? "",
@@ -306,20 +312,10 @@ function criteriaOf(request: RevokeWhereRequest | undefined): Criteria | "whole 
   if (request === undefined || request.wholeTenant) {
     return "whole tenant";
   }
-  const { subject, client, device, session, region, ip, attributes, grant } = request;
+  const { subject, client, device, session, region, ip, grant } = request;
   const createdBefore = dateOf(request.createdBeforeUnixMs);
-  const named = attributes.size > 0 ? Object.fromEntries(attributes) : undefined;
-  return filled({
-    subject,
-    client,
-    device,
-    session,
-    region,
-    ip,
-    attributes: named,
-    createdBefore,
-    grant,
-  });
+  const attributes = request.attributes.size ? Object.fromEntries(request.attributes) : undefined;
+  return filled({ subject, client, device, session, region, ip, attributes, createdBefore, grant });
 }
 
 function suspendable(what: Suspendable): WireSuspendable {

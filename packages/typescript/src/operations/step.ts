@@ -3,7 +3,7 @@
  * a transaction.
  */
 
-import { blank, isMissing, usable } from "../arguments.js";
+import { blank, isMissing, overlooked, usable } from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { ReadMark } from "../generated/jeton/v1/token.js";
 import type { TransactOperation } from "../generated/jeton/v1/transaction.js";
@@ -20,6 +20,10 @@ const NAME_BYTES = 16;
 
 /** Refusals that are the fault of the calling server, and say nothing about its user. */
 const OWN_FAULTS = ["TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST"];
+
+/** The calls that revoke or suspend, and the options of other calls that would seem to restrict them. */
+const REVOKING = /^(?:revoke|suspend|resume|endSession|requireReauthentication)/u;
+const RESTRICTIONS = ["client", "roots", "not", "binding", "version", "created"];
 
 /** The mistakes that this process has warned of. */
 const warned = new Set<string>();
@@ -111,7 +115,7 @@ export class Scope {
   }
 
   /** Throws the error of a mistake if the tenant is strict. Otherwise warns once of this sort of mistake. */
-  mistake(sort: "refusal" | "criterion" | "secret", error: JetonError): void {
+  mistake(sort: "refusal" | "criterion" | "secret" | "option" | "time", error: JetonError): void {
     if (this.isStrict) {
       throw error;
     }
@@ -129,6 +133,7 @@ export class Scope {
     if (empty.length > 0) {
       throw invalid(...empty);
     }
+    missing.push(...overlooked(named));
     if (missing.length > 0) {
       this.mistake("criterion", invalid(...missing));
     }
@@ -161,6 +166,10 @@ export class Scope {
     if (id.length !== NAME_BYTES) {
       const problem = `has ${String(id.length)} bytes instead of ${String(NAME_BYTES)}`;
       throw invalid({ field: "requestId", problem });
+    }
+    const field = RESTRICTIONS.find((name) => !isMissing(Reflect.get(options, name)));
+    if (field !== undefined && REVOKING.test(kind)) {
+      this.mistake("option", invalid({ field, problem: "doesn't restrict this call: remove it" }));
     }
     Object.assign(request, { request: { id, ageMs: 0n } });
     return await this.#call(kind, request, { ...options, ...way, repeat: "named" });

@@ -207,6 +207,47 @@ test("what only a program without types can pass is an error, and nothing is sen
   assert.equal(fake.messages.length, 0);
 });
 
+test("a mistaken revocation is sent only if the tenant is not strict", async () => {
+  const fake = await node(() => failure({ code: 7, reason: "SENT" }));
+  const acme = (await client([fake])).tenant("acme");
+  class Where {
+    readonly client = "web";
+    readonly #subject = "";
+    get subject(): string {
+      return this.#subject;
+    }
+  }
+  const calls: ((it: typeof acme) => Promise<unknown>)[] = [
+    (it) => it.revocations.revoke({ where: new Where() }),
+    (it) => it.revocations.revoke({ where: { createdBefore: new Date(1_900_000_000) } }),
+    (it) => it.revocations.suspend({ subject: "alice" }, { client: "web" } as never),
+    (it) => it.families.revoke("07".repeat(16), { version: 1n } as never),
+  ];
+  for (const call of calls) {
+    assert.equal((await failed(call(acme.strict()))).reason, "INVALID_REQUEST");
+    await failed(call(acme));
+  }
+  await failed(acme.logOut("alice", { client: "web" } as never));
+  assert.equal(fake.operations.length, calls.length);
+});
+
+test("a revocation has the reason of its options, and no expiry in the wrong unit", async () => {
+  const fake = await node(() => failure({ code: 7, reason: "SENT" }));
+  const acme = (await client([fake])).tenant("acme").strict();
+  await failed(acme.revocations.revoke({ where: { subject: "alice" } }, { reason: "why" }));
+  for (const ms of [978_307_199_999, 978_307_200_000]) {
+    await failed(acme.access.revoke({ jti: "j", client: "web", expiresAt: new Date(ms) }));
+  }
+  const sent = fake.operations.map(({ request }) => {
+    const { reason, expiresAtUnixMs } = request?.value as {
+      reason?: string;
+      expiresAtUnixMs?: bigint;
+    };
+    return reason ?? expiresAtUnixMs;
+  });
+  assert.deepEqual(sent, ["why", undefined, 978_307_200_000n]);
+});
+
 test("a value that is neither text nor bytes is named", async () => {
   const fake = await node(() => "silence");
   const { records } = (await client([fake])).tenant("acme");
