@@ -72,8 +72,11 @@ func (t *Tenant) Position(ctx context.Context) (uint64, error) {
 }
 
 // RevokeAccessToken revokes an access token (RFC 7009) by its `jti` and client, until it expires. The zero time stands for the
-// latest expiry that the tenant allows.
+// latest expiry that the tenant allows. So does any other time before 2001, which was made from the wrong unit.
 func (t *Tenant) RevokeAccessToken(ctx context.Context, id, client string, expiresAt time.Time) (RevocationResult, error) {
+	if expiresAt.UnixMilli() < plausibleUnixMsMin {
+		expiresAt = time.Time{}
+	}
 	request := &pb.RevokeAccessTokenRequest{Jti: id, Client: client, ExpiresAtUnixMs: unixMs(expiresAt)}
 	response, err := call[*pb.RevokeAccessTokenResponse](ctx, t, request)
 	return revokedOf(response.GetResult(), response.GetPosition()), err

@@ -105,7 +105,7 @@ func pages[T any](fetch func(pageToken string) ([]T, string, error)) iter.Seq2[T
 // the configured time if that is 0.
 func (t *Tenant) send(ctx context.Context, request proto.Message, pace time.Duration) (proto.Message, error) {
 	name, ok := ctx.Value(requestIDKey{}).(*requestID)
-	if !ok {
+	if !ok || name.id == [16]byte{} {
 		name = new(requestID)
 		_, _ = rand.Read(name.id[:]) // It never fails.
 	}

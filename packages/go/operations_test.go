@@ -60,6 +60,7 @@ func TestOperations(t *testing.T) {
 			test(t, tenant)
 		})
 	}
+	t.Run("mistaken revocations", func(t *testing.T) { mistakenRevocations(t, connect(t, address).Tenant("default")) })
 	t.Run("too large", func(t *testing.T) { tooLarge(t, tenant) })
 	t.Run("other clients", func(t *testing.T) {
 		t.Parallel()
@@ -203,6 +204,34 @@ func requestIDs(t *testing.T, tenant *jeton.Tenant) {
 	_, err := tenant.PutRecord(jeton.WithRequestID(t.Context(), id), record)
 	if failed, ok := errors.AsType[*jeton.Error](err); !ok || failed.Code != jeton.ErrNameReused {
 		t.Errorf("another change under the id: %v", err)
+	}
+}
+
+// mistakenRevocations makes the mistakes that would leave tokens active, with a tenant that is not strict.
+func mistakenRevocations(t *testing.T, tenant *jeton.Tenant) {
+	ctx, mia, org := t.Context(), jeton.WhereSubject("mia"), jeton.WhereAttribute("org", "a")
+	errorOf := func(_ any, err error) error { return err }
+	for on, want := range map[*jeton.Tenant]error{tenant: nil, tenant.Strict(): jeton.ErrInvalidRequest} {
+		for i, err := range []error{
+			errorOf(on.RevokeWhere(ctx, mia, jeton.WhereSubject("max"), mia)),
+			errorOf(on.RevokeWhere(ctx, mia, org, jeton.WhereAttribute("org", "b"))),
+			errorOf(on.RevokeWhere(ctx, mia, jeton.CreatedBefore(time.UnixMilli(time.Now().Unix())))),
+			errorOf(on.RevokeWhere(ctx, mia, jeton.ExceptFamilies(jeton.FamilyID{}))),
+			errorOf(on.RevokeFamily(ctx, jeton.FamilyID{}, "")),
+		} {
+			if !errors.Is(err, want) {
+				t.Errorf("mistake %d: got %v, want %v", i, err, want)
+			}
+		}
+	}
+	must[jeton.MatchCount](t)(tenant.Strict().RevokeWhere(
+		ctx, jeton.ExceptSessions("a"), jeton.Because("a"), mia, mia, org, jeton.WhereAttribute("role", "b"), jeton.Because("b"),
+	))
+	for _, subject := range []string{"mia", "max"} {
+		must[jeton.MatchCount](t)(tenant.LogOut(jeton.WithRequestID(ctx, [16]byte{}), subject, ""))
+	}
+	if it, err := tenant.RevokeAccessToken(ctx, "early", "web", time.UnixMilli(time.Now().Unix())); it.Result != "REVOKED" {
+		t.Errorf("an expiry in the wrong unit: %+v, %v", it, err)
 	}
 }
 

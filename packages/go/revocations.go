@@ -2,9 +2,12 @@ package jeton
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
@@ -32,6 +35,9 @@ func (t *Tenant) RevokeToken(ctx context.Context, token Token, client string) (R
 
 // RevokeFamily revokes one family. Later refusals contain the reason, which may be empty.
 func (t *Tenant) RevokeFamily(ctx context.Context, id FamilyID, reason string) (RevocationResult, error) {
+	if id == (FamilyID{}) && t.rejects(&warnedOfFamily, invalid(zeroFamily)) {
+		return RevocationResult{}, invalid(zeroFamily)
+	}
 	return change(ctx, t, revokeFamily(id, reason))
 }
 
@@ -174,11 +180,25 @@ func (t *Tenant) CountWhere(ctx context.Context, criteria ...Criterion) (MatchCo
 func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criterion) (MatchCount, error) {
 	request := &pb.RevokeWhereRequest{DryRun: dryRun}
 	var wrong []Violation
+	check := func(isMistake bool, warned *sync.Once, mistake Violation) {
+		if isMistake && t.rejects(warned, invalid(mistake)) {
+			wrong = append(wrong, mistake)
+		}
+	}
 	for _, criterion := range criteria {
+		before := proto.CloneOf(request)
 		if violation := criterion(request); violation != nil {
 			wrong = append(wrong, *violation)
 		}
+		// A criterion was replaced if writing the earlier values back changes the request. Exceptions and reasons may be repeated.
+		before.ExceptFamilyIds, before.ExceptSessions, before.Reason = nil, nil, ""
+		restored := proto.CloneOf(request)
+		proto.Merge(restored, before)
+		check(!proto.Equal(restored, request), &warnedOfRepetition, Violation{"criterion", "has two values: make one call for each"})
 	}
+	isEarly := request.CreatedBeforeUnixMs != nil && *request.CreatedBeforeUnixMs < plausibleUnixMsMin
+	check(isEarly, &warnedOfTime, Violation{"createdBefore", "is before 2001, and would match nothing: check its unit"})
+	check(slices.Contains(convert(request.ExceptFamilyIds, familyOf), FamilyID{}), &warnedOfFamily, zeroFamily)
 	if len(wrong) > 0 {
 		return MatchCount{}, invalid(wrong...)
 	}

@@ -5,17 +5,24 @@ import (
 	"sync"
 )
 
-// Strict returns the same tenant in its strict form, which new programs should use. It turns three mistakes of your server
+// Strict returns the same tenant in its strict form, which new programs should use. It turns these mistakes of your server
 // into an [*Error]. A tenant that is not strict logs one warning for each of them:
 //
 //   - [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest] are no [*Refusal], which a server would blame on its user.
 //   - A [FamilyFilter] needs Subject or AnySubject, so that an empty subject doesn't list all users.
 //   - [Flight.Secret] needs 16 bytes.
+//   - A [Criterion] must not be repeated with another value, and [CreatedBefore] needs a time from 2001 on.
+//   - [Tenant.RevokeFamily] and [ExceptFamilies] don't take the zero [FamilyID].
 func (t *Tenant) Strict() *Tenant {
 	return &Tenant{client: t.client, name: t.name, strict: true}
 }
 
-var warnedOfRefusal, warnedOfFilter, warnedOfSecret sync.Once
+var warnedOfRefusal, warnedOfFilter, warnedOfSecret, warnedOfRepetition, warnedOfTime, warnedOfFamily sync.Once
+
+var zeroFamily = Violation{"family", "is the zero FamilyID: give the id of a family"}
+
+// plausibleUnixMsMin is the start of 2001. An earlier time was made from the wrong unit.
+const plausibleUnixMsMin = 978_307_200_000
 
 // rejects returns whether a mistake is an error on this tenant. If it isn't, the process gets one warning.
 func (t *Tenant) rejects(warned *sync.Once, mistake error) bool {
