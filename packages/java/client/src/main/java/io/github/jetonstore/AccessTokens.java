@@ -29,10 +29,15 @@ public final class AccessTokens {
         json -> answers(json.objects("answers"), tokens.length));
   }
 
-  /** Revokes a token by its {@code jti} (RFC 7009), until it has expired. */
+  /**
+   * Revokes a token by its {@code jti} (RFC 7009), until it has expired. An expiry before 2001
+   * stands for the latest one that the tenant allows.
+   */
   public Answer<RevocationResult> revoke(String id, String client, Instant expiresAt) {
-    JsonObject request =
-        new JsonObject().put("jti", id).put("client", client).put("expiresAtUnixMs", expiresAt);
+    JsonObject request = new JsonObject().put("jti", id).put("client", client);
+    if (JsonObject.given("expiresAt", expiresAt).toEpochMilli() >= Scope.UNIX_MS_MIN) {
+      request.put("expiresAtUnixMs", expiresAt);
+    }
     return scope.change("RevocationService/RevokeAccessToken", request, RevocationResult::of);
   }
 

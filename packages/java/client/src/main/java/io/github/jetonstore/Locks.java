@@ -56,7 +56,7 @@ public final class Locks {
    */
   public <E extends Exception> Result singleFlight(Flight flight, Flight.Work<E> work) throws E {
     if (flight.secret.length < Pepper.BYTES_MIN) {
-      scope.throwIfStrict(Pepper.tooShort(flight.secret));
+      scope.throwIfStrict("secret", Pepper.tooShort(flight.secret));
     }
     long deadline = MonotonicClock.now() + scope.timeout().toMillis();
     while (true) {

@@ -16,7 +16,7 @@ public final class Revocations {
   /** Revokes everything that matches, for one login or 100,000. */
   public Answer<RevocationSummary> revoke(RevokeWhere where) {
     return scope.change(
-        "RevocationService/RevokeWhere", where.json().copy(), RevocationSummary::of);
+        "RevocationService/RevokeWhere", where.checked(scope), RevocationSummary::of);
   }
 
   /** A revocation, by the position that {@link #revoke} returned. */
@@ -27,7 +27,7 @@ public final class Revocations {
 
   /** How much {@link #revoke} would revoke now. */
   public Answer<Matched> count(RevokeWhere where) {
-    JsonObject request = where.json().copy().put("tenant", scope.tenant()).put("dryRun", true);
+    JsonObject request = where.checked(scope).put("tenant", scope.tenant()).put("dryRun", true);
     return Step.answer(
         scope.ask("RevocationService/RevokeWhere", request, Duration.ZERO),
         json -> Matched.of(Step.outcome(json, "matched")));

@@ -22,6 +22,9 @@ record Scope(
     JsonObject consistency) {
   static final int ID_BYTES = 16;
 
+  /** The start of 2001. An earlier time was made from the wrong unit. */
+  static final long UNIX_MS_MIN = 978_307_200_000L;
+
   /** Refusals that are the server's own trouble, and no user's fault. */
   private static final Set<String> TROUBLES =
       Set.of("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST");
@@ -97,20 +100,19 @@ record Scope(
     if (TROUBLES.contains(code)) {
       // A request that is too old to be recognized may have had an effect long ago.
       boolean isKnown = !code.equals("STALE_REQUEST");
-      throwIfStrict(new JetonException(code, refusal.text("message"), false, isKnown));
+      throwIfStrict("refusal", new JetonException(code, refusal.text("message"), false, isKnown));
     }
     return response;
   }
 
   /**
-   * A tenant that is not strict keeps the result of release 0.2.0, and warns once for each class of
-   * error.
+   * A tenant that is not strict keeps the result of release 0.2.0, and warns once for each topic.
    */
-  void throwIfStrict(RuntimeException error) {
+  void throwIfStrict(String topic, RuntimeException error) {
     if (isStrict) {
       throw error;
     }
     String advice = "; call tenant.strict(), which throws this as an error";
-    Log.warnOnce(error.getClass().getName(), error.getMessage() + advice);
+    Log.warnOnce(topic, error.getMessage() + advice);
   }
 }

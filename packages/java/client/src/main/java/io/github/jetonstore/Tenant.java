@@ -27,7 +27,7 @@ public final class Tenant {
    * The same tenant in its strict form, which every new program should use. It throws the refusals
    * {@code TENANT_UNKNOWN}, {@code NAME_REUSED} and {@code STALE_REQUEST} as a {@link
    * JetonException}, since they are no user's fault. It also rejects a {@link Flight} whose secret
-   * is too short.
+   * is too short, and a {@link RevokeWhere} with two values for a criterion or a time before 2001.
    */
   public Tenant strict() {
     return new Tenant(scope.strict());

@@ -377,6 +377,30 @@ class OperationsTest {
   }
 
   @Test
+  void aMistakenCriterionFailsOnlyOnAStrictTenant() {
+    Revocations strict = tenant.strict().revocations();
+    for (RevokeWhere where :
+        List.of(
+            new RevokeWhere().subject("mia").subject("max"),
+            new RevokeWhere().attributes(Map.of("org", "a")).attributes(Map.of("org", "b")),
+            new RevokeWhere().subject("mia").createdBefore(Instant.ofEpochMilli(1_900_000_000)))) {
+      assertThrows(IllegalArgumentException.class, () -> strict.revoke(where));
+      tenant.revocations().count(where).orElseThrow();
+    }
+    RevokeWhere where = new RevokeWhere().subject("mia").subject("mia").reason("a").reason("b");
+    where.attributes(Map.of("org", "a")).attributes(Map.of("role", "b"));
+    assertEquals(Map.of("org", "a", "role", "b"), where.json().map("attributes"));
+    strict.count(where).orElseThrow();
+  }
+
+  @Test
+  void anExpiryInTheWrongUnitStillRevokes() {
+    Instant early = Instant.ofEpochMilli(1_900_000_000);
+    assertEquals(
+        RevocationResult.REVOKED, tenant.access().revoke("early", "web", early).orElseThrow());
+  }
+
+  @Test
   void aRepeatedChangeHappensOnce() {
     Tenant named = tenant.withRequestId(new byte[16]);
     NewRecord record = new NewRecord(RecordKey.of("note", "n")).value("1");

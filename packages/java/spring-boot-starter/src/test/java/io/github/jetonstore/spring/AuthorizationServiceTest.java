@@ -178,7 +178,7 @@ class AuthorizationServiceTest {
   @Test
   void aSlowRequestUndoesNoRevocation() {
     for (RevokeWhere where :
-        List.of(new RevokeWhere().subject("alice"), RevokeWhere.wholeTenant())) {
+        List.of(new RevokeWhere().subject("alice"), RevokeWhere.ofWholeTenant())) {
       String access = random();
       String refresh = random();
       OAuth2Authorization login =
