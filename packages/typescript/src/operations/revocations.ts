@@ -251,11 +251,7 @@ export class Revocations {
   #request(what: RevokeWhere, dryRun: boolean, reason?: string): Asked<"revokeWhere"> {
     const { where } = usable(what, "revocation");
     const criteria: Criteria = where === "whole tenant" ? {} : usable(where, "criteria", "where.");
-    const violations = blank(criteria, isEmpty, "where.");
-    if (violations.length > 0) {
-      throw invalid(...violations);
-    }
-    this.#scope.narrowing(criteria);
+    this.#scope.narrowing(criteria, blank(criteria, isEmpty, "where."));
     if (Number(criteria.createdBefore) < UNIX_MS_MIN) {
       const problem = "is before 2001, and would match nothing: a Date takes milliseconds";
       this.#scope.mistake("time", invalid({ field: "where.createdBefore", problem }));

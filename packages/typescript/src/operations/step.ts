@@ -127,13 +127,12 @@ export class Scope {
     }
   }
 
-  /** Checks that each filter or root that is named has a value. */
-  narrowing(named: object): void {
-    const [empty, missing] = [blank(named, (it) => it === ""), blank(named, isMissing)];
+  /** Checks that each criterion, filter or root that is named has a value. `empty` fails on every tenant. */
+  narrowing(named: object, empty = blank(named, (it) => it === "")): void {
     if (empty.length > 0) {
       throw invalid(...empty);
     }
-    missing.push(...overlooked(named));
+    const missing = [...blank(named, isMissing), ...overlooked(named)];
     if (missing.length > 0) {
       this.mistake("criterion", invalid(...missing));
     }
