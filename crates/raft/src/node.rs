@@ -327,8 +327,8 @@ impl Node {
     }
 
     /// Names the older cluster beside which this one has formed. This one knows none of its logins
-    /// and logouts, so callers must go there. A cluster that has logins, or was restored or
-    /// recovered, is no double: the older one may be the unwanted one.
+    /// and logouts, so callers must go there. A cluster that was restored or recovered, or that
+    /// alone has logins, is no double: the older one may be the unwanted one.
     #[must_use]
     pub fn why_it_is_a_double(&self) -> Option<Arc<str>> {
         self.inner.parts.writes.why_it_is_a_double()

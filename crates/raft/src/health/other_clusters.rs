@@ -32,6 +32,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 const MISSED_MAX: u32 = 3;
 /// Timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How the trouble of a double begins. The other members learn from it what to refuse.
+const ALL_REFUSED: &str = "all calls are refused";
 
 impl HealthMonitor {
     /// Looks for other clusters as long as the node runs.
@@ -42,26 +44,25 @@ impl HealthMonitor {
         loop {
             let met = self.probe_join_addresses(&calls).await;
             missed = if older(&met) { 0 } else { missed + 1 };
+            // An outage of the older cluster must not send its callers to an empty double.
+            let stays = self.writes.why_it_is_a_double().is_some() && self.has_no_logins();
             {
                 let mut known = self.other_clusters.lock();
-                // An outage of the older cluster must not send its callers to an empty double.
-                let is_double = self.writes.why_it_is_a_double().is_some();
-                if missed >= MISSED_MAX && !is_double || !older(&known) {
+                if missed >= MISSED_MAX && !stays || !older(&known) {
                     *known = met;
                 }
             }
             // Another member may have found one.
             let all = self.troubles(&self.replica.leadership());
             let older = all.into_iter().find(|(_, it)| it.kind == TroubleKind::OlderCluster);
-            let is_double = older.is_some() && self.has_nothing_to_lose();
+            let is_double = older.as_ref().is_some_and(|(_, it)| it.what.starts_with(ALL_REFUSED));
             self.writes.refuse_logins(older.map(|(_, it)| it.what.into()), is_double);
             sleep(CHECK_EVERY).await;
         }
     }
 
-    fn has_nothing_to_lose(&self) -> bool {
-        self.replica.progress().base.load(Ordering::Acquire) == 0
-            && matches!(self.replica.with_view(|rows, _| read::has_logins(rows)), Ok(Ok(false)))
+    fn has_no_logins(&self) -> bool {
+        matches!(self.replica.with_view(|rows, _| read::has_logins(rows)), Ok(Ok(false)))
     }
 
     async fn probe_join_addresses(&self, calls: &JoinClient) -> Vec<Trouble> {
@@ -104,9 +105,11 @@ impl HealthMonitor {
             let advice = "stop the unwanted cluster, or correct join";
             return Some(Trouble::new(TroubleKind::OtherCluster, what, advice));
         }
+        let is_double = self.replica.progress().base.load(Ordering::Acquire) == 0
+            && (visit.known.has_logins || self.has_no_logins());
         let what = format!(
-            "logins are refused: {address}, which join names, belongs to an older cluster, \
-             {cluster}"
+            "{}: {address}, which join names, belongs to an older cluster, {cluster}",
+            if is_double { ALL_REFUSED } else { "logins are refused" }
         );
         let advice = format!(
             "stop the cluster that lacks your newest logins and logouts, which is the older one if \

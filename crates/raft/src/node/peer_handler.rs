@@ -169,12 +169,14 @@ impl PeerHandler for Parts {
     fn known(&self) -> ClusterView {
         let leadership = self.replica.leadership();
         let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
+        let logins = self.replica.with_view(|rows, _| read::has_logins(rows));
         let is_used = matches!(tenants, Ok(Ok(found)) if !found.is_empty());
         ClusterView {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),
             begins_at: Some(self.replica.progress().base.load(Ordering::Acquire)),
             serves: self.reads.last_proof().0.is_some() && !self.reads.serves_no_more() && is_used,
+            has_logins: matches!(logins, Ok(Ok(true))),
         }
     }
 }

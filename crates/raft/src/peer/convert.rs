@@ -299,7 +299,7 @@ fn identity_from_pb(cluster: &[u8], node: NodeId) -> Decoded<Identity> {
 }
 
 pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
-    let ClusterView { members, leader, begins_at, serves } = &visit.known;
+    let ClusterView { members, leader, begins_at, serves, has_logins } = &visit.known;
     let cluster = visit.identity.map(|identity| Bytes::copy_from_slice(&identity.cluster.0));
     pb::ProbeResponse {
         cluster_id: cluster.unwrap_or_default(),
@@ -313,6 +313,7 @@ pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
         level: visit.level.0,
         begins_at: *begins_at,
         serves: *serves,
+        has_logins: *has_logins,
     }
 }
 
@@ -332,6 +333,7 @@ pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeAns
             leader: Some(probe.leader_node_id).filter(|leader| *leader != 0),
             begins_at: probe.begins_at,
             serves: probe.serves,
+            has_logins: probe.has_logins,
         },
     })
 }

@@ -158,6 +158,8 @@ pub struct ClusterView {
     pub begins_at: Option<u64>,
     /// Whether the node serves, so that there is a majority, and has tenants.
     pub serves: bool,
+    /// Whether the cluster has a family, a session, a record or a Redis key.
+    pub has_logins: bool,
 }
 
 /// Why there is no read index.

@@ -1,7 +1,9 @@
 //! No cluster takes a call that is meant for another one.
 
-use super::Node;
+use super::{Node, until};
 use crate::{errors, jeton, json};
+
+const GET: &str = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nQUIT\r\n";
 
 #[tokio::test]
 async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() {
@@ -17,8 +19,7 @@ async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() 
     younger.kill().await;
     let flags = format!("--bootstrap-expect 0 --join {}", older.peer);
     let younger = Node::start(dirs[1].path(), &flags, "").await;
-    let get = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nQUIT\r\n";
-    super::until("it yields", async || younger.send(get).await.starts_with("-CLUSTERDOWN")).await;
+    until("it yields", async || younger.send(GET).await.starts_with("-CLUSTERDOWN")).await;
 
     let refused = errors(&jeton("revoke --subject ann --timeout 3s", &younger.address).await);
     assert!(refused.contains("an older cluster"), "{refused}");
@@ -37,7 +38,7 @@ async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() 
 }
 
 #[tokio::test]
-async fn an_older_cluster_locks_no_user_of_the_younger_one_out() {
+async fn a_cluster_with_logins_refuses_all_calls_only_while_an_older_one_has_logins_too() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let stray = Node::start(dirs[0].path(), "", "").await;
     let real = Node::start(dirs[1].path(), "", "").await;
@@ -50,6 +51,8 @@ async fn an_older_cluster_locks_no_user_of_the_younger_one_out() {
     let real = Node::start(dirs[1].path(), &flags, "").await;
     real.reports(&["older_cluster"]).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
+    json("token create --subject bob --client web", &stray.address).await;
+    until("it yields", async || real.send(GET).await.starts_with("-CLUSTERDOWN")).await;
     stray.kill().await;
-    real.reports(&[]).await;
+    until("it serves", async || real.send(GET).await.starts_with("$-1")).await;
 }
