@@ -122,17 +122,20 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         seconds, began = self._seconds(timeout), monotonic()
         share = self._core.state.sharing.share
         answer, is_shared = await share((self.name, self._is_strict, key), work, seconds)
+        if is_shared and isinstance(answer, Refusal) and answer.code.name == "REVOKED":
+            # It may be from a suspension that ended before this call.
+            return await work()
         if not is_shared or not isinstance(answer, Issued):
             return answer
-        # The shared answer may be older than a logout that came before this call.
+        # The shared answer may be older than a logout or rotation that came before this call.
         left = max(0.001, began + seconds - monotonic())
         try:
             state = await self.validate(answer.token, timeout=left)
         except Error as error:
             error.outcome_known = False
             raise
-        if isinstance(state, Refusal) and state.code.name != "SPENT":
-            return state
+        if isinstance(state, Refusal):
+            return await work() if state.code.name == "SPENT" else state
         # Of all callers that get one successor, one has rotated.
         return replace(answer, replayed=True)
 

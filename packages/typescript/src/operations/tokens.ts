@@ -91,16 +91,24 @@ export class Tokens {
       options.signal,
       async (deadline, signal) => await this.#scope.change(step, { signal }, { deadline }),
     );
+    const alone = async (): Promise<Refreshed> =>
+      await this.#scope.change(step, { signal: options.signal }, { deadline: () => until });
+    if (!first && answer.outcome === "refused" && answer.refusal.code === "REVOKED") {
+      // It may be from a suspension that ended before this call.
+      return await alone();
+    }
     if (first || !("token" in answer)) {
       return answer;
     }
-    // The shared answer may be older than a logout that came before this call.
+    // The shared answer may be older than a logout or rotation that came before this call.
     const left = { signal: options.signal, timeoutMs: Math.max(1, until - now()) };
     const state = await this.validate(answer.token, left).catch((error: unknown) => {
       throw error instanceof JetonError ? Object.assign(error, { outcomeKnown: false }) : error;
     });
-    const hasEnded = state.outcome === "refused" && state.refusal.code !== "SPENT";
-    return hasEnded ? state : { ...answer, outcome: "replayed" };
+    if (state.outcome === "refused") {
+      return state.refusal.code === "SPENT" ? await alone() : state;
+    }
+    return { ...answer, outcome: "replayed" };
   }
 
   /** Checks whether a token is the newest one of an active family. Never detects reuse. */
