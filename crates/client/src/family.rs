@@ -187,7 +187,7 @@ pub struct Check {
 }
 
 impl Check {
-    /// A linearizable check for any client. A token that is bound to keys must always prove them.
+    /// A linearizable check for any client. It checks a token's keys only if you name one.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -48,7 +48,7 @@ impl HealthMonitor {
             let stays = self.writes.why_it_is_a_double().is_some() && self.has_no_logins();
             {
                 let mut known = self.other_clusters.lock();
-                if missed >= MISSED_MAX && !stays || !older(&known) {
+                if missed == 0 || missed >= MISSED_MAX && !stays || !older(&known) {
                     *known = met;
                 }
             }

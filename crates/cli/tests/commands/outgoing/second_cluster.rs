@@ -50,6 +50,8 @@ async fn a_cluster_with_logins_refuses_all_calls_only_while_an_older_one_has_log
     let flags = format!("--bootstrap-expect 0 --join {}", stray.peer);
     let real = Node::start(dirs[1].path(), &flags, "").await;
     real.reports(&["older_cluster"]).await;
+    // Until it has replayed its log, it knows of no logins.
+    until("it serves", async || real.send(GET).await.starts_with("$-1")).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
     json("token create --subject bob --client web", &stray.address).await;
     until("it yields", async || real.send(GET).await.starts_with("-CLUSTERDOWN")).await;
