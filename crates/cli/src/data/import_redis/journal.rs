@@ -207,8 +207,10 @@ impl Journal {
         if old <= 2 * self.entries.len() / ENTRIES_MAX + SPARE_RECORDS {
             return Ok(());
         }
-        // Redis may have renewed the keys that this run doesn't follow.
-        self.entries.retain(|_, it| !it.is_met || !it.written.has_expired(now));
+        // Redis may have renewed a key whose copy has ended, so only its own end counts.
+        self.entries.retain(|_, Entry { written, .. }| {
+            matches!(written.stage, Stage::Intended | Stage::Copied) || !written.has_expired(now)
+        });
         self.unsaved = self.entries.iter().map(|(name, it)| it.stored(*name)).collect();
         self.save().await?;
         self.delete_oldest(old).await
