@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from fake_node import FakeNode, family
+from nodes import Cluster
 
 import jeton
 from jeton.sync import Client
@@ -63,9 +64,9 @@ def test_wrong_arguments_are_named() -> None:
         jeton.OpaqueToken("short")
 
 
-def test_mistaken_revocations_fail_only_on_a_strict_tenant(
-    jeton_endpoint: str, jeton_tenant: str
-) -> None:
+@pytest.mark.always
+@pytest.mark.xdist_group("nodes")
+def test_mistaken_revocations_fail_only_on_a_strict_tenant(nodes: Cluster) -> None:
     naive = datetime.fromisoformat("2020-01-01")
     calls: list[Any] = [
         lambda it: it.revoke_where(subject="mia", created_before=600),
@@ -73,17 +74,19 @@ def test_mistaken_revocations_fail_only_on_a_strict_tenant(
         lambda it: it.revoke_where(subject="mia", attributes=iter([])),
         lambda it: it.revoke_access_token("naive", "web", expires_at=naive),
     ]
-    with Client(jeton_endpoint) as client:
-        acme: Any = client.tenant(jeton_tenant)
+    with Client(nodes.endpoints, timeout=60) as client:
+        acme: Any = client.tenant("acme")
         for call in calls:
             assert not isinstance(call(acme), jeton.Refusal)
             with pytest.raises(jeton.InvalidRequest):
                 call(acme.strict())
 
 
-def test_an_expiry_in_the_wrong_unit_still_revokes(jeton_endpoint: str, jeton_tenant: str) -> None:
-    with Client(jeton_endpoint) as client:
-        acme: Any = client.tenant(jeton_tenant).strict()
+@pytest.mark.always
+@pytest.mark.xdist_group("nodes")
+def test_an_expiry_in_the_wrong_unit_still_revokes(nodes: Cluster) -> None:
+    with Client(nodes.endpoints, timeout=60) as client:
+        acme: Any = client.tenant("acme").strict()
         claims = [jeton.Claims(jti="early", client="web", position=acme.position())]
         assert acme.check_access(claims)[0].active
         acme.revoke_access_token("early", "web", expires_at=600)
