@@ -93,6 +93,32 @@ def test_an_expiry_in_the_wrong_unit_still_revokes(nodes: Cluster) -> None:
         assert not acme.check_access(claims)[0].active
 
 
+@pytest.mark.always
+@pytest.mark.xdist_group("nodes")
+def test_a_malformed_token_stops_only_its_own_branch(nodes: Cluster) -> None:
+    with Client(nodes.endpoints, timeout=60) as client:
+        acme: Any = client.tenant("acme")
+        step, unmet = acme.step, [jeton.When.record_exists("branch", "absent")]
+        for bad in (lambda: step.refresh("no token", "web"), lambda: step.touch("no token")):
+            assert acme.transact(step.put_record("branch", "a"), otherwise=[bad()])
+            assert acme.transact(bad(), when=unmet, otherwise=[step.put_record("branch", "a")])
+            steps = [step.put_record("branch", "b"), bad(), bad()]
+            stopped = acme.transact(when=unmet, otherwise=steps)
+            assert (stopped.step, stopped.unmet, stopped.answer.code.name) == (1, 0, "NOT_FOUND")
+            assert not acme.get_record("branch", "b")
+
+
+@pytest.mark.always
+@pytest.mark.xdist_group("nodes")
+def test_validate_checks_only_a_binding_that_is_given(nodes: Cluster) -> None:
+    with Client(nodes.endpoints, timeout=60) as client:
+        acme: Any = client.tenant("acme")
+        token = acme.create_family("bound", "web", binding=jeton.Binding(jkt="a")).token
+        assert acme.validate(token) and acme.validate(token, binding=jeton.Binding())
+        assert not acme.validate(token, binding=jeton.Binding(jkt="b"))
+        assert not acme.refresh(token, "web")
+
+
 def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:
     refusal = jeton.Refusal(jeton.RefusalCode.NOT_FOUND, "there is no such tenant")
     with pytest.raises(AttributeError, match=r"no token, .*: there is no such tenant"):

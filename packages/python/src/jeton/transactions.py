@@ -16,6 +16,7 @@ from jeton._wire.codec import Message, Operation, Q, R
 from jeton.errors import ProtocolError, invalid
 from jeton.locks import Lease
 from jeton.model import Refusal, Seconds, Superseded, family_id
+from jeton.tokens import OpaqueToken
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -121,16 +122,15 @@ class _Branch:
     """The operations of a branch, each waiting for its answer."""
 
     def __init__(self, field: str, steps: Sequence[Step]) -> None:
-        self._steps = steps
+        self._steps = list(steps)
         self.operations: list[m.TransactOperation] = []
-        self.refused: Stopped | None = None
         for place, step in enumerate(steps):
             try:
                 question = step.send(None)
-            except StopIteration as done:
-                # A text that can't be a token is refused without asking a node.
-                self.refused = Stopped(0, place, done.value, None)
-                return
+            except StopIteration:
+                # The step's text is no token. An unknown token stops only a branch that runs.
+                self._steps[place] = Steps("").touch(OpaqueToken())
+                question = self._steps[place].send(None)
             name = question.operation.name if isinstance(question, _Question) else "this"
             if name not in _PARTS:
                 raise invalid(f"{field}[{place}]", f"{name} can't be part of a transaction")
@@ -161,9 +161,6 @@ async def transact(
     """See `Tenant.transact`."""
     try:
         branches = _Branch("then", then), _Branch("otherwise", otherwise)
-        for branch in branches:
-            if branch.refused is not None:
-                return branch.refused
         request = m.TransactRequest(
             compare=[it._message for it in when],
             then=branches[0].operations,

@@ -282,7 +282,10 @@ class Families(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Family | Refusal:
-        """Checks whether a token could be refreshed now. Changes nothing, detects no reuse."""
+        """Checks whether a token is the newest of an active family. Detects no reuse.
+
+        Unlike `refresh`, it checks `client` and `binding` only if they are given and not empty.
+        """
         shown = parsed(token)
         if shown is None:
             return NO_TOKEN
