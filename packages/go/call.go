@@ -18,11 +18,11 @@ import (
 
 // step is a change, described once: its request in a tenant, and what the response means. A method of [Tenant] performs it
 // alone, a method of [Branch] as part of a transaction.
-type step[A any] func(tenant string) (proto.Message, func(proto.Message) (A, error), error)
+type step[A any] func(*Tenant) (proto.Message, func(proto.Message) (A, error), error)
 
 // changeOf makes a step of a request and of what its response means. Refusals don't reach that function.
 func changeOf[R proto.Message, A any](request proto.Message, read func(R) A) step[A] {
-	return func(string) (proto.Message, func(proto.Message) (A, error), error) {
+	return func(*Tenant) (proto.Message, func(proto.Message) (A, error), error) {
 		return request, func(response proto.Message) (A, error) { return read(response.(R)), nil }, nil
 	}
 }
@@ -30,7 +30,7 @@ func changeOf[R proto.Message, A any](request proto.Message, read func(R) A) ste
 // change performs a step alone.
 func change[A any](ctx context.Context, t *Tenant, it step[A]) (A, error) {
 	var none A
-	request, read, err := it(t.name)
+	request, read, err := it(t)
 	if err != nil {
 		return none, err
 	}

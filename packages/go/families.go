@@ -83,7 +83,7 @@ func (t *Tenant) Touch(ctx context.Context, token Token) error {
 }
 
 func touch(token Token) step[struct{}] {
-	return func(string) (proto.Message, func(proto.Message) (struct{}, error), error) {
+	return func(*Tenant) (proto.Message, func(proto.Message) (struct{}, error), error) {
 		shown, err := presented(token)
 		return &pb.TouchRequest{Token: shown}, func(proto.Message) (struct{}, error) { return struct{}{}, nil }, err
 	}

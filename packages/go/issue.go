@@ -112,7 +112,7 @@ func createFamily(family NewFamily) step[IssuedToken] {
 }
 
 func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedToken] {
-	return func(tenant string) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
+	return func(t *Tenant) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
 		digest := Key(string(secret[:]))
 		if family.Token != "" {
 			if shown, err := presented(family.Token); err != nil || len(shown.OpaqueDigest) == 0 {
@@ -158,7 +158,7 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 			issued.Evicted, issued.OverSoftQuota = convert(it.EvictedFamilyIds, familyOf), it.OverSoftQuota
 			var err error
 			if issued.Token = family.Token; issued.Token == "" {
-				issued.Token, err = nativeOf(tenant, family.ID, 0, secret, it.GetCreated())
+				issued.Token, err = nativeOf(t.name, family.ID, 0, secret, it.GetCreated())
 			}
 			return issued, err
 		}, nil
@@ -223,7 +223,7 @@ func refresh(token Token, by Presenter) step[IssuedToken] {
 }
 
 func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [seal.NonceSize]byte) step[IssuedToken] {
-	return func(tenant string) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
+	return func(t *Tenant) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
 		shown, err := presented(token)
 		if err != nil {
 			return nil, nil, err
@@ -232,7 +232,10 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 		var place seal.Place
 		content := secret[:]
 		if isNative {
-			place = seal.Native(tenant, native.Family[:], native.Generation, by.Client, native.Secret[:])
+			if by.Successor != "" && t.rejects(&warnedOfSuccessor, invalid(nativeSuccessor)) {
+				return nil, nil, invalid(nativeSuccessor)
+			}
+			place = seal.Native(t.name, native.Family[:], native.Generation, by.Client, native.Secret[:])
 		} else if by.Successor == "" {
 			// Whoever calls a token endpoint can send such a text.
 			return nil, nil, &Refusal{Code: ErrNotFound, Message: "the text is no native token, and no Successor is given"}
@@ -241,7 +244,7 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 			if err != nil || len(successor.OpaqueDigest) == 0 {
 				return nil, nil, invalid(Violation{"Successor", "is no opaque token: give 22 to 4,096 bytes without the prefix jrt_"})
 			}
-			place = seal.Opaque(tenant, shown.OpaqueDigest, by.Client, string(token))
+			place = seal.Opaque(t.name, shown.OpaqueDigest, by.Client, string(token))
 			content = []byte(by.Successor)
 		}
 		// A token of a successor's content, which only this client can add to what the cluster returns.
@@ -252,7 +255,7 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 			if len(content) != secretBytes {
 				return "", malformed("a sealed secret has another length")
 			}
-			return nativeOf(tenant, native.Family, native.Generation+1, [secretBytes]byte(content), it)
+			return nativeOf(t.name, native.Family, native.Generation+1, [secretBytes]byte(content), it)
 		}
 		digest := Key(string(content))
 		request := &pb.RotateRequest{

@@ -235,6 +235,37 @@ func mistakenRevocations(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
+func TestUnusableSteps(t *testing.T) {
+	ctx, tenant := t.Context(), connect(t, jetontest.Dev(t)).Tenant("default")
+	family := jeton.NewFamily{Subject: "mia", Client: "web"}
+	wanted := map[*jeton.Tenant]error{tenant: nil, tenant.Strict(): jeton.ErrInvalidRequest}
+	for on, want := range wanted {
+		login := must[jeton.IssuedToken](t)(on.CreateFamily(ctx, family))
+		by := jeton.Presenter{Client: "web", Successor: "a text with 128 random bits"}
+		if _, err := on.Refresh(ctx, login.Token, by); !errors.Is(err, want) {
+			t.Errorf("a successor for a native token: got %v, want %v", err, want)
+		}
+		var tx jeton.Transaction
+		tx.Then.RevokeFamily(jeton.FamilyID{}, "")
+		if _, err := on.Transact(ctx, &tx); !errors.Is(err, want) {
+			t.Errorf("the zero id: got %v, want %v", err, want)
+		}
+	}
+
+	// A malformed token stops only its own branch.
+	var tx jeton.Transaction
+	tx.Then.CreateFamily(family)
+	tx.Else.CreateFamily(family)
+	tx.Else.Refresh("no token", web)
+	tx.Else.Touch("no token")
+	must[jeton.TransactionResult](t)(tenant.Transact(ctx, &tx))
+	tx.If(jeton.RecordExists("code", jeton.Key("absent")))
+	done, err := tenant.Transact(ctx, &tx)
+	if refusal := refused(t, err, jeton.ErrNotFound); refusal.Step != 1 || !done.Otherwise {
+		t.Errorf("%+v, %+v", refusal, done)
+	}
+}
+
 // tooLarge sends more than a node reads, which ends the stream.
 func tooLarge(t *testing.T, tenant *jeton.Tenant) {
 	_, err := tenant.PutRecord(t.Context(), jeton.NewRecord{Kind: "large", Key: jeton.Key("large"), Value: make([]byte, 5<<20)})

@@ -35,15 +35,19 @@ func (t *Tenant) RevokeToken(ctx context.Context, token Token, client string) (R
 
 // RevokeFamily revokes one family. Later refusals contain the reason, which may be empty.
 func (t *Tenant) RevokeFamily(ctx context.Context, id FamilyID, reason string) (RevocationResult, error) {
-	if id == (FamilyID{}) && t.rejects(&warnedOfFamily, invalid(zeroFamily)) {
-		return RevocationResult{}, invalid(zeroFamily)
-	}
 	return change(ctx, t, revokeFamily(id, reason))
 }
 
 func revokeFamily(id FamilyID, reason string) step[RevocationResult] {
 	request := &pb.RevokeFamilyRequest{FamilyId: id[:], Reason: reason}
-	return changeOf(request, func(it *pb.RevokeFamilyResponse) RevocationResult { return revokedOf(it.GetResult(), it.Position) })
+	return func(t *Tenant) (proto.Message, func(proto.Message) (RevocationResult, error), error) {
+		if id == (FamilyID{}) && t.rejects(&warnedOfFamily, invalid(zeroFamily)) {
+			return nil, nil, invalid(zeroFamily)
+		}
+		return changeOf(request, func(it *pb.RevokeFamilyResponse) RevocationResult {
+			return revokedOf(it.GetResult(), it.Position)
+		})(t)
+	}
 }
 
 // Criterion says what [Tenant.RevokeWhere] revokes, or what it spares.

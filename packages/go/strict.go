@@ -12,14 +12,17 @@ import (
 //   - A [FamilyFilter] needs Subject or AnySubject, so that an empty subject doesn't list all users.
 //   - [Flight.Secret] needs 16 bytes.
 //   - A [Criterion] must not be repeated with another value, and [CreatedBefore] needs a time from 2001 on.
-//   - [Tenant.RevokeFamily] and [ExceptFamilies] don't take the zero [FamilyID].
+//   - RevokeFamily and [ExceptFamilies] don't take the zero [FamilyID].
+//   - A native token takes no [Presenter.Successor].
 func (t *Tenant) Strict() *Tenant {
 	return &Tenant{client: t.client, name: t.name, strict: true}
 }
 
-var warnedOfRefusal, warnedOfFilter, warnedOfSecret, warnedOfRepetition, warnedOfTime, warnedOfFamily sync.Once
+var warnedOfRefusal, warnedOfFilter, warnedOfSecret, warnedOfRepetition sync.Once
+var warnedOfTime, warnedOfFamily, warnedOfSuccessor sync.Once
 
 var zeroFamily = Violation{"family", "is the zero FamilyID: give the id of a family"}
+var nativeSuccessor = Violation{"Successor", "is for opaque tokens: this one is native"}
 
 // plausibleUnixMsMin is the start of 2001. An earlier time was made from the wrong unit.
 const plausibleUnixMsMin = 978_307_200_000

@@ -62,12 +62,12 @@ func LockHeld(lease *Lease) Condition {
 // returns where the result will be.
 type Branch struct{ steps []branchStep }
 
-type branchStep func(tenant string) (proto.Message, func(proto.Message) error, error)
+type branchStep func(t *Tenant) (proto.Message, func(proto.Message) error, error)
 
 func add[A any](b *Branch, it step[A]) *A {
 	result := new(A)
-	b.steps = append(b.steps, func(tenant string) (proto.Message, func(proto.Message) error, error) {
-		request, read, err := it(tenant)
+	b.steps = append(b.steps, func(t *Tenant) (proto.Message, func(proto.Message) error, error) {
+		request, read, err := it(t)
 		return request, func(response proto.Message) (err error) {
 			if !responds(response, request) || refusalIn(response) != nil {
 				return malformed("a step has no result of its own")
@@ -145,11 +145,11 @@ type TransactionResult struct {
 
 // Transact performs a transaction. If a step is refused, none takes effect, and [Refusal.Step] names it.
 func (t *Tenant) Transact(ctx context.Context, tx *Transaction) (TransactionResult, error) {
-	then, readThen, err := tx.Then.plan(t.name)
+	then, readThen, err := tx.Then.plan(t)
 	if err != nil {
 		return TransactionResult{}, err
 	}
-	otherwise, readElse, err := tx.Else.plan(t.name)
+	otherwise, readElse, err := tx.Else.plan(t)
 	if err != nil {
 		return TransactionResult{}, err
 	}
@@ -205,13 +205,16 @@ func stoppedBy(stopped *pb.TransactionStopped, position uint64) error {
 	return refusal
 }
 
-func (b *Branch) plan(tenant string) (operations []*pb.TransactOperation, reads []func(proto.Message) error, err error) {
-	for i, it := range b.steps {
-		request, read, err := it(tenant)
-		if refusal, ok := err.(*Refusal); ok {
-			refusal.Step = i
-		}
-		if err != nil {
+func (b *Branch) plan(t *Tenant) (
+	operations []*pb.TransactOperation, reads []func(proto.Message) error, err error,
+) {
+	for _, it := range b.steps {
+		request, read, err := it(t)
+		if _, ok := err.(*Refusal); ok {
+			// The step's text is no token. An unknown token stops only a branch that runs.
+			request = &pb.TouchRequest{Token: &pb.PresentedToken{OpaqueDigest: new(Digest)[:]}}
+			read = func(proto.Message) error { return malformed("an unknown token was accepted") }
+		} else if err != nil {
 			return nil, nil, err
 		}
 		operation := new(pb.TransactOperation)

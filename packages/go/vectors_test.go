@@ -264,6 +264,7 @@ func TestRequests(t *testing.T) {
 	}](t, "requests")
 	for _, vector := range it.Cases {
 		call := vector.Call
+		on := &Tenant{name: call.Tenant}
 		by := Presenter{
 			Client: call.Client, Binding: call.Binding, Device: call.Origin.Device, IP: call.Origin.IP,
 			Successor: call.Successor, Adopt: call.Adopt,
@@ -273,9 +274,10 @@ func TestRequests(t *testing.T) {
 		switch vector.Operation {
 		case "rotate":
 			it := refreshWith(call.Token, by, [secretBytes]byte(call.SuccessorSecret), [seal.NonceSize]byte(call.Nonce))
-			request, _, err = it(call.Tenant)
+			request, _, err = it(on)
 		case "rotate_opaque":
-			request, _, err = refreshWith(call.Token, by, [secretBytes]byte{}, [seal.NonceSize]byte(call.Nonce))(call.Tenant)
+			it := refreshWith(call.Token, by, [secretBytes]byte{}, [seal.NonceSize]byte(call.Nonce))
+			request, _, err = it(on)
 		case "create_family":
 			family := NewFamily{
 				ID: familyOf(call.Family), Subject: call.Subject, Client: call.Client, Device: call.Device, IP: call.IP,
@@ -289,7 +291,7 @@ func TestRequests(t *testing.T) {
 			if call.Cap != nil {
 				family.Cap = &FamilyCap{Max: call.Cap.Max, PerClient: true}
 			}
-			request, _, err = createFamilyWith(family, [secretBytes]byte(call.Secret))(call.Tenant)
+			request, _, err = createFamilyWith(family, [secretBytes]byte(call.Secret))(on)
 		case "consume":
 			shown := map[string]Digest{}
 			for name, value := range call.Preconditions {
@@ -298,7 +300,7 @@ func TestRequests(t *testing.T) {
 			request, _, err = consume(Consumption{
 				Kind: call.Kind, Key: Key(call.KeyText), Preconditions: shown, RevokeOnReplay: call.RevokeOnReplay,
 				Family: familyOf(call.Family),
-			})(call.Tenant)
+			})(on)
 		default:
 			t.Errorf("%s: an operation of this kind is not tested", vector.Name)
 			continue
