@@ -115,6 +115,19 @@ export function overlooked(given: object): Violation[] {
     .map(({ field }) => ({ field, problem: "has no usable value, and would stand for all users" }));
 }
 
+/** Like `Object.entries`, but also returns inherited fields and the getters of a class. */
+export function entriesOf<T extends object>(given: T): [string, T[keyof T]][] {
+  const found = new Set(Object.keys(given));
+  for (let it = given; Object.getPrototypeOf(it) !== null; it = Object.getPrototypeOf(it) as T) {
+    for (const [name, field] of Object.entries(Object.getOwnPropertyDescriptors<object>(it))) {
+      if ("get" in field || (field.enumerable && typeof field.value !== "function")) {
+        found.add(name);
+      }
+    }
+  }
+  return [...found].map((name) => [name, given[name as keyof T]]);
+}
+
 /** Returns a list. @throws JetonError `INVALID_REQUEST` for anything else. */
 export function listed<T>(given: readonly T[], field: string): readonly T[] {
   if (!Array.isArray(given)) {
@@ -130,7 +143,7 @@ export function isMissing(value: unknown): value is undefined | null {
 
 /** Whether a value is missing, or is a text or plain object with nothing in it. */
 export function isEmpty(value: unknown): boolean {
-  return isMissing(value) || value === "" || (isPlain(value) && Object.keys(value).length === 0);
+  return isMissing(value) || value === "" || (isPlain(value) && entriesOf(value).length === 0);
 }
 
 /** Whether a value is a text. */

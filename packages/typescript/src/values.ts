@@ -1,5 +1,6 @@
 /** Values as callers have them, and as protobuf has them. */
 
+import { entriesOf } from "./arguments.js";
 import { invalid } from "./error.js";
 
 /** Bytes of a family's id. */
@@ -73,15 +74,10 @@ export function unixMs(instant: Date | null | undefined, field: string): bigint 
   return instant === undefined ? undefined : whole(Number(instant ?? NaN), field);
 }
 
-/** A copy that nothing else holds on to: answers are cut out of larger pieces. */
-export function copy(bytes: Uint8Array): Uint8Array {
-  return Uint8Array.from(bytes);
-}
-
 /** Names and values of one's own. */
 export type Attributes = Readonly<Record<string, string>>;
 
 /** Attributes as protobuf has them. */
 export function mapOf(attributes: Attributes | undefined): Map<string, string> {
-  return new Map(Object.entries(attributes ?? {}));
+  return new Map(entriesOf(attributes ?? {}));
 }

@@ -597,9 +597,6 @@ export class Vault {
   }
 
   #key(name: string): Digest {
-    if (/\p{Cs}/u.test(name)) {
-      throw invalid({ field: "name", problem: "has half of a surrogate pair: it is no Unicode" });
-    }
     return this.#pepper.digest(name);
   }
 

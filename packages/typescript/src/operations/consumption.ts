@@ -1,6 +1,6 @@
 /** What is shown for a record that is consumed once. */
 
-import { usable } from "../arguments.js";
+import { entriesOf, usable } from "../arguments.js";
 import type { Consumption as WireConsumption, Precondition } from "../generated/jeton/v1/types.js";
 import { digestOf, type Key } from "../tokens/digest.js";
 import { NO_BYTES } from "../values.js";
@@ -39,5 +39,5 @@ export function consumption(given: Consumption): WireConsumption {
 
 /** Preconditions as protobuf has them. */
 export function preconditions(given: Preconditions | undefined): Precondition[] {
-  return Object.entries(given ?? {}).map(([name, value]) => ({ name, digest: digestOf(value) }));
+  return entriesOf(given ?? {}).map(([name, value]) => ({ name, digest: digestOf(value) }));
 }

@@ -9,16 +9,7 @@ import {
 } from "../generated/jeton/v1/token.js";
 import type { Binding as WireBinding } from "../generated/jeton/v1/types.js";
 import { refusalOf, type Refusal } from "../refusal.js";
-import {
-  copy,
-  familyBytes,
-  hex,
-  hexOf,
-  mapOf,
-  NO_BYTES,
-  whole,
-  type Attributes,
-} from "../values.js";
+import { familyBytes, hex, hexOf, mapOf, NO_BYTES, whole, type Attributes } from "../values.js";
 import { consumption, type Consumption } from "./consumption.js";
 
 /** Keys that a token is bound to, or that a client has proved. */
@@ -173,7 +164,7 @@ export function familyOf(wire: WireFamily): Family {
     binding: wire.binding && { jkt: jkt || undefined, x5tS256: x5tS256 || undefined },
     ip: wire.ip || undefined,
     attributes: Object.fromEntries(wire.attributes),
-    payload: copy(wire.payload),
+    payload: Uint8Array.from(wire.payload),
     version: wire.version,
     generation: wire.generation,
     createdPosition: wire.createdPosition,

@@ -8,17 +8,7 @@ import type { Record as WireRecord, RecordRoots } from "../generated/jeton/v1/re
 import { refused, type Refused } from "../refusal.js";
 import { recordContext, sealValue, valueOpener, type OpenValue } from "../sealing/envelope.js";
 import { Digest, digestOf, type Key, type Opener } from "../tokens/digest.js";
-import {
-  bytesOf,
-  copy,
-  dateOf,
-  familyBytes,
-  filled,
-  hexOf,
-  NO_BYTES,
-  unixMs,
-  whole,
-} from "../values.js";
+import { bytesOf, dateOf, familyBytes, filled, hexOf, NO_BYTES, unixMs, whole } from "../values.js";
 import { consumption, preconditions, type Consumption, type Preconditions } from "./consumption.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
@@ -249,7 +239,7 @@ export function consume(
   };
   return stepOf("consume", request, (first, position) => ({
     outcome: "first",
-    value: copy(first.value),
+    value: Uint8Array.from(first.value),
     createdAt: new Date(Number(first.createdAtUnixMs)),
     originPosition: first.originPosition,
     authenticatedAt: first.authenticatedAtPosition,
@@ -437,7 +427,7 @@ function recordOf(wire: WireRecord): StoredRecord {
   return {
     kind: wire.kind,
     key: new Digest(wire.key),
-    value: copy(wire.value),
+    value: Uint8Array.from(wire.value),
     version: wire.version,
     createdPosition: wire.createdPosition,
     createdAt: new Date(Number(wire.createdAtUnixMs)),

@@ -318,7 +318,8 @@ function suspendable(what: Suspendable): WireSuspendable {
   if (what === "whole tenant") {
     return { root: { $case: "wholeTenant", value: true } };
   }
-  if (Object.keys(usable(what, "suspension")).length !== 1) {
+  usable(what, "suspension");
+  if (["subject", "client", "familyId"].filter((name) => name in what).length !== 1) {
     throw invalid({ field: "what", problem: "must name one subject, client or family" });
   }
   if ("subject" in what) {

@@ -111,7 +111,7 @@ export function refreshOpaque(
       const adopt = context.adopt ?? false;
       return {
         kind: "rotate",
-        request: rotation(token.presented(), context, text, sealed, adopt),
+        request: rotation(token.presented(), context, successor.expose(), sealed, adopt),
         answer: (response) => {
           const { position, outcome } = response;
           return outcome?.$case === "adopted" && adopt
@@ -127,7 +127,7 @@ export function refreshOpaque(
 function rotation(
   token: PresentedToken,
   { client, binding: keys, device = "", ip = "" }: RefreshContext,
-  content: Uint8Array,
+  content: string | Uint8Array,
   sealed: Uint8Array,
   adopt = false,
 ): Asked<"rotate"> {

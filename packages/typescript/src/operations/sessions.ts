@@ -3,7 +3,7 @@
 import { usable } from "../arguments.js";
 import type { Proof, Session as WireSession } from "../generated/jeton/v1/session.js";
 import { refusalOf, type Refusal, type Refused } from "../refusal.js";
-import { copy, dateOf, mapOf, NO_BYTES, unixMs, whole, type Attributes } from "../values.js";
+import { dateOf, mapOf, NO_BYTES, unixMs, whole, type Attributes } from "../values.js";
 import { revoked, type Revoked } from "./families.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
@@ -252,7 +252,7 @@ function sessionOf(wire: WireSession): Session {
     subject: wire.subject,
     device: wire.device || undefined,
     attributes: Object.fromEntries(wire.attributes),
-    payload: copy(wire.payload),
+    payload: Uint8Array.from(wire.payload),
     version: wire.version,
     clients: wire.clients,
     createdPosition: wire.createdPosition,

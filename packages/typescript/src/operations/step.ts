@@ -166,9 +166,10 @@ export class Scope {
       const problem = `has ${String(id.length)} bytes instead of ${String(NAME_BYTES)}`;
       throw invalid({ field: "requestId", problem });
     }
-    const field = RESTRICTIONS.find((name) => !isMissing(Reflect.get(options, name)));
-    if (field !== undefined && REVOKING.test(kind)) {
-      this.mistake("option", invalid({ field, problem: "doesn't restrict this call: remove it" }));
+    const ignored = REVOKING.test(kind) ? RESTRICTIONS : kind === "createFamily" ? ["binding"] : [];
+    const field = ignored.find((name) => !isMissing(Reflect.get(options, name)));
+    if (field !== undefined) {
+      this.mistake("option", invalid({ field, problem: "has no effect as an option here" }));
     }
     Object.assign(request, { request: { id, ageMs: 0n } });
     return await this.#call(kind, request, { ...options, ...way, repeat: "named" });

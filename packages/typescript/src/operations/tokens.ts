@@ -208,5 +208,5 @@ function shown(token: AnyToken): PresentedToken | undefined {
   }
   const native = RefreshToken.parse(token);
   const parsed = native === "prefix" ? OpaqueToken.parse(token) : native;
-  return typeof parsed === "string" ? undefined : parsed.presented();
+  return typeof parsed === "string" || /\p{Cs}/u.test(token) ? undefined : parsed.presented();
 }

@@ -47,7 +47,15 @@ export function digest(key: string | Uint8Array): Digest {
 
 /** The same as bare bytes. */
 export function firstHalf(key: string | Uint8Array): Uint8Array {
-  return createHash("sha256").update(bytesOf(key, "key")).digest().subarray(0, DIGEST_BYTES);
+  return createHash("sha256").update(keyBytes(key)).digest().subarray(0, DIGEST_BYTES);
+}
+
+/** UTF-8 replaces half a surrogate pair, so that different keys would get one digest. */
+function keyBytes(key: string | Uint8Array): Uint8Array {
+  if (typeof key === "string" && /\p{Cs}/u.test(key)) {
+    throw invalid({ field: "key", problem: "has half of a surrogate pair: it is no Unicode" });
+  }
+  return bytesOf(key, "key");
 }
 
 /** The bytes of a key's digest. */
@@ -62,7 +70,7 @@ export class Opener extends Hidden {
   /** A random key: 128 bits or more. For guessable ones, use {@link Pepper.opener}. */
   constructor(key: string | Uint8Array) {
     super("Opener");
-    this.#bytes = Uint8Array.from(bytesOf(key, "key"));
+    this.#bytes = Uint8Array.from(keyBytes(key));
   }
 
   /** The bytes that keys are derived from. */
@@ -113,6 +121,6 @@ export class Pepper extends Hidden {
   }
 
   #mac(key: string | Uint8Array): Buffer {
-    return createHmac("sha256", this.#secret).update(bytesOf(key, "key")).digest();
+    return createHmac("sha256", this.#secret).update(keyBytes(key)).digest();
   }
 }

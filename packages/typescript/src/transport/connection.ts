@@ -13,7 +13,6 @@ import * as tls from "node:tls";
 import { now, patiently, within, type SleepOptions } from "../clock.js";
 import { authorization, isLocal, secureContext } from "../credentials.js";
 import type { Settings } from "../settings.js";
-import { copy } from "../values.js";
 import { ofStatus, type NodeFailure } from "./failure.js";
 import { FrameReader, framed } from "./frames.js";
 
@@ -254,7 +253,8 @@ export class Connection {
     const answers: T[] = [];
     let stream: Stream | undefined;
     const ended = new Promise<StreamEnd>((end) => {
-      const message = (bytes: Buffer): number => answers.push(decoder.decode(copy(bytes)));
+      const message = (bytes: Buffer): number =>
+        answers.push(decoder.decode(Uint8Array.from(bytes)));
       stream = this.stream(path, { message, end }, timeoutMs);
       stream.send(framed(question));
       stream.finish();

@@ -26,7 +26,6 @@ import {
 import { failureIn, StreamEnd, wordsOf, type Connection } from "../transport/connection.js";
 import { framed } from "../transport/frames.js";
 import type { Router } from "../transport/router.js";
-import { copy } from "../values.js";
 
 const WATCH = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT = "/jeton.v1.WatchService/SnapshotRevocations";
@@ -162,7 +161,7 @@ async function* updatesOf(
   const message = (bytes: Buffer): void => {
     receivedAt = now();
     // Events are kept: they must not hold on to what they came in.
-    const { response } = WatchResponse.decode(copy(bytes));
+    const { response } = WatchResponse.decode(Uint8Array.from(bytes));
     if (response?.$case === "started") {
       enqueue({ kind: "started", at: response.value });
       // At once: until the first echo, the age of the data is unknown.

@@ -148,6 +148,53 @@ test("half a surrogate pair names nobody, and stops no logout as its reason", as
   assert.equal((await acme.tokens.validate(token)).outcome, "refused");
 });
 
+test("half a surrogate pair is in no key and in no opaque token", async () => {
+  const acme = await tenant("half-keys");
+  const [text, invalid] = ["a text with 128 random bits", { reason: "INVALID_REQUEST" }];
+  const [half, other] = [`${text}\ud83d`, `${text}\ufffd`];
+  await assert.rejects(acme.records.get("code", half), invalid);
+  assert.throws(() => Pepper.of(text).digest(half), invalid);
+  assert.throws(() => new Opener(half), invalid);
+  accepted(await acme.records.put({ kind: "code", key: `${half}\ude00`, value: half }));
+  const family = { subject: "bob", client: "web" };
+  accepted(await acme.tokens.issueOpaque(family, OpaqueToken.parse(other) as OpaqueToken));
+  assert.equal((await acme.tokens.validate(half)).outcome, "refused");
+  const bad = OpaqueToken.parse(half) as OpaqueToken;
+  await assert.rejects(acme.tokens.issueOpaque(family, bad), invalid);
+  const good = OpaqueToken.parse(other) as OpaqueToken;
+  await assert.rejects(acme.tokens.refreshOpaque(good, bad, { client: "web" }), invalid);
+  assert.equal((await acme.tokens.validate(other)).outcome, "active");
+});
+
+test("getters count in attributes, preconditions and suspensions", async () => {
+  const acme = (await tenant("getters")).strict();
+  class User {
+    readonly #name = "bob";
+    get subject(): string {
+      return this.#name;
+    }
+  }
+  const attributes = new User() as { subject: string };
+  const family = { subject: "bob", client: "web", attributes };
+  const { token } = accepted(await acme.tokens.issue(family));
+  assert.equal(accepted(await acme.tokens.validate(token)).family.attributes["subject"], "bob");
+  assert.equal(accepted(await acme.revocations.count({ where: { attributes } })).families, 1);
+  const code = { kind: "code", key: "a code" };
+  accepted(await acme.records.put({ ...code, value: "", preconditions: attributes }));
+  assert.equal((await acme.records.consume(code)).outcome, "refused");
+  const both = Object.assign(new User(), { client: "web" });
+  await assert.rejects(acme.revocations.suspend(both), { reason: "INVALID_REQUEST" });
+  accepted(await acme.revocations.suspend(new User()));
+  assert.equal((await acme.tokens.validate(token)).outcome, "refused");
+});
+
+test("a misplaced binding issues no unbound token on a strict tenant", async () => {
+  const acme = (await tenant("misplaced")).strict();
+  const family = { subject: "bob", client: "web" };
+  const options = { timeoutMs: 30_000, binding: { jkt: "a" } };
+  await assert.rejects(acme.tokens.issue(family, options), { reason: "INVALID_REQUEST" });
+});
+
 test("a member that JSON can't hold costs no refresh token", async () => {
   const vault = (await tenant("odd")).vault({ secret: Buffer.alloc(16) });
   const odd = { accessToken: "a1", refreshToken: "r1", rest: { id: 1n, scope: "all" } };
