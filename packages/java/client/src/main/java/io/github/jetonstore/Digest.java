@@ -20,7 +20,7 @@ public final class Digest {
 
   /** The digest of a key that nobody can guess: one with at least 128 random bits. */
   public static Digest of(String key) {
-    return new Digest(Hashes.firstHalf(Hashes.utf8(key)));
+    return new Digest(Hashes.firstHalf(Hashes.strictUtf8(key)));
   }
 
   /** Wraps the 16 bytes of a digest. */

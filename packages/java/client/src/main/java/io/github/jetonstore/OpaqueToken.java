@@ -2,6 +2,7 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Hashes;
+import java.nio.charset.StandardCharsets;
 import java.util.Base64;
 import java.util.Optional;
 import java.util.function.IntFunction;
@@ -34,19 +35,19 @@ public final class OpaqueToken extends Token {
   /**
    * Wraps a text with at least 128 random bits.
    *
-   * @throws IllegalArgumentException if it is too short or too long, or begins like a native token
+   * @throws IllegalArgumentException if it is too short, too long, no Unicode, or a native token
    */
   public static OpaqueToken of(String text) {
     return read(text)
         .orElseThrow(
             () ->
                 new IllegalArgumentException(
-                    "an opaque token has %d to %d bytes, and doesn't begin with %s"
+                    "an opaque token has %d to %d bytes of valid UTF-8, and doesn't begin with %s"
                         .formatted(BYTES_MIN, BYTES_MAX, RefreshToken.PREFIX)));
   }
 
   static Optional<OpaqueToken> read(String text) {
-    int bytes = Hashes.utf8(text).length;
+    int bytes = StandardCharsets.UTF_8.newEncoder().canEncode(text) ? Hashes.utf8(text).length : 0;
     return bytes >= BYTES_MIN && bytes <= BYTES_MAX && !text.startsWith(RefreshToken.PREFIX)
         ? Optional.of(new OpaqueToken(text))
         : Optional.empty();

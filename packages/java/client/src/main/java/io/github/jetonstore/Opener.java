@@ -12,7 +12,7 @@ public final class Opener {
 
   /** A key that nobody can guess. For one that could be guessed, use {@link Pepper#opener}. */
   public static Opener of(String key) {
-    return new Opener(Hashes.utf8(key));
+    return new Opener(Hashes.strictUtf8(key));
   }
 
   byte[] expose() {

@@ -45,7 +45,7 @@ public final class Pepper {
   }
 
   byte[] derive(String text) {
-    return Hashes.hmac(secret, Hashes.utf8(text));
+    return Hashes.hmac(secret, Hashes.strictUtf8(text));
   }
 
   /** Doesn't print the secret. */

@@ -3,7 +3,6 @@ package io.github.jetonstore;
 import io.github.jetonstore.Refreshes.Place;
 import io.github.jetonstore.Refreshes.Unsaved;
 import io.github.jetonstore.Refusal.Code;
-import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -413,9 +412,6 @@ public final class Vault {
   }
 
   private RecordKey key(String name) {
-    if (!StandardCharsets.UTF_8.newEncoder().canEncode(name)) {
-      throw new IllegalArgumentException("the name has half of a surrogate pair: it is no Unicode");
-    }
     return new RecordKey(KIND, names.digest(name));
   }
 

@@ -4,6 +4,7 @@ import static io.github.jetonstore.Vectors.hex;
 import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.jetonstore.json.JsonObject;
@@ -13,6 +14,19 @@ import org.junit.jupiter.api.Test;
 
 /** Tokens and digests are those of all other clients. */
 class TokenTest {
+  @Test
+  void halfASurrogatePairIsInNoKeyAndInNoToken() {
+    String text = "a text with 128 random bits";
+    String half = text + "\ud83d";
+    assertThrows(IllegalArgumentException.class, () -> Digest.of(half));
+    assertThrows(IllegalArgumentException.class, () -> Opener.of(half));
+    assertThrows(IllegalArgumentException.class, () -> Pepper.of(text).digest(half));
+    assertThrows(IllegalArgumentException.class, () -> OpaqueToken.of(half));
+    assertTrue(Token.parse(half).isEmpty());
+    String whole = half + "\ude00";
+    assertArrayEquals(Digest.of(whole).expose(), OpaqueToken.of(whole).digest());
+  }
+
   @Test
   void nativeTokensAreReadAndWritten() {
     JsonObject vectors = Vectors.read("tokens.json");

@@ -1,12 +1,11 @@
 package io.github.jetonstore.json;
 
+import io.github.jetonstore.sealing.Hashes;
 import java.math.BigDecimal;
 import java.nio.ByteBuffer;
-import java.nio.CharBuffer;
 import java.nio.charset.CharacterCodingException;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -60,13 +59,7 @@ public final class Json {
   public static byte[] write(Object value) {
     StringBuilder out = new StringBuilder(256);
     write(value, out);
-    try {
-      ByteBuffer bytes = StandardCharsets.UTF_8.newEncoder().encode(CharBuffer.wrap(out));
-      return Arrays.copyOf(bytes.array(), bytes.limit());
-    } catch (CharacterCodingException e) {
-      throw new IllegalArgumentException(
-          "a text has half of a surrogate pair: it is no Unicode", e);
-    }
+    return Hashes.strictUtf8(out.toString());
   }
 
   private static void write(Object value, StringBuilder out) {

@@ -59,6 +59,14 @@ public final class Hashes {
     return text.getBytes(StandardCharsets.UTF_8);
   }
 
+  /** Rejects half a surrogate pair, which would give two texts the same bytes. */
+  public static byte[] strictUtf8(String text) {
+    if (!StandardCharsets.UTF_8.newEncoder().canEncode(text)) {
+      throw new IllegalArgumentException("a text has half of a surrogate pair: it is no Unicode");
+    }
+    return utf8(text);
+  }
+
   /** All parts behind each other. */
   public static byte[] join(byte[]... parts) {
     ByteArrayOutputStream joined = new ByteArrayOutputStream();
