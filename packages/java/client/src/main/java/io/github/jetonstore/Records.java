@@ -92,6 +92,9 @@ public final class Records {
   /**
    * Reads and deletes a record: exactly one caller gets it, and its key is free again. All nodes
    * must have level 9. See also {@link #consume}, after which the key stays taken.
+   *
+   * <p>It refuses a consumed record with {@code ALREADY}, and an expired record that its kind keeps
+   * with {@code EXPIRED}. It ignores preconditions, so redeem codes with {@link #consume}.
    */
   public Answer<StoredRecord> take(RecordKey key) {
     while (true) {
@@ -99,9 +102,13 @@ public final class Records {
       if (!(read instanceof Answer.Accepted<StoredRecord> found)) {
         return read;
       }
-      Answer<Boolean> deleted = delete(found.value());
+      StoredRecord it = found.value();
+      if (it.consumedAt().isPresent() || it.expired()) {
+        return new Answer.Refused<>(it.whyEnded(), read.position());
+      }
+      Answer<Boolean> deleted = delete(it);
       if (!deleted.isRefusedWith(Refusal.Code.VERSION_MISMATCH)) {
-        return deleted.map(existed -> found.value());
+        return deleted.map(existed -> it);
       }
       // It has changed in between, and is still there.
     }

@@ -22,11 +22,11 @@ public final class Step<T> {
 
   final String method;
 
-  private final Function<String, Plan<T>> plan;
+  private final Function<Scope, Plan<T>> plan;
   private Scope lastScope;
   private Plan<T> lastPlan;
 
-  private Step(String method, Function<String, Plan<T>> plan) {
+  private Step(String method, Function<Scope, Plan<T>> plan) {
     this.method = method;
     this.plan = plan;
   }
@@ -38,11 +38,11 @@ public final class Step<T> {
   public static Step<IssuedToken<RefreshToken>> issue(NewFamily family) {
     return new Step<>(
         "TokenService/CreateFamily",
-        tenant -> {
+        scope -> {
           byte[] secret = RandomBytes.draw(RefreshToken.SECRET_BYTES);
           JsonObject request = family.identified().put("secretDigest", Hashes.firstHalf(secret));
           Function<JsonObject, RefreshToken> first =
-              issued -> nativeToken(tenant, request.bytes("familyId"), 0, secret, issued);
+              issued -> nativeToken(scope.tenant(), request.bytes("familyId"), 0, secret, issued);
           return new Plan<>(request, response -> issued(response, "created", first));
         });
   }
@@ -61,8 +61,12 @@ public final class Step<T> {
   public static Step<Rotation<RefreshToken>> refresh(RefreshToken token, RefreshContext context) {
     return new Step<>(
         "TokenService/Rotate",
-        tenant -> {
+        scope -> {
           byte[] secret = RandomBytes.draw(RefreshToken.SECRET_BYTES);
+          if (context.adopts) {
+            scope.throwIfStrict("adopt", new IllegalArgumentException("adopt needs opaque tokens"));
+          }
+          String tenant = scope.tenant();
           String client = context.json().text("client");
           Seal seal =
               Seal.ofNative(tenant, token.family(), token.generation(), client, token.secret());
@@ -78,12 +82,12 @@ public final class Step<T> {
       OpaqueToken token, OpaqueToken successor, RefreshContext context) {
     return new Step<>(
         "TokenService/Rotate",
-        tenant -> {
+        scope -> {
           JsonObject request = context.json().copy();
           if (context.adopts) {
             request.put("losers", "LOSERS_ADOPT");
           }
-          Seal seal = Seal.ofOpaque(tenant, request.text("client"), token.expose());
+          Seal seal = Seal.ofOpaque(scope.tenant(), request.text("client"), token.expose());
           BiFunction<byte[], JsonObject, OpaqueToken> next =
               (opened, issued) -> OpaqueToken.of(new String(opened, StandardCharsets.UTF_8));
           return rotation(request, token, seal, Hashes.utf8(successor.expose()), next);
@@ -140,7 +144,10 @@ public final class Step<T> {
     return simple("RecordService/DeleteRecords", indexKey.json("indexKey"), json -> Done.DONE);
   }
 
-  /** Consumes a record, as {@link Records#consume}. */
+  /**
+   * Consumes a record, as {@link Records#consume}. To create a family from a code, use {@link
+   * NewFamily#code} instead, which links the two.
+   */
   public static Step<ConsumedRecord> consume(Consumption consumption) {
     JsonObject request = new JsonObject().put("record", consumption.json().copy());
     return simple(
@@ -176,12 +183,12 @@ public final class Step<T> {
   /** Generates and seals what it needs. A repetition under the same id must be the same request. */
   synchronized Plan<T> plan(Scope scope) {
     if (scope.requestId() == null) {
-      return plan.apply(scope.tenant());
+      return plan.apply(scope);
     }
     if (lastScope == null
         || !Arrays.equals(lastScope.requestId(), scope.requestId())
         || !lastScope.tenant().equals(scope.tenant())) {
-      lastPlan = plan.apply(scope.tenant());
+      lastPlan = plan.apply(scope);
       lastScope = scope;
     }
     return lastPlan;
@@ -222,7 +229,7 @@ public final class Step<T> {
 
   private static <T> Step<T> simple(
       String method, JsonObject request, Function<JsonObject, T> value) {
-    return new Step<>(method, tenant -> new Plan<>(request.copy(), value));
+    return new Step<>(method, scope -> new Plan<>(request.copy(), value));
   }
 
   /** {@code next} makes a token from a successor's secret, and from what the cluster has issued. */

@@ -35,6 +35,13 @@ public record StoredRecord(
     Roots roots,
     String familyId) {
 
+  /** The refusal for a record that was consumed or has expired. */
+  Refusal whyEnded() {
+    return consumedAt.isPresent()
+        ? new Refusal.Already(Refusal.Code.ALREADY, "it was consumed before", consumedAt, familyId)
+        : new Refusal.Expired(Refusal.Code.EXPIRED, "it has expired", expiresAt, Optional.empty());
+  }
+
   static StoredRecord of(JsonObject json) {
     return new StoredRecord(
         new RecordKey(json.text("kind"), Digest.ofBytes(json.bytes("key"))),

@@ -10,7 +10,10 @@ public final class When {
     json = new JsonObject().put(condition, operand);
   }
 
-  /** A read returns the record, at this version. */
+  /**
+   * A read returns the record, at this version. A record that was created again starts at version
+   * 1, and matches too. To exclude it, use {@link RecordChange#ifCreated} in a step.
+   */
   public static When recordVersion(RecordKey key, long version) {
     return new When("recordVersion", key.json("key").put("version", version));
   }

@@ -55,6 +55,38 @@ class OperationsTest {
   }
 
   @Test
+  void takeRefusesConsumedAndExpiredRecords() throws Exception {
+    Records records = tenant.records();
+    RecordKey used = RecordKey.of("kept", "used");
+    records.put(new NewRecord(used).value("v")).orElseThrow();
+    records.consume(new Consumption(used).keepValue()).orElseThrow();
+    assertEquals(Refusal.Code.ALREADY, refused(records.take(used)));
+
+    var keep =
+        new ProcessBuilder(
+            System.getenv("JETON"), "record", "kind", "set", "kept", "--keep-expired");
+    keep.environment().put("JETON_ENDPOINTS", node.address());
+    assertEquals(0, keep.start().waitFor());
+    RecordKey old = RecordKey.of("kept", "old");
+    records.put(new NewRecord(old).lifetime(Duration.ofSeconds(1))).orElseThrow();
+    while (!records.get(old).orElseThrow().expired()) {
+      Thread.sleep(100);
+    }
+    assertEquals(Refusal.Code.EXPIRED, refused(records.take(old)));
+  }
+
+  @Test
+  void conflictingArgumentsAreErrors() {
+    RefreshToken token = tenant.tokens().issue(new NewFamily("ada", "web")).orElseThrow().token();
+    RefreshContext adopting = new RefreshContext("web").adopt();
+    assertThrows(
+        IllegalArgumentException.class, () -> tenant.strict().tokens().refresh(token, adopting));
+    tenant.tokens().refresh(token, adopting).orElseThrow();
+    NewRecord both = new NewRecord(RecordKey.of("code", "both")).ifAbsent().ifVersion(7);
+    assertThrows(JetonException.class, () -> tenant.records().put(both));
+  }
+
+  @Test
   void aTokenIsExchangedOnceForAllCallers() {
     long position = tenant.position();
     IssuedToken<RefreshToken> login =
