@@ -8,6 +8,7 @@ import (
 	"iter"
 	"reflect"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -24,6 +25,16 @@ type step[A any] func(*Tenant) (proto.Message, func(proto.Message) (A, error), e
 func changeOf[R proto.Message, A any](request proto.Message, read func(R) A) step[A] {
 	return func(*Tenant) (proto.Message, func(proto.Message) (A, error), error) {
 		return request, func(response proto.Message) (A, error) { return read(response.(R)), nil }, nil
+	}
+}
+
+// rejectedIf returns a step that fails on a strict tenant if its arguments have a mistake.
+func (s step[A]) rejectedIf(isMistaken bool, warned *sync.Once, mistake Violation) step[A] {
+	return func(t *Tenant) (proto.Message, func(proto.Message) (A, error), error) {
+		if isMistaken && t.rejects(warned, invalid(mistake)) {
+			return nil, nil, invalid(mistake)
+		}
+		return s(t)
 	}
 }
 

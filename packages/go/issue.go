@@ -108,7 +108,8 @@ func createFamily(family NewFamily) step[IssuedToken] {
 	if family.ID == (FamilyID{}) {
 		_, _ = rand.Read(family.ID[:])
 	}
-	return createFamilyWith(family, secret)
+	namesOther := family.Code != nil && family.Code.Family != FamilyID{} && family.Code.Family != family.ID
+	return createFamilyWith(family, secret).rejectedIf(namesOther, &warnedOfCode, otherFamily)
 }
 
 func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedToken] {
@@ -219,7 +220,8 @@ func refresh(token Token, by Presenter) step[IssuedToken] {
 	var nonce [seal.NonceSize]byte
 	_, _ = rand.Read(secret[:])
 	_, _ = rand.Read(nonce[:])
-	return refreshWith(token, by, secret, nonce)
+	_, isNative := parseNative(token)
+	return refreshWith(token, by, secret, nonce).rejectedIf(isNative && by.Successor != "", &warnedOfSuccessor, nativeSuccessor)
 }
 
 func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [seal.NonceSize]byte) step[IssuedToken] {
@@ -232,9 +234,6 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 		var place seal.Place
 		content := secret[:]
 		if isNative {
-			if by.Successor != "" && t.rejects(&warnedOfSuccessor, invalid(nativeSuccessor)) {
-				return nil, nil, invalid(nativeSuccessor)
-			}
 			place = seal.Native(t.name, native.Family[:], native.Generation, by.Client, native.Secret[:])
 		} else if by.Successor == "" {
 			// Whoever calls a token endpoint can send such a text.

@@ -250,6 +250,15 @@ func TestUnusableSteps(t *testing.T) {
 		if _, err := on.Transact(ctx, &tx); !errors.Is(err, want) {
 			t.Errorf("the zero id: got %v, want %v", err, want)
 		}
+		record := jeton.NewRecord{Kind: "code", Key: jeton.Key("both"), IfAbsent: true, IfVersion: 7}
+		if _, err := on.PutRecord(ctx, record); !errors.Is(err, want) {
+			t.Errorf("two conditions: got %v, want %v", err, want)
+		}
+		redeemed := family
+		redeemed.Code = &jeton.Consumption{Kind: record.Kind, Key: record.Key, Family: login.Family}
+		if _, err := on.CreateFamily(ctx, redeemed); !errors.Is(err, want) {
+			t.Errorf("a code with another family: got %v, want %v", err, want)
+		}
 	}
 
 	// A malformed token stops only its own branch.

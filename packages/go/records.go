@@ -38,7 +38,7 @@ type NewRecord struct {
 	Key  Digest
 	// Value has at most 256 KiB.
 	Value []byte
-	// IfAbsent only creates a record.
+	// IfAbsent only creates a record. It excludes IfVersion.
 	IfAbsent bool
 	// IfVersion only replaces the record at this version.
 	IfVersion uint64
@@ -100,7 +100,8 @@ func putRecord(record NewRecord) step[StoredVersion] {
 	if record.MadeFrom != nil {
 		request.MadeFrom = record.MadeFrom.wire()
 	}
-	return changeOf(request, func(it *pb.PutRecordResponse) StoredVersion { return StoredVersion{it.Version, it.Position} })
+	read := func(it *pb.PutRecordResponse) StoredVersion { return StoredVersion{it.Version, it.Position} }
+	return changeOf(request, read).rejectedIf(record.IfAbsent && record.IfVersion != 0, &warnedOfVersion, absentVersion)
 }
 
 func digests(keys []Digest) [][]byte {

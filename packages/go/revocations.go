@@ -40,14 +40,8 @@ func (t *Tenant) RevokeFamily(ctx context.Context, id FamilyID, reason string) (
 
 func revokeFamily(id FamilyID, reason string) step[RevocationResult] {
 	request := &pb.RevokeFamilyRequest{FamilyId: id[:], Reason: reason}
-	return func(t *Tenant) (proto.Message, func(proto.Message) (RevocationResult, error), error) {
-		if id == (FamilyID{}) && t.rejects(&warnedOfFamily, invalid(zeroFamily)) {
-			return nil, nil, invalid(zeroFamily)
-		}
-		return changeOf(request, func(it *pb.RevokeFamilyResponse) RevocationResult {
-			return revokedOf(it.GetResult(), it.Position)
-		})(t)
-	}
+	read := func(it *pb.RevokeFamilyResponse) RevocationResult { return revokedOf(it.GetResult(), it.Position) }
+	return changeOf(request, read).rejectedIf(id == FamilyID{}, &warnedOfFamily, zeroFamily)
 }
 
 // Criterion says what [Tenant.RevokeWhere] revokes, or what it spares.

@@ -16,7 +16,7 @@ import (
 //	tx.If(jeton.RecordAbsent("consent", key))
 //	tx.Then.PutRecord(jeton.NewRecord{Kind: "consent", Key: key})
 //	login := tx.Then.CreateFamily(jeton.NewFamily{Subject: "alice", Client: "web"})
-//	if _, err := tenant.Transact(ctx, &tx); err == nil { use(login.Token) }
+//	if done, err := tenant.Transact(ctx, &tx); err == nil && !done.Otherwise { use(login.Token) }
 type Transaction struct {
 	conditions []Condition
 	// Then has the steps if all conditions hold, Else those if one doesn't: at most 32 each.
@@ -31,7 +31,8 @@ func (t *Transaction) If(conditions ...Condition) {
 // Condition must hold for a transaction. It can't be about records of kinds that count misses.
 type Condition struct{ it *pb.Comparison }
 
-// RecordAtVersion holds if a read returns the record at this version.
+// RecordAtVersion holds if a read returns the record at this version. A record that was created again starts at version 1, and
+// matches too. To exclude it, set [RecordChange.IfCreated] in a step.
 func RecordAtVersion(kind string, key Digest, version uint64) Condition {
 	at := &pb.RecordAtVersion{Kind: kind, Key: key[:], Version: version}
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordVersion{RecordVersion: at}}}
@@ -114,7 +115,7 @@ func (b *Branch) DeleteRecord(kind string, key Digest, condition RecordCondition
 // DeleteRecords deletes all records that have an index key. It must stand before all steps that give a record this key.
 func (b *Branch) DeleteRecords(kind string, indexKey Digest) { add(b, deleteRecords(kind, indexKey)) }
 
-// Consume consumes a record.
+// Consume consumes a record. To create a family from a code, use [NewFamily.Code] instead, which links the two.
 func (b *Branch) Consume(record Consumption) *ConsumedRecord { return add(b, consume(record)) }
 
 // SeenOnce accepts a proof that is presented for the first time.
