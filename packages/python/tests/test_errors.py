@@ -119,6 +119,36 @@ def test_validate_checks_only_a_binding_that_is_given(nodes: Cluster) -> None:
         assert not acme.refresh(token, "web")
 
 
+@pytest.mark.always
+@pytest.mark.xdist_group("nodes")
+def test_a_transaction_takes_generators(nodes: Cluster) -> None:
+    with Client(nodes.endpoints, timeout=60) as client:
+        acme: Any = client.tenant("acme")
+        login = acme.create_family("generated", "web")
+        done = acme.transact(
+            acme.step.put_record("branch", "c"),
+            when=iter([jeton.When.record_exists("branch", "absent")]),
+            otherwise=(acme.step.revoke_family(it) for it in [login.family]),
+        )
+        assert done.unmet == 0 and not acme.validate(login.token)
+
+
+@pytest.mark.always
+@pytest.mark.xdist_group("nodes")
+def test_a_strict_tenant_rejects_empty_roots_and_options_of_steps(nodes: Cluster) -> None:
+    with Client(nodes.endpoints, timeout=60) as client:
+        acme: Any = client.tenant("acme")
+        strict, empty = acme.strict(), jeton.Roots(subject="", client="rooted")
+        with pytest.raises(jeton.InvalidRequest, match="subject"):
+            strict.put_record("rooted", "a", roots=empty, lifetime=600)
+        assert acme.put_record("rooted", "a", roots=empty, lifetime=600)
+        for roots in (jeton.Roots(client="rooted"), acme.get_record("rooted", "a").roots):
+            assert roots == empty and strict.put_record("rooted", "b", roots=roots, lifetime=600)
+        with pytest.raises(jeton.InvalidRequest, match="request_id"):
+            strict.transact(strict.step.put_record("rooted", "c", request_id=bytes(16)))
+        assert acme.transact(acme.step.put_record("rooted", "c", request_id=bytes(16)))
+
+
 def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:
     refusal = jeton.Refusal(jeton.RefusalCode.NOT_FOUND, "there is no such tenant")
     with pytest.raises(AttributeError, match=r"no token, .*: there is no such tenant"):

@@ -43,7 +43,7 @@ from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
 from jeton._fastmcp import noting_failures
 from jeton.errors import SealError, invalid
-from jeton.model import Record, Refused, unwrap
+from jeton.model import Record, Refused, listed, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import Pepper, Secret, digest
 from jeton.transactions import Step, Stopped, When
@@ -180,7 +180,7 @@ class JetonStore(AsyncKeyValue):
         self, keys: Sequence[str], *, collection: str | None = None
     ) -> list[tuple[dict[str, Any] | None, float | None]]:
         """The same with the seconds that each has left."""
-        reads = self._own_reads()
+        reads, keys = self._own_reads(), listed(keys, "keys")
         return list(await gather(*(self._get(collection, key, reads) for key in keys)))
 
     async def put_many(
@@ -195,7 +195,7 @@ class JetonStore(AsyncKeyValue):
         if len(keys) != len(values):
             raise invalid("keys", f"has {len(keys)} keys and {len(values)} values")
         lifetime = _lifetime(ttl)
-        pairs = zip(keys, values, strict=True)
+        pairs = zip(listed(keys, "keys"), values, strict=True)
         sealed = [(key, self._seal(collection, key, value)) for key, value in pairs]
         await self._check()
         reads = self._own_reads()
@@ -234,6 +234,7 @@ class JetonStore(AsyncKeyValue):
 
     async def delete_many(self, keys: Sequence[str], *, collection: str | None = None) -> int:
         """Deletes several values. Returns how many there were."""
+        keys = listed(keys, "keys")
         return sum(await gather(*(self.delete(key, collection=collection) for key in keys)))
 
     async def _check(self) -> None:

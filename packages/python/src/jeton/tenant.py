@@ -258,10 +258,12 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         ```python
         step = tenant.step
         done = await tenant.transact(
-            step.consume("code", code, shown={"client": "web"}),
-            step.create_family("alice", "web"),
+            step.create_family("alice", "web", code=Code("code", code, {"client": "web"})),
+            step.put_record("consent", "alice/web", b"openid"),
             when=[When.record_absent("consent", "alice/web")],
         )
+        if done and done.unmet is None:
+            respond(done.answers[0].token.expose())
         ```
 
         If a condition doesn't hold, the steps of `otherwise` are done instead.

@@ -15,7 +15,7 @@ from jeton._wire import messages as m
 from jeton._wire.codec import Message, Operation, Q, R
 from jeton.errors import ProtocolError, invalid
 from jeton.locks import Lease
-from jeton.model import Refusal, Seconds, Superseded, family_id
+from jeton.model import Refusal, Seconds, Superseded, family_id, listed
 from jeton.tokens import OpaqueToken
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class When:
 
 @dataclass(frozen=True, slots=True)
 class Transacted:
-    """All operations took effect."""
+    """All operations of a branch took effect. It is true even if a condition was `unmet`."""
 
     position: int
     answers: tuple[Any, ...]
@@ -114,6 +114,9 @@ class Steps(Families, Sessions, Records, Revocations):
         request_id: bytes | None = None,
         began: float | None = None,
     ) -> R:
+        if timeout is not None or request_id is not None:
+            error = invalid("step", "takes no timeout or request_id: leave them out")
+            self._raise_if_strict(error, "only the transaction's timeout counts")
         answer: R = await _Question(operation, message)
         return answer
 
@@ -159,10 +162,11 @@ async def transact(
     timeout: Seconds | None,
 ) -> Transacted | Stopped | Refusal:
     """See `Tenant.transact`."""
+    otherwise = listed(otherwise, "otherwise")  # A generator can be read only once.
     try:
         branches = _Branch("then", then), _Branch("otherwise", otherwise)
         request = m.TransactRequest(
-            compare=[it._message for it in when],
+            compare=[it._message for it in listed(when, "when")],
             then=branches[0].operations,
             otherwise=branches[1].operations,
         )

@@ -40,7 +40,7 @@ from jeton.errors import Error, InvalidRequest, Violation, encoded
 from jeton.fastapi.cookies import Cookies, cookies_of
 from jeton.fastapi.keys import FetchFailed, Keys, KeySource
 from jeton.locks import TTL, give_back
-from jeton.model import Claims, Seconds, ms
+from jeton.model import Claims, Seconds, is_list, ms
 from jeton.tenant import Tenant
 from jeton.tokens import digest
 from jeton.view import RevocationView
@@ -124,7 +124,7 @@ class Guard(SecurityBase):
         self.scheme_name = "Jeton"
         self._tenant = tenant.strict()
         self._issuer = issuer
-        self._audience = audience
+        self._audience = list(audience) if is_list(audience) else audience
         self._algorithms = list(algorithms)
         self._max_staleness = max_staleness
         self._family_claim = family_claim
