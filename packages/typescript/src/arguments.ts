@@ -16,12 +16,27 @@ export const UNIX_MS_MIN = 978_307_200_000;
 const RECORD = `kind key value when created lifetimeMs expiresAt idleMs indexKeys roots familyId preconditions
   authenticatedAt madeFrom guesser revokeOnReplay keepValue`;
 
+/** The options that only some calls read, with the names of those calls. */
+const OWN_OPTIONS = Object.entries({
+  "pageToken pageSize": "listFamilies listSessions listSessionClients findRecords",
+  reason: "revokeFamily revokeWhere endSession suspend requireReauthentication",
+  "version created": "deleteRecord",
+  change: "touchSession",
+  includeEnded: "listSessions",
+  "client binding": "validate",
+  "waitMs holder": "acquire",
+  ttlMs: "acquire singleFlight",
+  "secret resultTtlMs after": "singleFlight",
+  not: "vault.get",
+  roots: "vault.put",
+}).flatMap(([fields, calls]) => names(fields).map((name) => ({ name, calls: names(calls) })));
+
 /** The names of the fields that each sort of object may have. */
 const SHAPES = {
-  // Of all calls together, since a program may pass one object to several calls.
-  options:
-    names(`timeoutMs signal requestId atLeast maxAgeMs pageToken pageSize reason version created change
-    includeEnded client binding waitMs ttlMs holder secret resultTtlMs after not roots`),
+  // Of all calls together: see `misplaced`.
+  options: names("timeoutMs signal requestId atLeast maxAgeMs").concat(
+    OWN_OPTIONS.map(({ name }) => name),
+  ),
   family:
     names(`subject client device binding ip attributes payload lifetimeMs idleMs graceMs graceUntilUsed
     authenticatedAt cap session code grant parentFamilyId familyId`),
@@ -96,6 +111,12 @@ export function usable<T>(given: T, shape: keyof typeof SHAPES, path = ""): T {
     throw invalid(...violations);
   }
   return given;
+}
+
+/** Returns the name of an option that has a value, and that only other calls read. */
+export function misplaced(options: object, call: string): string | undefined {
+  const isGiven = (name: string): boolean => !isMissing(Reflect.get(options, name));
+  return OWN_OPTIONS.find(({ name, calls }) => isGiven(name) && !calls.includes(call))?.name;
 }
 
 /** Returns the criteria, filters or roots that are named, and whose value is empty in the given sense. */

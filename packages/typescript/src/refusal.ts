@@ -157,15 +157,9 @@ export function refusalOf(wire: WireRefusal): Refusal {
     case "REUSED": {
       const { ageMs, sameDevice, sameIp, generationGap = 0n, revoked = false } = wire.reused ?? {};
       const kind = Class[wire.reused?.class ?? Class.UNSPECIFIED] as keyof typeof Class | undefined;
-      const reuse: Reuse = {
-        class: kind ?? "UNRECOGNIZED",
-        ageMs: ageMs === undefined ? undefined : Number(ageMs),
-        generationGap,
-        sameDevice,
-        sameIp,
-        revoked,
-      };
-      return { code, message, reuse };
+      const age = ageMs === undefined ? undefined : Number(ageMs);
+      const facts = { ageMs: age, generationGap, sameDevice, sameIp, revoked };
+      return { code, message, reuse: { class: kind ?? "UNRECOGNIZED", ...facts } };
     }
     case "VERSION_MISMATCH":
       return { code, message, currentVersion: wire.currentVersion };

@@ -110,6 +110,6 @@ export class Tenant {
   /** Upstream tokens that many processes share. Keep one for each secret. */
   vault(options: VaultOptions): Vault {
     const strict = this.strict();
-    return new Vault(strict.#scope, strict.records, strict.locks, options);
+    return new Vault(this.#scope, strict.records, strict.locks, options);
   }
 }

@@ -22,7 +22,7 @@ import type { Lease } from "./locks/lease.js";
 import type { AcquireOptions, Locks } from "./locks/locks.js";
 import type { NewRecord, Records, Roots } from "./operations/records.js";
 import { Sharing } from "./operations/sharing.js";
-import type { Scope, Step } from "./operations/step.js";
+import { Scope, type ChangeOptions, type Step } from "./operations/step.js";
 import { step, transact } from "./operations/transactions.js";
 import { accepted, acceptedOr, type Refused } from "./refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "./settings.js";
@@ -196,6 +196,8 @@ const KNOWN_MAX = 10_000;
 /** Keeps the tokens that other servers have issued, and lets one process at a time refresh them. */
 export class Vault {
   readonly #scope: Scope;
+  /** Checks the options of calls: it is only strict if the tenant is. */
+  readonly #tenantScope: Scope;
   readonly #records: Records;
   readonly #locks: Locks;
   readonly #kind: string;
@@ -228,7 +230,8 @@ export class Vault {
       const problem = `is ${String(refreshTimeoutMs)}: give 1 to ${String(TIMEOUT_MS_MAX)} milliseconds`;
       throw invalid({ field: "refreshTimeoutMs", problem });
     }
-    this.#scope = scope;
+    this.#scope = new Scope(scope.caller, scope.tenant, true);
+    this.#tenantScope = scope;
     this.#shared = SHARED.get(scope.caller) ?? {
       unsaved: new Map(),
       running: new Map(),
@@ -256,12 +259,12 @@ export class Vault {
    * process, `cause` is what `refresh` threw. {@link UnsavedError} if the upstream server has answered.
    */
   async get(name: string, refresh: Refresh, options: GetOptions = {}): Promise<VaultToken> {
+    const until = this.#tenantScope.deadlineOf(options, "vault.get");
     const not = options.not?.expose();
     const known = this.#known.get(name);
     if (known !== undefined && now() < known.until && this.#isGood(known.entry, not)) {
       return tokenOf(known.entry);
     }
-    const until = this.#scope.deadlineOf(options);
     const { signal } = options;
     const current = (deadline: () => number): Promise<Entry> =>
       this.#current(name, refresh, not, () => ({ timeoutMs: Math.max(1, deadline() - now()) }));
@@ -293,7 +296,7 @@ export class Vault {
   async put(name: string, tokens: UpstreamTokens, options: PutOptions = {}): Promise<void> {
     const key = this.#key(name);
     const { signal } = options;
-    const until = this.#scope.deadlineOf(options);
+    const until = this.#tenantScope.deadlineOf(options, "vault.put");
     const leftMs = until - now();
     const waitMs = leftMs * WAIT_PART;
     const timeoutMs = Math.max(1, leftMs - waitMs);
@@ -311,7 +314,9 @@ export class Vault {
 
   /** Forgets what is kept under a name. Other processes use what they remember for up to a minute. */
   async delete(name: string, options?: CallOptions): Promise<void> {
-    await this.#replace(name, step.deleteRecord(this.#kind, this.#key(name)), options);
+    const given = this.#tenantScope.checked<ChangeOptions>(options ?? {}, "vault.delete");
+    const own = { timeoutMs: given.timeoutMs, signal: given.signal, requestId: given.requestId };
+    await this.#replace(name, step.deleteRecord(this.#kind, this.#key(name)), own);
   }
 
   /** Changes the record, and removes those that were stored with older secrets. */

@@ -104,7 +104,7 @@ export class Locks {
   async acquire(lock: string, options: AcquireOptions = {}): Promise<Acquired> {
     const { waitMs = 0, ttlMs = TTL_MS, holder = hex(randomBytes(16)), signal } = options;
     const endsAt = now() + waitMs;
-    const deadline = this.#scope.deadlineOf(options) + waitMs;
+    const deadline = this.#scope.deadlineOf(options, "acquire") + waitMs;
     for (;;) {
       const sentAt = now();
       const left = Math.max(0, endsAt - sentAt);
@@ -144,12 +144,7 @@ export class Locks {
   async get(lock: string, options: ReadOptions = {}): Promise<LockState | Refused> {
     return await this.#scope.find("getLock", { lock }, options, ({ held, waiters }) => ({
       outcome: "found",
-      held: held && {
-        holder: held.holder,
-        fence: held.fence,
-        ttlMs: Number(held.ttlMs),
-        remainingMs: Number(held.remainingMs),
-      },
+      held: held && { ...held, ttlMs: Number(held.ttlMs), remainingMs: Number(held.remainingMs) },
       waiters,
     }));
   }
@@ -165,7 +160,7 @@ export class Locks {
     options: FlightOptions,
     work: (lease: Lease) => Promise<string | Uint8Array>,
   ): Promise<Landed> {
-    const deadline = this.#scope.deadlineOf(options);
+    const deadline = this.#scope.deadlineOf(options, "singleFlight");
     const { ttlMs, after = 0n, signal } = options;
     const resultTtlMs = options.resultTtlMs ?? RESULT_TTL_MS;
     checkResultMs(resultTtlMs, "resultTtlMs");

@@ -101,12 +101,7 @@ export class AccessTokens {
     const { expiresAt, ...claims } = { ...token };
     const request = { claims: claimsOf(claims), expiresAtUnixMs: unixMs(expiresAt, "expiresAt") };
     const response = await this.#scope.send("trackAccessToken", request, options);
-    return decided(response, ({ uri, idx }, position) => ({
-      outcome: "tracked",
-      uri,
-      idx,
-      position,
-    }));
+    return decided(response, (place, position) => ({ outcome: "tracked", ...place, position }));
   }
 
   /**

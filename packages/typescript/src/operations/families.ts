@@ -10,6 +10,7 @@ import { RefreshToken } from "../tokens/refresh-token.js";
 import { familyBytes, mapOf, NO_BYTES, whole, type Attributes } from "../values.js";
 import { familyOf, type Family } from "./family.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
+import type { Roots } from "./records.js";
 import {
   stepOf,
   type ChangeOptions,
@@ -20,13 +21,8 @@ import {
   type Step,
 } from "./step.js";
 
-/** Which families are meant: all that is named must match, and one of the first five must be named. */
-export interface WhichFamilies {
-  readonly subject?: string | undefined;
-  readonly client?: string | undefined;
-  readonly device?: string | undefined;
-  readonly session?: string | undefined;
-  readonly grant?: string | undefined;
+/** Which families are meant: all that is named must match, and a subject, client, device, session or grant must be named. */
+export interface WhichFamilies extends Omit<Roots, "familyId"> {
   /** Attributes with exactly these values. */
   readonly attributes?: Attributes | undefined;
   /** Dead, expired and suspended ones too, as long as answers name their cause: 24 hours. */
@@ -82,16 +78,11 @@ export function revokeFamily(
 
 /** What a revocation did, in this client's words. */
 export function revoked(result: RevocationResult | undefined, position: bigint): Revoked {
-  switch (result) {
-    case RevocationResult.REVOKED:
-      return { outcome: "revoked", position };
-    case RevocationResult.ALREADY:
-      return { outcome: "already", position };
-    case RevocationResult.UNKNOWN:
-      return { outcome: "unknown", position };
-    default:
-      throw malformed("a revocation does not say what it did");
+  const outcome = RevocationResult[result ?? RevocationResult.UNSPECIFIED];
+  if (outcome !== "REVOKED" && outcome !== "ALREADY" && outcome !== "UNKNOWN") {
+    throw malformed("a revocation does not say what it did");
   }
+  return { outcome: outcome.toLowerCase() as Lowercase<typeof outcome>, position };
 }
 
 /** Reads, lists, changes and revokes families of refresh tokens. */

@@ -68,16 +68,11 @@ export interface NewRecord {
 }
 
 /** A change to a record. What is missing stays. */
-export interface RecordChange {
+export interface RecordChange extends Pick<NewRecord, "created" | "value" | "expiresAt"> {
   /** Only if it is still at this version. */
   readonly version?: bigint | undefined;
-  /** Only the record that was created there (`createdPosition`): one made later under its key is another one. */
-  readonly created?: bigint | undefined;
-  readonly value?: string | Uint8Array | undefined;
   /** The lifetime from now on. */
   readonly lifetimeMs?: number | undefined;
-  /** When it ends, instead of `lifetimeMs`. */
-  readonly expiresAt?: Date | undefined;
   /** Replace all of them. */
   readonly indexKeys?: readonly Key[] | undefined;
 }
@@ -329,7 +324,8 @@ export class Records {
     guesser: Key,
     options?: ChangeOptions,
   ): Promise<{ outcome: "found"; record: StoredRecord; position: bigint } | Refused> {
-    usable(by, "lookUp");
+    const { key, indexKey }: { key?: Key; indexKey?: Key } = usable(by, "lookUp");
+    this.#scope.ignoring(key && indexKey ? "indexKey" : undefined);
     const request = {
       kind,
       by:
@@ -350,15 +346,10 @@ export class Records {
   async delete(
     kind: string,
     key: Key,
-    options: ChangeOptions & {
-      readonly version?: bigint | undefined;
-      readonly created?: bigint | undefined;
-    } = {},
+    options: ChangeOptions & Pick<RecordChange, "version" | "created"> = {},
   ): Promise<Deleted | Refused> {
-    return await this.#scope.change(
-      deleteRecord(kind, key, options.version, options.created),
-      options,
-    );
+    const { version, created } = options;
+    return await this.#scope.change(deleteRecord(kind, key, version, created), options);
   }
 
   /** Deletes all records that have an index key now: at once, however many they are. */

@@ -186,7 +186,7 @@ export class Revocations {
     const { caller } = this.#scope;
     const { timeoutMs, attemptTimeoutMs } = caller.router.settings;
     const answer = await caller.unary(WAIT_FOR_ALL, question.finish(), WaitForAllResponse, {
-      signal: usable(options, "options").signal,
+      signal: this.#scope.checked(options, "waitForAll").signal,
       timeoutMs: waitMs + (options.timeoutMs ?? timeoutMs),
       paceMs: waitMs + attemptTimeoutMs,
       repeat: "read",

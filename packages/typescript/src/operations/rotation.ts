@@ -67,7 +67,7 @@ export function refresh(
   context: RefreshContext,
   drawn?: Drawn,
 ): Step<Refreshed, "rotate"> {
-  usable(context, "presenter");
+  const { adopt }: OpaqueRefreshContext = usable(context, "presenter");
   const draw = drawing(
     () => drawn ?? { secret: randomBytes(SECRET_BYTES), nonce: randomBytes(NONCE_BYTES) },
   );
@@ -80,6 +80,7 @@ export function refresh(
         nativeToken(tenant, family, generation + 1n, content, details);
       return {
         kind: "rotate",
+        ignored: adopt === true ? "adopt" : undefined,
         request: rotation(token.presented(), context, secret, seal(place, secret, nonce)),
         answer: (response) => refreshed(response, place, secret, tokenOf),
       };

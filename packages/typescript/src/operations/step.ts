@@ -3,7 +3,7 @@
  * a transaction.
  */
 
-import { blank, isMissing, overlooked, usable } from "../arguments.js";
+import { blank, isMissing, misplaced, overlooked, usable } from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { ReadMark } from "../generated/jeton/v1/token.js";
 import type { TransactOperation } from "../generated/jeton/v1/transaction.js";
@@ -20,10 +20,6 @@ const NAME_BYTES = 16;
 
 /** Refusals that are the fault of the calling server, and say nothing about its user. */
 const OWN_FAULTS = ["TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST"];
-
-/** The calls that revoke or suspend, and the options of other calls that would seem to restrict them. */
-const REVOKING = /^(?:revoke|suspend|resume|endSession|requireReauthentication)/u;
-const RESTRICTIONS = ["client", "roots", "not", "binding", "version", "created"];
 
 /** The mistakes that this process has warned of. */
 const warned = new Set<string>();
@@ -50,6 +46,8 @@ export interface Planned<K extends Kind, A> {
   readonly request: Asked<K>;
   /** The roots that the caller has named, for {@link Scope.narrowing}. */
   readonly roots?: object | undefined;
+  /** A field that the caller has given, and that has no effect. */
+  readonly ignored?: string | undefined;
   /** A method, so that steps of all kinds fit into one list. */
   answer(response: ResponseOf<K>): A;
 }
@@ -138,9 +136,23 @@ export class Scope {
     }
   }
 
-  /** Checks the options of a call that begins now, and returns when it has to be over. */
-  deadlineOf(options: CallOptions): number {
-    return this.caller.deadlineOf(usable(options, "options"));
+  /** Reports a field that has no effect, if there is one. */
+  ignoring(field: string | undefined): void {
+    if (field !== undefined) {
+      this.mistake("option", invalid({ field, problem: "has no effect in this place" }));
+    }
+  }
+
+  /** Returns the options of a call, after checking that they are usable, and that none belongs to another call. */
+  checked<T extends CallOptions>(options: T, call: string): T {
+    this.ignoring(misplaced(usable(options, "options"), call));
+    return options;
+  }
+
+  /** Checks the options of a call that begins now and names its own requests. Returns when it has to be over. */
+  deadlineOf(options: ChangeOptions, call: string): number {
+    this.ignoring(this.checked(options, call).requestId ? "requestId" : undefined);
+    return this.caller.deadlineOf(options);
   }
 
   /** Calls one that changes something. */
@@ -151,6 +163,7 @@ export class Scope {
   ): Promise<A> {
     const planned = step.plan(this.tenant, options?.requestId);
     this.narrowing(planned.roots ?? {});
+    this.ignoring(planned.ignored);
     return planned.answer(await this.send(planned.kind, planned.request, options, way));
   }
 
@@ -161,15 +174,10 @@ export class Scope {
     options: ChangeOptions = {},
     way?: Partial<Way>,
   ): Promise<ResponseOf<K>> {
-    const id = usable(options, "options").requestId ?? randomBytes(NAME_BYTES);
+    const id = this.checked(options, kind).requestId ?? randomBytes(NAME_BYTES);
     if (id.length !== NAME_BYTES) {
       const problem = `has ${String(id.length)} bytes instead of ${String(NAME_BYTES)}`;
       throw invalid({ field: "requestId", problem });
-    }
-    const ignored = REVOKING.test(kind) ? RESTRICTIONS : kind === "createFamily" ? ["binding"] : [];
-    const field = ignored.find((name) => !isMissing(Reflect.get(options, name)));
-    if (field !== undefined) {
-      this.mistake("option", invalid({ field, problem: "has no effect as an option here" }));
     }
     Object.assign(request, { request: { id, ageMs: 0n } });
     return await this.#call(kind, request, { ...options, ...way, repeat: "named" });
@@ -182,7 +190,7 @@ export class Scope {
     options: ReadOptions = {},
     way?: Partial<Way>,
   ): Promise<ResponseOf<K>> {
-    Object.assign(request, { consistency: consistency(usable(options, "options")) });
+    Object.assign(request, { consistency: consistency(this.checked(options, kind)) });
     return await this.#call(kind, request, { ...options, ...way, repeat: "read" });
   }
 

@@ -3,7 +3,7 @@
 import { isMissing } from "../arguments.js";
 import { now } from "../clock.js";
 import { invalid, JetonError } from "../error.js";
-import type { PresentedToken } from "../generated/jeton/v1/types.js";
+import { PresentedToken } from "../generated/jeton/v1/types.js";
 import type { Refused } from "../refusal.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken } from "../tokens/refresh-token.js";
@@ -82,9 +82,9 @@ export class Tokens {
     if (options.requestId !== undefined) {
       return await this.#scope.change(step, options);
     }
-    const { client, binding: keys, device, ip } = context;
-    const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip];
-    const until = this.#scope.deadlineOf(options);
+    const { client, binding: keys, device, ip, adopt = false }: OpaqueRefreshContext = context;
+    const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip, adopt];
+    const until = this.#scope.deadlineOf(options, "rotate");
     const { answer, first } = await this.#sharing.ask(
       JSON.stringify(key),
       until,
@@ -184,15 +184,7 @@ const NO_TOKEN: Refused = {
 };
 
 /** Stands for a text that is no token where the cluster has to judge it. */
-const FORGED: PresentedToken = {
-  kid: 1,
-  familyId: new Uint8Array(16),
-  generation: 0n,
-  secretDigest: new Uint8Array(16),
-  mac: new Uint8Array(16),
-  opaqueDigest: new Uint8Array(),
-  text: "",
-};
+const FORGED = { ...PresentedToken.decode(new Uint8Array()), opaqueDigest: new Uint8Array(16) };
 
 const WRONG_TYPE = { field: "token", problem: "is neither a text nor a token of this kind" };
 

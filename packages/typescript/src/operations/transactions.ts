@@ -155,6 +155,7 @@ export async function transact<const S extends Steps, const O extends Steps = []
         throw invalid({ field: "steps", problem: "has something that is no step" });
       }
       scope.narrowing(planned.roots ?? {});
+      scope.ignoring(planned.ignored);
       return planned;
     });
   const steps = plan(usable(transaction, "transaction").steps);

@@ -195,6 +195,42 @@ test("a misplaced binding issues no unbound token on a strict tenant", async () 
   await assert.rejects(acme.tokens.issue(family, options), { reason: "INVALID_REQUEST" });
 });
 
+test("an option of another call is an error on a strict tenant, and has no effect on others", async () => {
+  const acme = await tenant("options");
+  const code = { kind: "code", key: "k" };
+  const [roots, version] = [{ roots: { subject: "bob" } } as never, { version: 9n } as never];
+  const adopting = { client: "web", adopt: true };
+  const vault = { secret: Buffer.alloc(16) };
+  const { token } = accepted(await acme.tokens.issue({ subject: "bob", client: "web" }));
+  const calls: ((it: typeof acme) => Promise<unknown>)[] = [
+    (it) => it.records.put(code, roots),
+    (it) => it.records.put(code, version),
+    (it) => it.records.update("code", "k", { value: "v" }, version),
+    (it) => it.records.get("code", "k", version),
+    (it) => it.records.lookUp("code", { key: "k", indexKey: "i" }, "guesser"),
+    (it) => it.records.consume(code, { client: "web" } as never),
+    (it) => it.sessions.touch("s", { client: "web" } as never),
+    (it) => it.families.page({ subject: "bob" }, { includeEnded: true } as never),
+    (it) => it.tokens.refresh(token, adopting),
+    (it) => it.tokens.refresh(token, { client: "web" }, { binding: { jkt: "a" } } as never),
+    (it) => it.transact({ steps: [step.refresh(token, adopting)] }),
+    (it) => it.locks.acquire("l", { requestId: Buffer.alloc(16) } as never),
+    (it) => it.vault(vault).put("n", { accessToken: "a" }, version),
+    (it) => it.vault(vault).get("n", () => Promise.resolve({ accessToken: "a" }), roots),
+    (it) => it.vault(vault).delete("n", version),
+  ];
+  for (const call of calls) {
+    await assert.rejects(call(acme.strict()), /has no effect/u, String(call));
+    await call(acme);
+  }
+});
+
+test("a text that is no token stops its transaction", async () => {
+  const done = await (await tenant("no-text")).transact({ steps: [step.touch("no token")] });
+  assert.ok(done.outcome === "stopped" && done.answer.outcome === "refused");
+  assert.equal(done.answer.refusal.code, "NOT_FOUND");
+});
+
 test("a member that JSON can't hold costs no refresh token", async () => {
   const vault = (await tenant("odd")).vault({ secret: Buffer.alloc(16) });
   const odd = { accessToken: "a1", refreshToken: "r1", rest: { id: 1n, scope: "all" } };
