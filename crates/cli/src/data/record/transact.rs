@@ -30,7 +30,7 @@ docs/reference/transactions.md:
   {
     "when": [{"record_absent": {"kind": "consent", "key": "alice/web"}},
              {"lock_held": {"lock": "deploy", "fence": "4096"}}],
-    "then": [{"consume": {"kind": "code", "key": "SplxlOBeZQ", "if": {"client": "web"}}},
+    "then": [{"consume": {"kind": "invite", "key": "SplxlOBeZQ", "if": {"client": "web"}}},
              {"create_family": {"subject": "alice", "client": "web"}},
              {"put_record": {"kind": "consent", "key": "alice/web", "value": "openid",
                              "index": ["alice"]}}]
