@@ -135,15 +135,10 @@ def test_a_transaction_takes_generators(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_strict_tenant_rejects_empty_roots_and_options_of_steps(nodes: Cluster) -> None:
+def test_a_strict_tenant_rejects_options_of_steps(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
-        strict, empty = acme.strict(), jeton.Roots(subject="", client="rooted")
-        with pytest.raises(jeton.InvalidRequest, match="subject"):
-            strict.put_record("rooted", "a", roots=empty, lifetime=600)
-        assert acme.put_record("rooted", "a", roots=empty, lifetime=600)
-        for roots in (jeton.Roots(client="rooted"), acme.get_record("rooted", "a").roots):
-            assert roots == empty and strict.put_record("rooted", "b", roots=roots, lifetime=600)
+        strict = acme.strict()
         with pytest.raises(jeton.InvalidRequest, match="request_id"):
             strict.transact(strict.step.put_record("rooted", "c", request_id=bytes(16)))
         assert acme.transact(acme.step.put_record("rooted", "c", request_id=bytes(16)))

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, shortened
-from jeton.model import NO_ROOT, Refusal, RefusalCode, Refused, Roots, Seconds, unwrap
+from jeton.model import Refusal, RefusalCode, Refused, Roots, Seconds, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import OpaqueToken, Secret
 from jeton.transactions import Stopped, When
@@ -106,10 +106,10 @@ class Sessions:
         Requests may do this at the same time: that another one has replaced it is no end, unless
         its `user` was revoked since.
         """
-        step, roots = self._tenant.step, Roots(subject=user or NO_ROOT)
+        step = self._tenant.step
         done = await self._tenant.transact(
             step.delete_record(_KIND, id),
-            step.put_record(_REPLACED, id, b"", lifetime=_IN_PROGRESS, roots=roots),
+            step.put_record(_REPLACED, id, b"", lifetime=_IN_PROGRESS, roots=Roots(subject=user)),
             when=[When.record_exists(_KIND, id)],
         )
         if isinstance(done, Stopped):
@@ -149,7 +149,7 @@ class Sessions:
             version=version,
             lifetime=shortened(self._lifetime if lifetime is None else lifetime),
             idle=None if self._idle is None else shortened(self._idle),
-            roots=Roots(subject=user or NO_ROOT),
+            roots=Roots(subject=user),
         )
         return answer if isinstance(answer, Refusal) else answer.version
 

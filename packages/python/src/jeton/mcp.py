@@ -48,7 +48,7 @@ from jeton._refreshes import Presented, Refreshes, asked_in
 from jeton._sealing import draw
 from jeton.errors import SealError
 from jeton.locks import Lease, give_back
-from jeton.model import NO_ROOT, Issued, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
+from jeton.model import Issued, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import OpaqueToken, Secret
 
@@ -429,7 +429,7 @@ class JetonProvider(
             text,
             token.model_dump(mode="json"),
             lifetime=self._access_lifetime,
-            roots=Roots(subject=subject or NO_ROOT, client=client, family=issued.family),
+            roots=Roots(subject=subject or "", client=client, family=issued.family),
         )
         # The user may have logged out meanwhile.
         _granted(put)

@@ -687,23 +687,16 @@ class Session:
         )
 
 
-class _NoRoot(str):
-    """The empty text of a root that is left out. A plain empty text is a caller's mistake."""
-
-
-NO_ROOT = _NoRoot()
-
-
 @dataclass(frozen=True, slots=True)
 class Roots:
     """What a record belongs to: once one of them has ended, the record reads as gone."""
 
-    subject: str = NO_ROOT
-    client: str = NO_ROOT
-    session: str = NO_ROOT
-    device: str = NO_ROOT
+    subject: str = ""
+    client: str = ""
+    session: str = ""
+    device: str = ""
     family: bytes = b""
-    grant: str = NO_ROOT
+    grant: str = ""
     """A name of yours: `revoke_where` ends all that belongs to it."""
 
     def message(self) -> m.RecordRoots:
@@ -720,8 +713,7 @@ class Roots:
     @classmethod
     def of(cls, it: m.RecordRoots) -> Roots:
         """Reads the cluster's message."""
-        named = {name: getattr(it, name) or NO_ROOT for name in cls.__slots__ if name != "family"}
-        return cls(**named, family=it.family_id)
+        return cls(it.subject, it.client, it.session, it.device, it.family_id, it.grant)
 
 
 @dataclass(slots=True)

@@ -74,10 +74,10 @@ class Asker(ABC):
             advice = "To get an exception instead, call client.tenant(name).strict()"
             logging.getLogger("jeton").warning("%r: %s. %s", str(error), otherwise, advice)
 
-    def _check_named(self, values: Mapping[str, object], are_roots: bool = False) -> None:
-        """Checks criteria or roots for `None` and `""`, as from a user that was never set."""
+    def _check_named(self, values: Mapping[str, object]) -> None:
+        """Checks criteria or roots for `None`, as from a user that was never set."""
         for name, value in values.items():
-            if value is None or (are_roots and type(value) is str and not value):
+            if value is None:
                 error = invalid(name, "is None or empty: leave it out if you don't mean it")
                 self._raise_if_strict(error, "it counts as left out, which may affect other users")
 

@@ -99,7 +99,7 @@ class Records(Asker):
             created_position=created,
         )
         if request.roots is not None:
-            self._check_named({it: getattr(roots, it) for it in Roots.__slots__}, are_roots=True)
+            self._check_named({name: getattr(roots, name) for name in Roots.__slots__})
         answer = await self._ask(m.PUT_RECORD, request, timeout, request_id)
         return unless_refused(answer, lambda: Updated(answer.position, answer.version))
 

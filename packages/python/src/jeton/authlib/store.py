@@ -27,7 +27,7 @@ from jeton._operations.families import Code
 from jeton._sealing import draw
 from jeton.authlib.kept import AuthorizationCode, DeviceCredential, Token
 from jeton.errors import invalid
-from jeton.model import NO_ROOT, Record, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
+from jeton.model import Record, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
 from jeton.sync import Tenant
 from jeton.tokens import Pepper, Secret, digest
 from jeton.transactions import Step, Transacted
@@ -181,7 +181,7 @@ class Store:
             token["access_token"],
             value,
             lifetime=min(lifetime + _DAY, LIFETIME_MAX),
-            roots=Roots(subject=user or NO_ROOT, client=client, family=family),
+            roots=Roots(subject=user or "", client=client, family=family),
             made_from=None if source is None else (source.kind, source.key),
         )
         # The user may have logged out meanwhile.
