@@ -91,6 +91,7 @@ impl HealthMonitor {
     /// This node's troubles, including those that only its server sees.
     fn own_troubles(&self) -> Vec<Trouble> {
         let mut troubles = self.server_troubles.lock().clone();
+        troubles.extend(self.replica.yielded().trouble());
         troubles.extend(self.other_clusters.lock().clone());
         troubles.extend(self.space.disk_low());
         troubles.extend(self.stalls.trouble());

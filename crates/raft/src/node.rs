@@ -330,8 +330,8 @@ impl Node {
     /// and logouts, so callers must go there. A cluster that was restored or recovered, or that
     /// alone has logins, is no double: the older one may be the unwanted one.
     #[must_use]
-    pub fn why_it_is_a_double(&self) -> Option<Arc<str>> {
-        self.inner.parts.writes.why_it_is_a_double()
+    pub fn why_it_is_a_double(&self) -> Option<String> {
+        self.inner.parts.replica.yielded().trouble().map(|trouble| trouble.what)
     }
 
     /// Sets the troubles that only the caller can see, until the next call. They appear in

@@ -38,6 +38,7 @@ use crate::store::log_store::LogStore;
 use crate::store::progress::Progress;
 use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::store::stores::{ClaimedStores, Stores};
+use crate::store::yielded::Yielded;
 use crate::time::clock::{Clock, Stamps};
 use crate::time::standstills::Standstills;
 use crate::types::durations::Stages;
@@ -81,6 +82,7 @@ pub(crate) struct Replica {
     answer_times: AnswerTimes,
     promises: Promises,
     chosen: ChosenLeader,
+    yielded: Yielded,
     stages: Stages,
     /// The last marker read, and its decoded counters.
     seen_meta: Mutex<(Bytes, Arc<Meta>)>,
@@ -95,7 +97,7 @@ impl Replica {
         stores: ClaimedStores,
         names: &MemberNames,
     ) -> Result<(Arc<Self>, Checkpointer), StartError> {
-        let ClaimedStores { stores: Stores { log, state }, skipped, watch } = stores;
+        let ClaimedStores { stores: Stores { log, state }, skipped, yielded, watch } = stores;
         let sync_log = {
             let log = log.clone();
             Arc::new(move |index| log.wait_synced(index).map_err(Boxed::from))
@@ -155,6 +157,7 @@ impl Replica {
             answer_times: AnswerTimes::default(),
             promises: Promises::default(),
             chosen: ChosenLeader::default(),
+            yielded,
             stages,
             seen_meta: Mutex::default(),
         };
@@ -175,6 +178,10 @@ impl Replica {
 
     pub(crate) fn config(&self) -> &NodeConfig {
         &self.config
+    }
+
+    pub(crate) fn yielded(&self) -> &Yielded {
+        &self.yielded
     }
 
     pub(crate) fn raft(&self) -> &Raft {

@@ -22,3 +22,4 @@ pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 
 /// A snapshot: a base file and its position.
 pub type Snapshot = openraft::Snapshot<LeaderId, NodeId, Member, snapshot::SnapshotFile>;
+pub(crate) mod yielded;

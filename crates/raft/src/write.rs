@@ -51,7 +51,6 @@ pub(crate) struct Writes {
     turned_away: AtomicBool,
     /// Why this cluster accepts no logins; `None` if it does.
     logins_refused: Mutex<Option<Arc<str>>>,
-    is_double: AtomicBool,
     /// Cache of the tenants that rotations look up.
     tenants: Mutex<DecodedTenants>,
     /// Since the start: batches proposed here, their commands, and rotations answered together.
@@ -76,7 +75,6 @@ impl Writes {
             to_settle: Notify::new(),
             turned_away: AtomicBool::new(false),
             logins_refused: Mutex::default(),
-            is_double: AtomicBool::new(false),
             tenants: Mutex::default(),
             batches: 0.into(),
             commands: 0.into(),
@@ -206,14 +204,8 @@ impl Writes {
     }
 
     /// Refuses logins for this reason from now on; `None` accepts them again.
-    pub(crate) fn refuse_logins(&self, why: Option<Arc<str>>, is_double: bool) {
-        self.is_double.store(is_double, Ordering::Relaxed);
+    pub(crate) fn refuse_logins(&self, why: Option<Arc<str>>) {
         *self.logins_refused.lock() = why;
-    }
-
-    /// See [`crate::Node::why_it_is_a_double`].
-    pub(crate) fn why_it_is_a_double(&self) -> Option<Arc<str>> {
-        self.is_double.load(Ordering::Relaxed).then(|| self.logins_refused.lock().clone())?
     }
 
     /// Wakes the batcher, which may have been waiting for the clocks of a majority.

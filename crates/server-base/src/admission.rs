@@ -152,7 +152,7 @@ impl Admission {
     /// Fails in a cluster that has formed beside an older one, where a logout would end nothing.
     pub fn check_cluster(&self) -> Result<(), Failure> {
         self.node.why_it_is_a_double().map_or(Ok(()), |why| {
-            Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, why.to_string()))
+            Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, why))
         })
     }
 

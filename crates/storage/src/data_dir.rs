@@ -14,6 +14,7 @@
 //! <data>/LIVES   distinguishes this directory, and those of other members, from old copies:
 //!                see [`crate::directory_lives`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
+//! <data>/YIELDED while the node refuses all calls because of an older cluster: that cluster's id
 //! <data>/APPLYING only while a start applies the log again: the current command
 //! <data>/…       the log and the state, created after the stamp
 //! ```
@@ -52,6 +53,8 @@ const RESTORE: &str = "RESTORE";
 const PROMOTE: &str = "PROMOTE";
 /// Exists while the node refuses peers without TLS.
 const TLS: &str = "TLS";
+/// Exists while the node refuses all calls because of an older cluster.
+pub const YIELDED: &str = "YIELDED";
 /// The data keys of an encrypted directory.
 pub(crate) const KEYS: &str = "KEYS";
 /// The plan of a `cluster init`.
@@ -427,6 +430,18 @@ impl DataDir {
     /// [`DataDirError::Io`].
     pub fn require_tls(&self, required: bool) -> Result<(), DataDirError> {
         self.mark(TLS, b"of all peers", required)
+    }
+
+    /// Records, durably, the older cluster because of which the node refuses all calls.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn yield_to(&self, older: Option<ClusterId>) -> Result<(), DataDirError> {
+        let Some(older) = older else { return self.mark(YIELDED, b"", false) };
+        let file = self.path.join(YIELDED);
+        let _held = self.hold().map_err(io_error("write", &file))?;
+        let written = disk::replace(self.disk.as_ref(), &file, format!("{older}\n").as_bytes());
+        written.map_err(io_error("write", &file))
     }
 
     /// Creates or removes a marker file. A crash leaves the old or the new state.

@@ -8,6 +8,9 @@
 //! is not ready, accepts no logins, and reports why, until its operator has decided. [`ClusterAge`]
 //! decides which one is older.
 //!
+//! A younger cluster that was neither restored nor recovered is a *double*, unless it alone has
+//! logins. It refuses all calls, and each of its nodes remembers that ([`crate::store::yielded`]).
+//!
 //! No cluster yields to one without a majority, nor to one that only names this cluster. A cluster
 //! with tenants doesn't yield to an empty one. Clusters that can't reach each other can't find out.
 
@@ -32,8 +35,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 const MISSED_MAX: u32 = 3;
 /// Timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How the trouble of a double begins. The other members learn from it what to refuse.
-const ALL_REFUSED: &str = "all calls are refused";
 
 impl HealthMonitor {
     /// Looks for other clusters as long as the node runs.
@@ -44,25 +45,47 @@ impl HealthMonitor {
         loop {
             let met = self.probe_join_addresses(&calls).await;
             missed = if older(&met) { 0 } else { missed + 1 };
-            // An outage of the older cluster must not send its callers to an empty double.
-            let stays = self.writes.why_it_is_a_double().is_some() && self.has_no_logins();
             {
                 let mut known = self.other_clusters.lock();
-                if missed == 0 || missed >= MISSED_MAX && !stays || !older(&known) {
+                if missed == 0 || missed >= MISSED_MAX || !older(&known) {
                     *known = met;
                 }
             }
             // Another member may have found one.
-            let all = self.troubles(&self.replica.leadership());
-            let older = all.into_iter().find(|(_, it)| it.kind == TroubleKind::OlderCluster);
-            let is_double = older.as_ref().is_some_and(|(_, it)| it.what.starts_with(ALL_REFUSED));
-            self.writes.refuse_logins(older.map(|(_, it)| it.what.into()), is_double);
+            let mut found = self.troubles(&self.replica.leadership());
+            found.retain(|(_, it)| it.kind == TroubleKind::OlderCluster);
+            self.writes.refuse_logins(found.first().map(|(_, it)| it.what.as_str().into()));
+            if !found.is_empty() && self.replica.yielded().to().is_none() {
+                self.yield_with_members(&calls).await;
+            }
+            self.replica.yielded().store().await;
             sleep(CHECK_EVERY).await;
         }
     }
 
+    /// Yields if another member has, so that the cluster doesn't depend on that member's memory.
+    async fn yield_with_members(&self, calls: &JoinClient) {
+        let members = self.replica.peers().addresses().all();
+        let visits = join_all(members.iter().map(|it| calls.probe(it, PROBE_TIMEOUT))).await;
+        let older = visits
+            .into_iter()
+            .flatten()
+            .filter(|visit| visit.identity.is_some_and(|it| it.cluster == self.replica.cluster()))
+            .filter_map(|visit| visit.known.yielded_to)
+            .find(|older| !self.replica.config().other_clusters.contains(older));
+        if let Some(older) = older {
+            self.replica.yielded().begin(older);
+        }
+    }
+
+    /// A node that has never served may just lack its cluster's rows.
+    fn has_served(&self) -> bool {
+        self.reads.last_proof().0.is_some()
+    }
+
     fn has_no_logins(&self) -> bool {
-        matches!(self.replica.with_view(|rows, _| read::has_logins(rows)), Ok(Ok(false)))
+        self.has_served()
+            && matches!(self.replica.with_view(|rows, _| read::has_logins(rows)), Ok(Ok(false)))
     }
 
     async fn probe_join_addresses(&self, calls: &JoinClient) -> Vec<Trouble> {
@@ -75,7 +98,7 @@ impl HealthMonitor {
                 // logins.
                 visit.known.begins_at = None;
             }
-            self.other_cluster_trouble(address, &visit)
+            self.meet(address, &visit)
         });
         join_all(visits).await.into_iter().flatten().collect()
     }
@@ -85,36 +108,40 @@ impl HealthMonitor {
         let Some(begins_at) = other.begins_at else { return false };
         let base = self.replica.progress().base.load(Ordering::Acquire);
         let own = ClusterAge::of(self.replica.cluster(), base);
-        // A node that has never served may just lack its cluster's rows.
-        let has_served = self.reads.last_proof().0.is_some();
+        let has_served = self.has_served();
         let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
         let is_empty = has_served && matches!(tenants, Ok(Ok(found)) if found.is_empty());
         own.is_younger_than(ClusterAge::of(cluster, begins_at))
             && (other.serves || (is_empty && other.leader.is_some()))
     }
 
-    fn other_cluster_trouble(&self, address: &str, visit: &ProbeAnswer) -> Option<Trouble> {
+    /// Yields to the cluster at an address if this one is its double. Returns what else to report.
+    fn meet(&self, address: &str, visit: &ProbeAnswer) -> Option<Trouble> {
         let cluster = visit.identity.filter(|_| visit.formed)?.cluster;
         if cluster == self.replica.cluster()
             || self.replica.config().other_clusters.contains(&cluster)
         {
             return None;
         }
-        if !self.yields_to(cluster, &visit.known) {
+        let is_younger = self.yields_to(cluster, &visit.known);
+        let is_double = is_younger
+            && self.replica.progress().base.load(Ordering::Acquire) == 0
+            && (visit.known.has_logins || self.has_no_logins());
+        if is_double {
+            self.replica.yielded().begin(cluster);
+        }
+        if is_double || !is_younger {
             let what = format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";
             return Some(Trouble::new(TroubleKind::OtherCluster, what, advice));
         }
-        let is_double = self.replica.progress().base.load(Ordering::Acquire) == 0
-            && (visit.known.has_logins || self.has_no_logins());
         let what = format!(
-            "{}: {address}, which join names, belongs to an older cluster, {cluster}",
-            if is_double { ALL_REFUSED } else { "logins are refused" }
+            "logins are refused: {address}, which join names, belongs to an older cluster, \
+             {cluster}"
         );
         let advice = format!(
             "stop the cluster that lacks your newest logins and logouts, which is the older one if \
-             this one replaces it, and restart nodes that still report this; to keep both, set \
-             other_clusters to {cluster}"
+             this one replaces it; to keep both, set other_clusters to {cluster}"
         );
         Some(Trouble::new(TroubleKind::OlderCluster, what, &advice))
     }

@@ -177,6 +177,7 @@ impl PeerHandler for Parts {
             begins_at: Some(self.replica.progress().base.load(Ordering::Acquire)),
             serves: self.reads.last_proof().0.is_some() && !self.reads.serves_no_more() && is_used,
             has_logins: matches!(logins, Ok(Ok(true))),
+            yielded_to: self.replica.yielded().to(),
         }
     }
 }

@@ -299,7 +299,7 @@ fn identity_from_pb(cluster: &[u8], node: NodeId) -> Decoded<Identity> {
 }
 
 pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
-    let ClusterView { members, leader, begins_at, serves, has_logins } = &visit.known;
+    let ClusterView { members, leader, begins_at, serves, has_logins, yielded_to } = &visit.known;
     let cluster = visit.identity.map(|identity| Bytes::copy_from_slice(&identity.cluster.0));
     pb::ProbeResponse {
         cluster_id: cluster.unwrap_or_default(),
@@ -314,6 +314,7 @@ pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
         begins_at: *begins_at,
         serves: *serves,
         has_logins: *has_logins,
+        yielded_to: yielded_to.map(|older| Bytes::copy_from_slice(&older.0)).unwrap_or_default(),
     }
 }
 
@@ -322,6 +323,8 @@ pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeAns
         true => None,
         false => Some(identity_from_pb(&probe.cluster_id, probe.node_id)?),
     };
+    let yielded_to =
+        (!probe.yielded_to.is_empty()).then(|| ClusterId::from_slice(&probe.yielded_to));
     Ok(ProbeAnswer {
         identity,
         formed: probe.formed,
@@ -334,6 +337,7 @@ pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeAns
             begins_at: probe.begins_at,
             serves: probe.serves,
             has_logins: probe.has_logins,
+            yielded_to: yielded_to.transpose().map_err(BrokenMessage::new)?,
         },
     })
 }

@@ -160,6 +160,8 @@ pub struct ClusterView {
     pub serves: bool,
     /// Whether the cluster has a family, a session, a record or a Redis key.
     pub has_logins: bool,
+    /// The older cluster because of which the node refuses all calls.
+    pub yielded_to: Option<ClusterId>,
 }
 
 /// Why there is no read index.

@@ -16,6 +16,7 @@ use jeton_storage::state::{State, StateOptions};
 
 use super::apply_watch::ApplyWatch;
 use super::skipped_commands::SkippedCommands;
+use super::yielded::Yielded;
 use crate::config::NodeConfig;
 use crate::host::random::random;
 use crate::host::worker;
@@ -31,6 +32,7 @@ pub(crate) struct Stores {
 pub(crate) struct ClaimedStores {
     pub(crate) stores: Stores,
     pub(crate) skipped: SkippedCommands,
+    pub(crate) yielded: Yielded,
     /// `None` in a simulation, which has no threads.
     pub(crate) watch: Option<Arc<ApplyWatch>>,
 }
@@ -91,6 +93,7 @@ impl Stores {
     ) -> Result<ClaimedStores, StartError> {
         let fresh = random().map_err(StartError::Thread)?;
         let (dir, wanted) = (Arc::clone(dir), config.skip_commands.clone());
+        let accepted = config.other_clusters.clone();
         let is_watched = !background::is_simulated();
         let (log_dir, state_dir) = (log_dir(config), state_dir(config));
         let claim = move || {
@@ -98,10 +101,11 @@ impl Stores {
             parts.claim(&self.log, Incarnation(fresh)).map_err(boxed(StartError::Ownership))?;
             let applied = self.state.marker().map(|marker| marker.index);
             let skipped = SkippedCommands::open(&dir, cluster, &wanted, &self.log, applied)?;
+            let yielded = Yielded::open(&dir, &accepted).map_err(boxed(StartError::DataDir))?;
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
             let watch = is_watched.then(|| ApplyWatch::start(&dir, cluster, replay_upto));
             let watch = watch.transpose().map_err(StartError::Thread)?;
-            Ok(ClaimedStores { stores: self, skipped, watch })
+            Ok(ClaimedStores { stores: self, skipped, yielded, watch })
         };
         worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
     }

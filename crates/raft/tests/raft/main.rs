@@ -16,6 +16,7 @@ mod levels;
 mod members;
 mod moves;
 mod network;
+mod other_clusters;
 mod reads;
 mod recover;
 mod regions;

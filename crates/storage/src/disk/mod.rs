@@ -232,7 +232,8 @@ impl fmt::Debug for Lock {
 pub fn check_room(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
     match disk.free(dir) {
         Ok(free) if free < bytes => {
-            let words = format!("it takes {} MiB, {} MiB are free", bytes >> 20, free >> 20);
+            let words =
+                format!("it takes {} MiB, {} MiB are free", bytes.div_ceil(1 << 20), free >> 20);
             Err(io::Error::new(io::ErrorKind::StorageFull, words))
         }
         // If the free space is unknown, there may be enough.

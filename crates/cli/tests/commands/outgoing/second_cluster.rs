@@ -30,15 +30,10 @@ async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() 
         json("token create --subject ann --client web", &both).await;
     }
     assert_eq!(json("token count --subject ann", &older.address).await.0["families"], 4);
-
-    older.kill().await;
-    // That is longer than a restored cluster remembers an older one.
-    let refused = errors(&jeton("tenant list --timeout 20s", &younger.address).await);
-    assert!(refused.contains("an older cluster"), "{refused}");
 }
 
 #[tokio::test]
-async fn a_cluster_with_logins_refuses_all_calls_only_while_an_older_one_has_logins_too() {
+async fn a_cluster_with_logins_refuses_all_calls_once_an_older_one_has_logins_too() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let stray = Node::start(dirs[0].path(), "", "").await;
     let real = Node::start(dirs[1].path(), "", "").await;
@@ -50,11 +45,21 @@ async fn a_cluster_with_logins_refuses_all_calls_only_while_an_older_one_has_log
     let flags = format!("--bootstrap-expect 0 --join {}", stray.peer);
     let real = Node::start(dirs[1].path(), &flags, "").await;
     real.reports(&["older_cluster"]).await;
-    // Until it has replayed its log, it knows of no logins.
-    until("it serves", async || real.send(GET).await.starts_with("$-1")).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
     json("token create --subject bob --client web", &stray.address).await;
     until("it yields", async || real.send(GET).await.starts_with("-CLUSTERDOWN")).await;
+    let file = dirs[1].path().join("data/YIELDED");
+    until("it has stored that", async || file.exists()).await;
+
     stray.kill().await;
-    until("it serves", async || real.send(GET).await.starts_with("$-1")).await;
+    real.kill().await;
+    let real = Node::start(dirs[1].path(), "", "").await;
+    let report = real.reports(&["older_cluster"]).await;
+    assert!(real.send(GET).await.starts_with("-CLUSTERDOWN"));
+    let older = std::fs::read_to_string(&file).unwrap();
+    assert!(report.to_string().contains(older.trim()), "{report}");
+
+    real.kill().await;
+    let real = Node::start(dirs[1].path(), "", &format!("JETON_OTHER_CLUSTERS={older}")).await;
+    assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
 }
