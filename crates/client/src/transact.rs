@@ -2,15 +2,14 @@
 //!
 //! ```no_run
 //! # use std::time::Duration;
-//! # use jeton_client::{Consumption, Error, NewFamily, NewRecord, Step, Tenant, When, digest};
+//! # use jeton_client::{Consumption, Error, NewFamily, NewRecord, Step, Tenant, digest};
 //! # async fn run(tenant: &Tenant, code: &str) -> Result<(), Error> {
 //! let consent = NewRecord::new("consent", digest("alice/web")).value("openid email");
+//! let code = Consumption::new("code", digest(code)).precondition("client", "web");
 //! let done = tenant
 //!     .transact()
-//!     .when(When::record_absent("consent", digest("alice/web")))
-//!     .then(Step::consume(Consumption::new("code", digest(code)).precondition("client", "web")))
-//!     .then(Step::create_family(NewFamily::new("alice", "web")))
-//!     .then(Step::put_record(consent.create_only()))
+//!     .then(Step::create_family(NewFamily::new("alice", "web").code(code.revoke_on_replay())))
+//!     .then(Step::put_record(consent))
 //!     .send(Duration::from_secs(5))
 //!     .await?;
 //! match done.outcome {
