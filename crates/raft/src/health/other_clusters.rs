@@ -17,7 +17,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use jeton_core::ids::ClusterId;
 use jeton_core::read;
 use tokio::time::sleep;
@@ -31,6 +31,8 @@ use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the addresses are probed.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// How often the reports of other members are looked at.
+const LISTEN_EVERY: Duration = Duration::from_millis(200);
 /// An older cluster counts until it was missed this many times: one probe may be lost.
 const MISSED_MAX: u32 = 3;
 /// Timeout of a probe.
@@ -40,10 +42,14 @@ impl HealthMonitor {
     /// Looks for other clusters as long as the node runs.
     pub(crate) async fn run_cluster_search(&self) {
         let calls = self.introductions.new_client();
+        join(self.search(&calls), self.listen(&calls)).await;
+    }
+
+    async fn search(&self, calls: &JoinClient) {
         let older = |all: &[Trouble]| all.iter().any(|it| it.kind == TroubleKind::OlderCluster);
         let mut missed = 0;
         loop {
-            let met = self.probe_join_addresses(&calls).await;
+            let met = self.probe_join_addresses(calls).await;
             missed = if older(&met) { 0 } else { missed + 1 };
             {
                 let mut known = self.other_clusters.lock();
@@ -51,16 +57,36 @@ impl HealthMonitor {
                     *known = met;
                 }
             }
-            // Another member may have found one.
-            let mut found = self.troubles(&self.replica.leadership());
-            found.retain(|(_, it)| it.kind == TroubleKind::OlderCluster);
-            self.writes.refuse_logins(found.first().map(|(_, it)| it.what.as_str().into()));
-            if !found.is_empty() && self.replica.yielded().to().is_none() {
-                self.yield_with_members(&calls).await;
-            }
-            self.replica.yielded().store().await;
+            self.refuse_for(&self.older_clusters(), calls).await;
             sleep(CHECK_EVERY).await;
         }
+    }
+
+    /// Acts on what another member has found, without waiting for this node's next search.
+    async fn listen(&self, calls: &JoinClient) {
+        let mut heard = Vec::new();
+        loop {
+            sleep(LISTEN_EVERY).await;
+            let found = self.older_clusters();
+            if found != heard {
+                self.refuse_for(&found, calls).await;
+                heard = found;
+            }
+        }
+    }
+
+    /// What this node and the other members report of older clusters.
+    fn older_clusters(&self) -> Vec<Trouble> {
+        let all = self.troubles(&self.replica.leadership()).into_iter().map(|(_, it)| it);
+        all.filter(|it| it.kind == TroubleKind::OlderCluster).collect()
+    }
+
+    async fn refuse_for(&self, found: &[Trouble], calls: &JoinClient) {
+        self.writes.refuse_logins(found.first().map(|it| it.what.as_str().into()));
+        if !found.is_empty() && self.replica.yielded().to().is_none() {
+            self.yield_with_members(calls).await;
+        }
+        self.replica.yielded().store().await;
     }
 
     /// Yields if another member has, so that the cluster doesn't depend on that member's memory.
