@@ -14,7 +14,7 @@
 
 import { createHmac } from "node:crypto";
 
-import { isText, usable } from "./arguments.js";
+import { entriesOf, isMissing, isText, usable } from "./arguments.js";
 import { now, within } from "./clock.js";
 import { finishFirst } from "./exit-guard.js";
 import { invalid, JetonError, malformed } from "./error.js";
@@ -297,12 +297,15 @@ export class Vault {
     const key = this.#key(name);
     const { signal } = options;
     const until = this.#tenantScope.deadlineOf(options, "vault.put");
+    this.#tenantScope.narrowing(usable(options.roots ?? {}, "roots"));
+    const named = entriesOf(options.roots ?? {}).filter(([, root]) => !isMissing(root));
+    const roots = options.roots && Object.fromEntries(named);
     const leftMs = until - now();
     const waitMs = leftMs * WAIT_PART;
     const timeoutMs = Math.max(1, leftMs - waitMs);
     const lease = await this.#acquire(key, { signal, waitMs, timeoutMs });
     try {
-      const entry = { ...complete(tokens), fence: lease.fence, roots: options.roots };
+      const entry = { ...complete(tokens), fence: lease.fence, roots };
       const left = { signal, timeoutMs: Math.max(1, until - now()) };
       await this.#replace(name, step.putRecord(this.#record(key, entry, undefined)), left);
       this.#remember(name, entry);

@@ -42,7 +42,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from functools import partial
 from time import monotonic, time
@@ -188,7 +188,7 @@ class Vault:
         self._set_up(tenant, *arguments, **named)
 
     def _set_up(self, tenant: Tenant, key: documents.Keys, margin: Seconds = MARGIN) -> None:
-        self._tenant = tenant.strict()
+        self._tenant, self._check_named = tenant.strict(), tenant._check_named
         first, *older = documents.secrets(key)
         self._older = [Vault(tenant, it, margin) for it in older]
         # One secret for each purpose.
@@ -226,7 +226,7 @@ class Vault:
         bad = refused.access_token if isinstance(refused, Grant) else refused
         if not isinstance(bad, str | None):
             raise invalid("refused", "must be a Grant, or its access token")
-        wanted = _Wanted(name, refresh, roots, bad, deadline)
+        wanted = _Wanted(name, refresh, self._named(roots), bad, deadline)
         key = "vault", self._tenant.name, self._opener, name, bad
         share = partial(self._tenant._core.state.sharing.share, key, partial(self._fly, wanted))
         kept = await self._read(name, deadline)
@@ -256,7 +256,7 @@ class Vault:
         made = grant if isinstance(grant, Grant) else Grant(grant)
         if not made.access_token:
             raise invalid("access_token", "is empty: give the token endpoint's answer")
-        seconds = self._tenant._seconds(timeout)
+        roots, seconds = self._named(roots), self._tenant._seconds(timeout)
         deadline = monotonic() + seconds
         # The rest is for the way there and back, and for the record.
         wait, rest = seconds * 0.7, seconds * 0.3
@@ -313,6 +313,13 @@ class Vault:
 
     def _digest(self, name: str) -> bytes:
         return self._pepper.digest(name)
+
+    def _named(self, roots: Roots | None) -> Roots | None:
+        """Leaves out the roots that are `None`, unless the caller's tenant is strict."""
+        if not isinstance(roots, Roots):
+            return roots
+        self._check_named(given := asdict(roots))
+        return Roots(**{name: root for name, root in given.items() if root is not None})
 
     def _lock(self, name: str) -> str:
         return f"{_KIND}/{self._digest(name).hex()}"
