@@ -40,7 +40,7 @@ def current(request: Request) -> Browser:
     if secret is None:
         return Browser(secrets.token_urlsafe(), None)
     session = tenant.get_session(_session(secret))
-    if not session or session.dead is not None:
+    if not session or not session.is_active:
         return Browser(secret, None)
     return Browser(secret, USERS.get(session.subject))
 

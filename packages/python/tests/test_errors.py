@@ -144,6 +144,28 @@ def test_a_strict_tenant_rejects_options_of_steps(nodes: Cluster) -> None:
         assert acme.transact(acme.step.put_record("rooted", "c", request_id=bytes(16)))
 
 
+@pytest.mark.always
+@pytest.mark.xdist_group("nodes")
+def test_a_program_that_takes_dead_for_a_flag_is_warned(nodes: Cluster) -> None:
+    with Client(nodes.endpoints, timeout=60) as client:
+        acme: Any = client.tenant("acme")
+        acme.create_session("flagged", "flora")
+        login = acme.create_family("flora", "web", session="flagged")
+
+        def both() -> list[Any]:
+            return [acme.get_session("flagged"), acme.get_family(login.family)]
+
+        assert all(it.is_active for it in both())
+        acme.suspend(subject="flora")
+        assert not any(it.is_active for it in both())
+        acme.resume(subject="flora")
+        acme.end_session("flagged")
+        for ended in both():
+            assert not ended.is_active
+            with pytest.warns(UserWarning, match="is_active"):
+                assert not ended.dead
+
+
 def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:
     refusal = jeton.Refusal(jeton.RefusalCode.NOT_FOUND, "there is no such tenant")
     with pytest.raises(AttributeError, match=r"no token, .*: there is no such tenant"):

@@ -14,9 +14,10 @@ if issued := await acme.refresh(token, "web"):
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar
 
@@ -165,8 +166,12 @@ class Refusal:
     """With `HELD`: the lock's holder."""
     remaining: float = 0.0
     """With `HELD`: seconds until that ends, if it isn't renewed."""
+    _is_dead: bool = field(default=False, compare=False, repr=False)
 
     def __bool__(self) -> Literal[False]:
+        # It stays false, since a program may return `dead` as its own refusal.
+        if self._is_dead:
+            warnings.warn("`dead` is false like every refusal: use `is_active`", stacklevel=2)
         return False
 
     # Type checkers already know that an answer may be a refusal.
@@ -362,7 +367,7 @@ class Family:
     parent: bytes
     """The family that its token was exchanged for. Empty: none."""
     dead: Refusal | None
-    """Why it was revoked or has ended. None while it is active."""
+    """Why it was revoked or has ended, or None. Both are false, so test `is_active`."""
     read: ReadMark
 
     @classmethod
@@ -393,9 +398,14 @@ class Family:
             grace_until_used=it.grace_until_used,
             grant=it.grant,
             parent=it.parent_family_id,
-            dead=None if it.dead is None else Refusal.of(it.dead),
+            dead=None if it.dead is None else replace(Refusal.of(it.dead), _is_dead=True),
             read=read,
         )
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has neither ended nor been suspended."""
+        return self.dead is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -661,7 +671,7 @@ class Session:
     proof: Proof | None
     """How the user has signed in. None: nothing is known."""
     dead: Refusal | None
-    """Why it was revoked or has ended. None while it is active."""
+    """Why it was revoked or has ended, or None. Both are false, so test `is_active`."""
     read: ReadMark
 
     @classmethod
@@ -682,9 +692,14 @@ class Session:
             expires_at=instant(it.expires_at_unix_ms),
             idle_expires_at=instant(it.idle_expires_at_unix_ms),
             proof=None if it.proof is None else Proof.of(it.proof),
-            dead=None if it.dead is None else Refusal.of(it.dead),
+            dead=None if it.dead is None else replace(Refusal.of(it.dead), _is_dead=True),
             read=read,
         )
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has neither ended nor been suspended."""
+        return self.dead is None
 
 
 @dataclass(frozen=True, slots=True)
