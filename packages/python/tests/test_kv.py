@@ -153,6 +153,24 @@ def test_a_value_that_moves_is_deleted(nodes: Cluster) -> None:
     run_story(nodes, story)
 
 
+def test_a_value_that_moves_back_and_forth_is_found(nodes: Cluster) -> None:
+    async def story(replicas: list[JetonStore]) -> None:
+        tenant = replicas[0]._tenant
+        old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+        stores = [JetonStore(tenant, keys, application=old) for keys in ([old, new], [new, old])]
+        await stores[0].put("k", {"n": 1})
+
+        async def use(store: JetonStore) -> None:
+            for _ in range(100):
+                assert await store.get("k") == {"n": 1}
+                await store.put("k", {"n": 1})
+
+        await asyncio.gather(*map(use, stores * 3))
+        assert await stores[1].get("other") is None
+
+    run_story(nodes, story)
+
+
 def test_a_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
     tenant = jeton.OpaqueToken().expose()[:16].lower().strip("-_")
     nodes.expect("tenant", "create", f"kv-{tenant}")

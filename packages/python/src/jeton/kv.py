@@ -126,8 +126,7 @@ class JetonStore(AsyncKeyValue):
         await self._check()
         places = list(zip(self._digests(collection, key), self._openers, strict=True))
         reads.pop(places[0][0], None)
-        # Meanwhile it may be stored again, with the first key: so that is tried again at the end.
-        for place, opener in places if len(places) == 1 else [*places, places[0]]:
+        for place, opener in places:
             record = documents.found(await self._tenant.get_record(_KIND, place))
             if record is None:
                 continue
@@ -146,6 +145,12 @@ class JetonStore(AsyncKeyValue):
                 )
                 await self._put(collection, key, sealed, None, when, expires_at=record.expires_at)
             return value, left
+        if len(places) > 1:
+            # It may have moved meanwhile. A transaction sees all places at once, but needs a step.
+            when = [When.record_absent(_KIND, place) for place, _ in places]
+            nothing = self._tenant.step.delete_record(_KIND, "no record has this key")
+            if not await self._together(nothing, when=when):
+                return await self._get(collection, key, reads)
         return None, None
 
     async def put(

@@ -23,7 +23,7 @@ export type { Secrets } from "../storage/secrets.js";
 export interface SessionsOptions {
   /**
    * Tokens are digested and sessions sealed with it: 16 random bytes or more, or a text that has as much in it. The
-   * same for all servers. The cluster never sees it. To replace it, give the new one and the old one, in this order.
+   * same for all servers. The cluster never sees it. To replace it, follow docs/develop/storage-secrets.md.
    */
   readonly secret: Secrets | undefined;
   /**

@@ -17,8 +17,8 @@ export type { JetonStorage, PreviousStorage } from "./storage.js";
 export interface StorageOptions {
   /**
    * The secret that digests keys and seals values: at least 16 random bytes, or a text as random. The same for all
-   * servers. The cluster never sees it, and without it the stored data is unreadable. To replace it, give the new
-   * one and the old one, in this order.
+   * servers. The cluster never sees it, and without it the stored data is unreadable. To replace it, follow
+   * docs/develop/storage-secrets.md.
    */
   readonly secret: Secrets | undefined;
   /** Of the records that it keeps. Default `"better-auth"`. */

@@ -22,7 +22,7 @@ export interface AdapterOptions {
   /**
    * The secret that seals stored data: at least 16 random bytes, or a text as random, as `openssl rand -base64 32`
    * prints it. The same for all providers of an issuer. The cluster never sees it, and without it the stored data
-   * is unreadable. To replace it, give the new one and the old one, in this order.
+   * is unreadable. To replace it, follow docs/develop/storage-secrets.md.
    */
   readonly secret: Secrets | undefined;
   /** What the kinds of the records begin with, where several issuers share a tenant. Default `"oidc:"`. */

@@ -54,7 +54,7 @@ export class SealedRecords {
 
   /** What is stored under a key. */
   async get(key: string): Promise<Found | Refused> {
-    return await this.#look(key, async (pepper) => {
+    return await this.#everywhere(key, async (pepper) => {
       const place = pepper.digest(key);
       const reading = this.#tenant.records.get(this.kind, place);
       // The request leaves first. While the nodes work, the key of the value is derived.
@@ -64,7 +64,7 @@ export class SealedRecords {
         });
       });
       const [answer, open] = await Promise.all([reading, opening]);
-      return { ...answer, open };
+      return this.#found(answer, key, pepper, open);
     });
   }
 
@@ -75,9 +75,10 @@ export class SealedRecords {
 
   /** What was stored last under another key. */
   async newest(other: string): Promise<Found | Refused> {
-    return await this.#look(other, async (pepper) => {
-      return await this.#tenant.records.newest(this.kind, pepper.digest(other));
-    });
+    const { records } = this.#tenant;
+    const ask = async (pepper: Pepper): Promise<Found | Refused> =>
+      this.#found(await records.newest(this.kind, pepper.digest(other)), other, pepper);
+    return await this.#everywhere(other, ask, true);
   }
 
   /** Stores a value; without one, that there is none. */
@@ -140,8 +141,7 @@ export class SealedRecords {
 
   /** Takes a value: one caller in the world gets it. */
   async consume(key: string): Promise<(Consumed & { record: RecordKey; text: string }) | Refused> {
-    await this.#secrets.check();
-    return await this.#everywhere(async (pepper) => {
+    return await this.#everywhere(key, async (pepper) => {
       const record = { kind: this.kind, key: pepper.digest(key) };
       const answer = await this.#tenant.records.consume({ ...record, keepValue: true });
       if (answer.outcome === "refused") {
@@ -208,35 +208,46 @@ export class SealedRecords {
     return text.toString();
   }
 
-  async #look(
-    key: string,
-    read: (pepper: Pepper) => Promise<RecordRead & { open?: OpenValue }>,
-  ): Promise<Found | Refused> {
-    await this.#secrets.check();
-    return await this.#everywhere(async (pepper) => {
-      const answer = await read(pepper);
-      if (answer.outcome === "refused") {
-        return answer;
-      }
-      const { record, open = this.#opening(record.key, key, pepper) } = answer;
-      const text = record.value.length === 0 ? undefined : this.#textOf(record.value, open);
-      return { outcome: "found", text, record, pepper };
-    });
+  #found(answer: RecordRead, key: string, pepper: Pepper, open?: OpenValue): Found | Refused {
+    if (answer.outcome === "refused") {
+      return answer;
+    }
+    const { record } = answer;
+    open ??= this.#opening(record.key, key, pepper);
+    const text = record.value.length === 0 ? undefined : this.#textOf(record.value, open);
+    return { outcome: "found", text, record, pepper };
   }
 
-  /** Asks with one secret after the other, until something is found. */
+  /** Asks with one secret after the other. Processes with different first secrets may move the record back and forth meanwhile. */
   async #everywhere<T extends { readonly outcome: string }>(
+    key: string,
     ask: (pepper: Pepper) => Promise<T | Refused>,
+    isIndex = false,
   ): Promise<T | Refused> {
-    const [first, ...older] = this.#secrets.peppers;
-    let answer = await ask(first);
-    // The record may move to the first secret meanwhile: so that is tried again at the end.
-    for (const pepper of older.length === 0 ? [] : [...older, first]) {
-      if (answer.outcome !== "refused" || (answer as Refused).refusal.code !== "NOT_FOUND") {
-        break;
+    await this.#secrets.check();
+    const { peppers } = this.#secrets;
+    for (;;) {
+      let answer = await ask(peppers[0]);
+      for (const pepper of peppers.slice(1)) {
+        answer = isMiss(answer) ? await ask(pepper) : answer;
       }
-      answer = await ask(pepper);
+      if (!isMiss(answer) || peppers.length === 1) {
+        return answer;
+      }
+      if (isIndex) {
+        // No condition tests an index key, but reads that leave together are answered together.
+        return (await Promise.all(peppers.map(ask))).find((it) => !isMiss(it)) ?? answer;
+      }
+      // A transaction sees all places at once. It needs a step, and no record has this key.
+      const when = peppers.map((pepper) => holds.recordAbsent(this.kind, pepper.digest(key)));
+      const steps = [step.deleteRecord(this.kind, "nothing")];
+      if (accepted(await this.#tenant.transact({ when, steps })).outcome !== "otherwise") {
+        return answer;
+      }
     }
-    return answer;
   }
+}
+
+function isMiss(answer: { readonly outcome: string }): boolean {
+  return answer.outcome === "refused" && (answer as Refused).refusal.code === "NOT_FOUND";
 }

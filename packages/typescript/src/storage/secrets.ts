@@ -67,7 +67,7 @@ export class StorageSecrets {
       if (known !== undefined && !opens(known.value, openers)) {
         const message =
           `the data of ${kind} was stored with another secret: give all processes the same one. ` +
-          "To replace it, give both, the new one first";
+          "To replace it, give [old, new] everywhere, and then [new, old]";
         throw new JetonError("SEAL_UNREADABLE", message);
       }
       // The first process of all, or the first one with a new secret.

@@ -22,6 +22,8 @@ import { jetonSessions } from "../../src/auth-js/index.js";
 import { jetonStorage } from "../../src/better-auth/index.js";
 import { JetonStore } from "../../src/express-session/index.js";
 import type { Tenant } from "../../src/index.js";
+import { SealedRecords } from "../../src/storage/sealed-records.js";
+import { StorageSecrets } from "../../src/storage/secrets.js";
 import { Cluster } from "../support/nodes.js";
 import { rounds } from "../support/rounds.js";
 
@@ -362,4 +364,20 @@ test("what is used outlasts the secret that it was stored with", async () => {
     await storages[1]?.get("active-sessions-alice"),
   );
   assert.match((await storages[2]?.get("active-sessions-alice")) ?? "", /one.*two/u);
+});
+
+test("a value is found while it moves back and forth between two secrets", async () => {
+  const fresh = randomBytes(32);
+  const at = (node: number, secrets: (string | Buffer)[]): SealedRecords =>
+    new SealedRecords(tenant(node), "moving", new StorageSecrets(tenant(node), "moving", secrets));
+  const [one, other] = [at(0, [SECRET, fresh]), at(1, [fresh, SECRET])];
+  await one.put("id", "alice");
+  const use = async (records: SealedRecords): Promise<void> => {
+    for (let round = 0; round < 50; round++) {
+      assert.equal((await records.find("id"))?.text, "alice");
+      await records.put("id", "alice");
+    }
+  };
+  await Promise.all([one, other, one, other, one, other].map(use));
+  assert.equal(await other.find("another id"), undefined);
 });

@@ -77,7 +77,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
 
   private static final String WRONG_SECRET =
       "the authorizations were stored with another secret: give all instances the same one. "
-          + "To replace it, give both, the new one first";
+          + "To replace it, give [old, new] everywhere, and then [new, old]";
 
   private final Tenant tenant;
   private final RegisteredClientRepository clients;
