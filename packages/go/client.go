@@ -81,8 +81,9 @@ type requestID struct {
 }
 
 // WithRequestID names the change that the next call makes. Without it, each call gets a random id. Repeat a call with the id
-// of its [Error], and it takes effect only once, whatever became of the first one. Once the cluster has answered that change,
-// other changes with this context get random ids. It doesn't help with [Tenant.CreateFamily], which generates another token
+// of its [Error], and it takes effect only once, whatever became of the first one. Do so within 10 minutes, and for a refresh
+// within the grace period. Once the cluster has answered that change, other changes with this context get random ids.
+// It doesn't help with [Tenant.CreateFamily], which generates another token
 // each time: call that again without an id. The zero id counts as none.
 func WithRequestID(ctx context.Context, id [16]byte) context.Context {
 	return context.WithValue(ctx, requestIDKey{}, &requestID{id: id})

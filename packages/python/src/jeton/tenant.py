@@ -42,8 +42,8 @@ TIMEOUT_MAX = 600.0
 class Tenant(Families, Sessions, Records, Revocations, LockStates):
     """The operations of one tenant.
 
-    Each takes a `timeout` in seconds, all retries included; without one the client's. What changes
-    something takes a `request_id`, too: 16 random bytes that name it, so that a repetition changes
+    Each takes a `timeout` in seconds, all retries included; without one the client's. Most
+    writes take a `request_id`, too: 16 random bytes that name it, so that a repetition changes
     nothing twice. The client does that by itself; an error whose outcome is unknown contains the
     name.
     """

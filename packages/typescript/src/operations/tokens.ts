@@ -84,7 +84,7 @@ export class Tokens {
     }
     const { client, binding: keys, device, ip, adopt = false }: OpaqueRefreshContext = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip, adopt];
-    const until = this.#scope.deadlineOf(options, "rotate");
+    const [firstAt, until] = [now(), this.#scope.deadlineOf(options, "rotate")];
     const { answer, first } = await this.#sharing.ask(
       JSON.stringify(key),
       until,
@@ -92,7 +92,7 @@ export class Tokens {
       async (deadline, signal) => await this.#scope.change(step, { signal }, { deadline }),
     );
     const alone = async (): Promise<Refreshed> =>
-      await this.#scope.change(step, { signal: options.signal }, { deadline: () => until });
+      await this.#scope.change(step, options, { deadline: () => until, firstAt });
     if (!first && answer.outcome === "refused" && answer.refusal.code === "REVOKED") {
       // It may be from a suspension that ended before this call.
       return await alone();

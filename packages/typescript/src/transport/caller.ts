@@ -24,6 +24,8 @@ export interface Way extends CallOptions {
   readonly paceMs?: number | undefined;
   /** When it has to be over, where others may put that off. Default: by `timeoutMs`. */
   readonly deadline?: (() => number) | undefined;
+  /** When the call began, from which its age counts. Default: now. */
+  readonly firstAt?: number;
   /** Prepares the request for an attempt. */
   readonly prepare?: (() => void) | undefined;
 }
@@ -84,11 +86,10 @@ export class Caller {
     way: Way,
     attempt: (node: Node, times: Attempt) => Promise<Outcome<T>>,
   ): Promise<T> {
-    const { signal } = way;
+    const { signal, firstAt = now() } = way;
     unlimited(signal);
     const fixed = way.deadline === undefined ? this.deadlineOf(way) : 0;
     const deadline = way.deadline ?? ((): number => fixed);
-    const firstAt = now();
     const retry = new Retry(way.repeat, way.paceMs ?? this.router.settings.attemptTimeoutMs);
     let leader: string | undefined;
     for (;;) {
