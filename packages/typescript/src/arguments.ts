@@ -59,6 +59,7 @@ const SHAPES = {
   criteria: names("subject client device session region ip attributes createdBefore grant"),
   suspension: names("subject client familyId"),
   claims: names("jti subject client device session familyId position issuedAt"),
+  tracked: names("jti subject client device session familyId position issuedAt expiresAt"),
   accessToken: names("jti client expiresAt"),
   transaction: names("when steps otherwise"),
   view: names("maxStalenessMs onStale probeEveryMs silenceMaxMs"),

@@ -75,7 +75,8 @@ export class AccessTokens {
     tokens: readonly AccessClaims[],
     options: ReadOptions = {},
   ): Promise<({ outcome: "checked"; answers: readonly Access[] } & ReadAt) | Refused> {
-    const request = { tokens: listed(tokens, "tokens").map(claimsOf) };
+    const given = listed(tokens, "tokens").map((it) => usable(it, "claims"));
+    const request = { tokens: given.map(claimsOf) };
     const { read, answers, refusal } = await this.#scope.read("checkAccess", request, options);
     const at = readAt(read);
     if (refusal !== undefined) {
@@ -93,13 +94,13 @@ export class AccessTokens {
    */
   async track(
     token: AccessClaims & {
-      /** Its `exp`. By default, and for a time before 2001: as late as the tenant allows. */
+      /** Its `exp`. Default: as late as the tenant allows. */
       readonly expiresAt?: Date | undefined;
     },
     options?: ChangeOptions,
   ): Promise<{ outcome: "tracked"; uri: string; idx: number; position: bigint } | Refused> {
-    const { expiresAt, ...claims } = { ...token };
-    const request = { claims: claimsOf(claims), expiresAtUnixMs: unixMs(expiresAt, "expiresAt") };
+    const { expiresAt } = usable(token, "tracked");
+    const request = { claims: claimsOf(token), expiresAtUnixMs: unixMs(expiresAt, "expiresAt") };
     const response = await this.#scope.send("trackAccessToken", request, options);
     return decided(response, (place, position) => ({ outcome: "tracked", ...place, position }));
   }
@@ -112,7 +113,7 @@ export class AccessTokens {
     token: {
       readonly jti: string;
       readonly client: string;
-      /** Its `exp`. Default: as late as the tenant allows. */
+      /** Its `exp`. By default, and for a time before 2001: as late as the tenant allows. */
       readonly expiresAt?: Date | undefined;
     },
     options?: ChangeOptions,
@@ -126,7 +127,7 @@ export class AccessTokens {
 
 function claimsOf(claims: AccessClaims): WireClaims {
   return {
-    jti: usable(claims, "claims").jti ?? "",
+    jti: claims.jti ?? "",
     subject: claims.subject ?? "",
     client: claims.client ?? "",
     device: claims.device ?? "",

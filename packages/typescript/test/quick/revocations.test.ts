@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
+import { TrackAccessTokenResponse } from "../../src/generated/jeton/v1/access.js";
 import { RevokeWhereResponse } from "../../src/generated/jeton/v1/revocation.js";
 import { connect } from "../../src/index.js";
 import { FakeNode } from "../support/fake-node.js";
@@ -21,4 +22,29 @@ test("a revocation counts records and Redis keys", async (t) => {
     const numbers = { families: 1, sessions: 2, records: 3, redisKeys: 4 };
     assert.deepEqual(counted, { outcome: "counted", ...numbers, ...flags });
   }
+});
+
+test("a tracked token keeps the claims that are getters", async (t) => {
+  const value = TrackAccessTokenResponse.decode(new Uint8Array());
+  value.position = 7n;
+  value.outcome = { $case: "place", value: { uri: "https://list.example", idx: 1 } };
+  let subject: string | undefined;
+  const fake = await FakeNode.start(({ request }) => {
+    subject = request?.$case === "trackAccessToken" ? request.value.claims?.subject : undefined;
+    return { $case: "trackAccessToken", value };
+  });
+  const client = await connect({ endpoints: [fake.address] });
+  t.after(async () => {
+    client.close();
+    await fake.stop();
+  });
+  class Claims {
+    readonly client = "web";
+    readonly #user = "alice";
+    get subject(): string {
+      return this.#user;
+    }
+  }
+  await client.tenant("acme").access.track(new Claims());
+  assert.equal(subject, "alice");
 });
