@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import signal
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from threading import Timer
 from typing import Any
 from urllib.parse import parse_qs
 
@@ -136,6 +138,25 @@ def test_replicas_present_each_upstream_token_once(nodes: Cluster) -> None:
             refresh(web, client, token)
             assert all("alice" in it.result().text for it in calls)
     assert presented == ["r0", "r1", "r2"]
+
+
+def test_an_upstream_refresh_outlasts_its_lease(mortal_nodes: Cluster) -> None:
+    presented: list[str] = []
+
+    def rotating(path: str, body: bytes) -> bytes:
+        presented.extend(parse_qs(body.decode()).get("refresh_token", []))
+        for node in mortal_nodes.nodes if len(presented) == 1 else ():
+            node.signal(signal.SIGSTOP)
+            Timer(16, node.signal, [signal.SIGCONT]).start()
+        tokens = {"access_token": "upstream-alice", "refresh_token": f"r{len(presented)}"}
+        return json.dumps({**tokens, "token_type": "Bearer", "expires_in": 3600}).encode()
+
+    with answering(rotating) as other:
+        server = replica("http://127.0.0.1:1", ",".join(mortal_nodes.endpoints), other)
+        with serving(server.http_app()) as here, httpx.Client(base_url=here, timeout=60) as web:
+            client = register(web)
+            refresh(web, client, refresh(web, client, log_in(web, client, "alice")))
+    assert presented == ["r0", "r1"]
 
 
 def test_a_storage_that_fails_logs_nobody_out(nodes: Cluster) -> None:

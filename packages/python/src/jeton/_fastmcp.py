@@ -16,11 +16,15 @@ from typing import Any
 
 from jeton._refreshes import TIMEOUT
 from jeton.errors import Error
+from jeton.locks import give_back
+from jeton.model import unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import digest
 
 _failures: ContextVar[list[Error]] = ContextVar("jeton.fastmcp")
 """The errors that FastMCP has caught during the check of this request."""
+patience: ContextVar[float | None] = ContextVar("jeton.patience", default=None)
+"""The timeout of the store's calls. During a refresh, giving up would lose the new token."""
 
 
 @contextmanager
@@ -40,8 +44,14 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
     @asynccontextmanager
     async def lock(token_id: str) -> AsyncIterator[None]:
         with noting_failures():
-            async with tenant.lock(f"fastmcp/{digest(token_id).hex()}", wait=TIMEOUT):
+            lease = unwrap(await tenant.acquire(f"fastmcp/{digest(token_id).hex()}", wait=TIMEOUT))
+            before = patience.set(max(60.0, tenant._seconds(None)))
+            try:
+                # Once the exchange has begun, it continues even if the lease is lost.
                 yield
+            finally:
+                patience.reset(before)
+                await give_back(lease)
 
     async def load_or_fail(token: str) -> Any:
         failures: list[Error] = []

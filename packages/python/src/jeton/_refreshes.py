@@ -80,7 +80,7 @@ class Presented:
         key = {"key": self.key} if self.key else {}
         asked = {} if self.asked is None else {"asked": self.asked}
         value = {"client": self.client, **key, **asked, "answer": dict(answer)}
-        return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+        return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=str).encode()
 
     def answer_in(self, result: bytes) -> Answer | None:
         """The answer that was kept. None: it was for another client, key, scope or resource."""

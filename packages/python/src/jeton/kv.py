@@ -41,7 +41,7 @@ from key_value.aio.protocols import AsyncKeyValue
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
-from jeton._fastmcp import noting_failures
+from jeton._fastmcp import noting_failures, patience
 from jeton.errors import SealError, invalid
 from jeton.model import Record, Refused, listed, unwrap
 from jeton.tenant import Tenant
@@ -127,8 +127,8 @@ class JetonStore(AsyncKeyValue):
         places = list(zip(self._digests(collection, key), self._openers, strict=True))
         reads.pop(places[0][0], None)
         for place, opener in places:
-            record = documents.found(await self._tenant.get_record(_KIND, place))
-            if record is None:
+            read = await self._tenant.get_record(_KIND, place, timeout=patience.get())
+            if (record := documents.found(read)) is None:
                 continue
             reads[places[0][0]] = record.read.position
             if len(reads) > _READS_MAX:
@@ -147,9 +147,9 @@ class JetonStore(AsyncKeyValue):
             return value, left
         if len(places) > 1:
             # It may have moved meanwhile. A transaction sees all places at once, but needs a step.
-            when = [When.record_absent(_KIND, place) for place, _ in places]
+            absent = [When.record_absent(_KIND, place) for place, _ in places]
             nothing = self._tenant.step.delete_record(_KIND, "no record has this key")
-            if not await self._together(nothing, when=when):
+            if not await self._together(nothing, when=absent):
                 return await self._get(collection, key, reads)
         return None, None
 
@@ -224,6 +224,7 @@ class JetonStore(AsyncKeyValue):
             lifetime=lifetime,
             expires_at=expires_at,
             authenticated_at=reads.get(place) if reads else None,
+            timeout=None if older else patience.get(),
         )
         if not older:
             unwrap(await put)
@@ -232,7 +233,7 @@ class JetonStore(AsyncKeyValue):
         await self._together(put, *removals, when=when)
 
     async def _together(self, *steps: Step, when: Sequence[When] = ()) -> tuple[Any, ...]:
-        done = await self._tenant.transact(*steps, when=when)
+        done = await self._tenant.transact(*steps, when=when, timeout=patience.get())
         if isinstance(done, Stopped):
             raise Refused(done.answer)
         return unwrap(done).answers

@@ -52,6 +52,8 @@ export function guard(options: GuardOptions): GuardHook {
       if ("denied" in judged) {
         const { status, headers, body } = judged.denied;
         await reply.code(status).headers(headers).send(body);
+        // Before 5.12.9, Fastify runs the route if the caller leaves while an `onSend` hook waits.
+        void reply.hijack();
         return;
       }
       request.auth = judged.claims;

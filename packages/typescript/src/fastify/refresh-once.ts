@@ -28,10 +28,12 @@ export function refreshOnce(options: RefreshOptions<FastifyRequest>): RefreshHoo
     preHandler: async (request, reply) => {
       const turn = await turnOf(request, request.body);
       if ("status" in turn) {
-        return await reply.code(turn.status).header("cache-control", "no-store").send(turn.body);
+        await reply.code(turn.status).header("cache-control", "no-store").send(turn.body);
+        // As in the guard: the route must not run, even if the caller has left.
+        void reply.hijack();
+      } else {
+        waiting.set(request, turn.answered);
       }
-      waiting.set(request, turn.answered);
-      return undefined;
     },
     onSend: async (request, reply, payload) => {
       await waiting.get(request)?.(reply.statusCode, payload);

@@ -33,6 +33,8 @@ export const REFUSED = {
     "the refresh token was used by another client, or for another key, scope or resource",
 } as const;
 
+const UNCOMPRESSED = { "accept-encoding": "identity" };
+
 /** How long an endpoint may take: then another request may try. */
 const ANSWER_MS = 60_000;
 
@@ -48,6 +50,8 @@ export function turns<Request>(
       return {};
     }
     const presenter = await options.authenticate(request);
+    // A compressed response couldn't be stored.
+    Object.assign((request as { headers?: object }).headers ?? {}, UNCOMPRESSED);
     return presenter ? await turnOf({ ...presenter, refreshToken, form }, options) : {};
   };
 }

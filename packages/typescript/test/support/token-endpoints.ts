@@ -3,6 +3,7 @@
  * anything is kept in a process.
  */
 
+import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type RequestListener } from "node:http";
@@ -81,6 +82,7 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
         response.status(401).json(NOT_A_CLIENT);
         return;
       }
+      assert.equal(request.acceptsEncodings("gzip"), false);
       const { refresh_token: token = "" } = request.body as Record<string, string>;
       const tokens = await logins.exchange(token);
       response.status(tokens ? 200 : 400).json(tokens ?? ENDED);
@@ -135,6 +137,7 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
         context.body = NOT_A_CLIENT;
         return;
       }
+      assert.equal(context.acceptsEncodings("gzip"), false);
       const { body } = context.request as { body?: unknown };
       const tokens = await logins.exchange((body as Record<string, string>)["refresh_token"] ?? "");
       context.status = tokens ? 200 : 400;

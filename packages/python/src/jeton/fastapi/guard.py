@@ -290,7 +290,7 @@ class Guard(SecurityBase):
             found.check()
             # A refusal is not published: the next caller asks the issuer again.
             if tokens := dict(await self._refresh(old) or {}):
-                result = json.dumps(tokens).encode()
+                result = json.dumps(tokens, default=str).encode()
                 await flight.land(tenant, found, secret, result, GRACE, tenant._seconds(None))
             return tokens or None
         finally:
