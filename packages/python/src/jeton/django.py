@@ -21,7 +21,7 @@ from django.contrib.sessions.backends.base import CreateError, SessionBase, Upda
 from django.contrib.sessions.exceptions import SessionInterrupted
 
 from jeton._transport.blocking import run
-from jeton._web_sessions import Session, Sessions
+from jeton._web_sessions import Session, Sessions, named
 from jeton.model import Refused
 
 
@@ -76,7 +76,7 @@ class SessionStore(SessionBase):
         data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
         json = self.serializer()
         parts = {name: json.dumps(value).decode("latin-1") for name, value in data.items()}
-        user, age = str(data.get(SESSION_KEY) or ""), max(1, self.get_expiry_age())
+        user, age = named(data.get(SESSION_KEY)), max(1, self.get_expiry_age())
         if must_create:
             try:
                 self._read = run(self._sessions.create(parts, user, key, age))
