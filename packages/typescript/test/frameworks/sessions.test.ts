@@ -381,3 +381,27 @@ test("a value is found while it moves back and forth between two secrets", async
   await Promise.all([one, other, one, other, one, other].map(use));
   assert.equal(await other.find("another id"), undefined);
 });
+
+test(
+  "a lookup with two secrets ends, whatever became of the value",
+  { timeout: 120_000 },
+  async () => {
+    const acme = tenant(0);
+    const secrets = new StorageSecrets(acme, "gone", [randomBytes(32), SECRET]);
+    const records = new SealedRecords(acme, "gone", secrets);
+    const ends: Record<string, (id: string) => Promise<unknown>> = {
+      revoked: (subject) => acme.logOut(subject),
+      suspended: (subject) => acme.revocations.suspend({ subject }),
+      deleted: (id) => records.delete(id),
+      ended: (id) => records.end(id),
+      consumedAndDeleted: (id) => records.consume(id).then(() => records.delete(id)),
+    };
+    for (const [id, end] of Object.entries(ends)) {
+      const storing = { roots: { subject: id }, lifetimeMs: 600_000 };
+      assert.equal((await records.put(id, "a value", storing)).outcome, "put");
+      await end(id);
+      assert.equal((await records.find(id))?.text, undefined, id);
+      assert.equal((await records.consume(id)).outcome, "refused", id);
+    }
+  },
+);
