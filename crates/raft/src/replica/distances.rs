@@ -96,13 +96,13 @@ impl Distances {
         Window::of(self.of_calls(), least)
     }
 
-    /// Notes a round trip. Returns whether there are enough of them.
-    fn note(&self, node: NodeId, took: Duration) -> bool {
+    /// Notes a round trip. Returns the shortest, if there are enough of them.
+    fn note(&self, node: NodeId, took: Duration) -> Option<Duration> {
         let mut all = self.samples.lock();
         let samples = all.entry(node).or_default();
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_front(took);
-        samples.len() >= SAMPLES_MIN
+        shortest(samples)
     }
 
     /// Works out [`Self::of_calls`] from the members that answer.
@@ -148,8 +148,8 @@ impl Replica {
     async fn measure(&self, node: NodeId, member: &Member, until: Instant) -> Option<NodeId> {
         loop {
             let took = self.peers.round_trip(node, member, until).await?;
-            self.answer_times.measured(node, took);
-            if self.distances.note(node, took) {
+            if let Some(shortest) = self.distances.note(node, took) {
+                self.answer_times.measured(node, took, shortest);
                 return Some(node);
             }
         }
