@@ -251,7 +251,7 @@ settings! {
     join: Vec<String> = Vec::new();
 
     /// Ids of other clusters that may run at addresses in `join`. Default []. If a cluster finds an
-    /// older one there that is not listed here, it is not ready, and refuses logins.
+    /// older one there that is not listed here, it is not ready, and refuses logins or all calls.
     other_clusters: Vec<String> = Vec::new();
 
     /// The distance between the nodes: "local" for one region, "regions" for round trips of 40 to
