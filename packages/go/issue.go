@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
@@ -109,7 +110,9 @@ func createFamily(family NewFamily) step[IssuedToken] {
 		_, _ = rand.Read(family.ID[:])
 	}
 	namesOther := family.Code != nil && family.Code.Family != FamilyID{} && family.Code.Family != family.ID
-	return createFamilyWith(family, secret).rejectedIf(namesOther, &warnedOfCode, otherFamily)
+	return createFamilyWith(family, secret).
+		rejectedIf(namesOther, &warnedOfCode, otherFamily).
+		rejectedIf(!utf8.ValidString(string(family.Token)), &warnedOfBytes, Violation{"Token", noText})
 }
 
 func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedToken] {
@@ -221,7 +224,9 @@ func refresh(token Token, by Presenter) step[IssuedToken] {
 	_, _ = rand.Read(secret[:])
 	_, _ = rand.Read(nonce[:])
 	_, isNative := parseNative(token)
-	return refreshWith(token, by, secret, nonce).rejectedIf(isNative && by.Successor != "", &warnedOfSuccessor, nativeSuccessor)
+	return refreshWith(token, by, secret, nonce).
+		rejectedIf(isNative && by.Successor != "", &warnedOfSuccessor, nativeSuccessor).
+		rejectedIf(!utf8.ValidString(string(by.Successor)), &warnedOfBytes, Violation{"Successor", noText})
 }
 
 func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [seal.NonceSize]byte) step[IssuedToken] {

@@ -2,6 +2,7 @@ package jeton_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"strings"
@@ -244,6 +245,17 @@ func TestUnusableSteps(t *testing.T) {
 		by := jeton.Presenter{Client: "web", Successor: "a text with 128 random bits"}
 		if _, err := on.Refresh(ctx, login.Token, by); !errors.Is(err, want) {
 			t.Errorf("a successor for a native token: got %v, want %v", err, want)
+		}
+		opaque := family
+		opaque.Token = jeton.Token(rand.Text())
+		must[jeton.IssuedToken](t)(on.CreateFamily(ctx, opaque))
+		by.Successor = opaque.Token + "\xff"
+		if _, err := on.Refresh(ctx, opaque.Token, by); !errors.Is(err, want) {
+			t.Errorf("a successor that is no UTF-8: got %v, want %v", err, want)
+		}
+		opaque.Token += "\xfe"
+		if _, err := on.CreateFamily(ctx, opaque); !errors.Is(err, want) {
+			t.Errorf("a first token that is no UTF-8: got %v, want %v", err, want)
 		}
 		var tx jeton.Transaction
 		tx.Then.RevokeFamily(jeton.FamilyID{}, "")
