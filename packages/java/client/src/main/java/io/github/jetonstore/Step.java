@@ -43,16 +43,16 @@ public final class Step<T> {
           JsonObject request = family.identified().put("secretDigest", Hashes.firstHalf(secret));
           Function<JsonObject, RefreshToken> first =
               issued -> nativeToken(scope.tenant(), request.bytes("familyId"), 0, secret, issued);
-          return new Plan<>(request, response -> issued(response, "created", first));
+          return creation(scope, request, first);
         });
   }
 
   /** The same with a first token that your server has generated. */
   public static Step<IssuedToken<OpaqueToken>> issue(NewFamily family, OpaqueToken first) {
-    return simple(
-        "TokenService/CreateFamily",
-        family.identified().put("secretDigest", first.digest()).put("opaque", true),
-        response -> issued(response, "created", issued -> first));
+    JsonObject request =
+        family.identified().put("secretDigest", first.digest()).put("opaque", true);
+    return new Step<>(
+        "TokenService/CreateFamily", scope -> creation(scope, request.copy(), issued -> first));
   }
 
   /**
@@ -230,6 +230,15 @@ public final class Step<T> {
   private static <T> Step<T> simple(
       String method, JsonObject request, Function<JsonObject, T> value) {
     return new Step<>(method, scope -> new Plan<>(request.copy(), value));
+  }
+
+  private static <T> Plan<IssuedToken<T>> creation(
+      Scope scope, JsonObject request, Function<JsonObject, T> first) {
+    if (request.has("session") && request.text("session").isEmpty()) {
+      String problem = "session is empty: leave it out if the family shall outlast all sessions";
+      scope.throwIfStrict("session", new IllegalArgumentException(problem));
+    }
+    return new Plan<>(request, response -> issued(response, "created", first));
   }
 
   /** {@code next} makes a token from a successor's secret, and from what the cluster has issued. */
