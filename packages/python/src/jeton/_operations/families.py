@@ -56,6 +56,13 @@ Refreshed = Issued | Superseded | Refusal
 NO_TOKEN = Refusal(RefusalCode.NOT_FOUND, "there is no such token")
 
 
+class _Unbound(str):
+    """The empty text of a session that is left out. A plain empty text is a caller's mistake."""
+
+
+_UNBOUND = _Unbound()
+
+
 def parsed(token: Token | str) -> Token | None:
     """A token; `None`: this text can't be one, so there is none."""
     if isinstance(token, Token | None):
@@ -104,7 +111,7 @@ class Families(Asker):
         client: str,
         *,
         device: str = "",
-        session: str = "",
+        session: str = _UNBOUND,
         binding: Binding | None = None,
         ip: str = "",
         attributes: Mapping[str, str] | None = None,
@@ -130,6 +137,9 @@ class Families(Asker):
         `grant` is a name of yours: `revoke_where` ends all that belongs to it. `parent` is the
         family whose token was exchanged for this one, which ends with it at the latest.
         """
+        if not session and session is not _UNBOUND:
+            error = invalid("session", "is None or empty: leave it out if you don't mean it")
+            self._raise_if_strict(error, "the family outlasts all sessions")
         own = _opaque(token, "token") or sealing.draw(32)
         family = sealing.draw(16)
         request = m.CreateFamilyRequest(
