@@ -77,6 +77,8 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
         session["flash"] = "bye"
     elif action == "logout":
         session.clear()
+    elif action == "leave":
+        session.pop(user, None)
     return dict(session)
 
 
@@ -107,7 +109,8 @@ def django_answer(request: Any, action: str) -> JsonResponse:
     # As django.contrib.auth does it.
     if action == "login":
         session.cycle_key()
-    elif action == "logout":
+    elif action in ("logout", "leave"):
+        session.get(SESSION_KEY)
         session.flush()
         return JsonResponse({})
     return JsonResponse(act(session, SESSION_KEY, action, asked))
@@ -290,6 +293,19 @@ def test_logout_everywhere_ends_them(site: Site, nodes: Cluster) -> None:
     assert user(site.visit("/me", browser)) == name
     nodes.expect("revoke", "--tenant", "acme", "--subject", name)
     assert user(site.visit("/me", browser)) is None
+
+
+@pytest.mark.parametrize("action", ["logout", "leave", "me"])
+def test_only_a_logout_ends_a_suspended_session(site: Site, nodes: Cluster, action: str) -> None:
+    browser: dict[str, str] = {}
+    name = jeton.OpaqueToken().expose()
+    site.visit(f"/login?as={name}", browser)
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        acme = client.tenant("acme").strict()
+        jeton.unwrap(acme.suspend(subject=name))
+        assert user(site.visit(f"/{action}", dict(browser))) is None
+        jeton.unwrap(acme.resume(subject=name))
+    assert user(site.visit("/me", browser)) == (name if action == "me" else None)
 
 
 def test_a_cookie_of_flask_follows_its_settings(nodes: Cluster) -> None:

@@ -15,8 +15,9 @@ When another user logs in, the cookie changes: one that an attacker has planted 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, shortened
@@ -44,6 +45,31 @@ class Session:
     version: int
     parts: Parts = field(repr=False)
     user: str
+
+
+class Values(dict[str, Any]):
+    """What an application sees of a session. A suspension hides it, so this notes a logout."""
+
+    def __init__(
+        self, cookie: str | None, read: Session | None, user: str, loads: Callable[[str], Any]
+    ) -> None:
+        parts = {} if read is None else read.parts
+        super().__init__({name: loads(text) for name, text in parts.items()})
+        self.cookie = cookie
+        self.read = read
+        """The session as it was when the request began."""
+        self.is_logged_out = False
+        self._user = user
+
+    def clear(self) -> None:
+        """Removes all values, which logs the user out."""
+        self.is_logged_out = True
+        super().clear()
+
+    def pop(self, name: str, /, *default: Any) -> Any:
+        """Removes a value. Removing the user logs them out."""
+        self.is_logged_out |= name == self._user
+        return super().pop(name, *default)
 
 
 class Sessions:
@@ -119,14 +145,17 @@ class Sessions:
         return documents.found(await self._tenant.get_record(_REPLACED, id)) is not None
 
     async def keep(
-        self, session: Session | None, parts: Parts, user: str, *, renew: bool = False
+        self, values: Values, parts: Parts, user: str, *, renew: bool = False
     ) -> str | None:
         """Stores what a request changed, and returns its cookie.
 
         A text is the new one, an empty text deletes it, and None keeps it. With `renew` a changed
         session's cookie is returned, too.
         """
-        if session is None:
+        if (session := values.read) is None:
+            if values.cookie and (parts or values.is_logged_out):
+                # A suspension may hide the session that this browser leaves.
+                await self.end(values.cookie)
             return (await self.create(parts, user)).id if parts else None
         if not parts:
             return "" if await self.end(session.id) else None

@@ -33,13 +33,15 @@ class SessionStore(SessionBase):
         self._sessions = Sessions(settings.JETON_SESSIONS._it)
         self._read: Session | None = None
         """The session as it was when this request has read it."""
+        self._missed: str | None = None
+        """The key under which this request has found nothing. A suspension may hide its session."""
 
     def load(self) -> dict[str, Any]:
         """What a session holds."""
         key = self.session_key
         self._read = run(self._sessions.read(key)) if key else None
         if self._read is None:
-            self._session_key = None
+            self._missed, self._session_key = key, None
             return {}
         json = self.serializer()
         return {name: json.loads(it.encode("latin-1")) for name, it in self._read.parts.items()}
@@ -98,7 +100,7 @@ class SessionStore(SessionBase):
 
     def delete(self, session_key: str | None = None) -> None:
         """Ends a session."""
-        key = self.session_key if session_key is None else session_key
+        key = (self.session_key or self._missed) if session_key is None else session_key
         if key is not None:
             run(self._sessions.end(key))
 

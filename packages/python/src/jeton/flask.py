@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
-from typing import Any
 
 from flask import Flask, Request, Response
 from flask.json.tag import TaggedJSONSerializer
@@ -11,20 +10,14 @@ from flask.sessions import SessionInterface, SessionMixin
 
 from jeton._adapters import LIFETIME_MAX
 from jeton._transport.blocking import run
-from jeton._web_sessions import Session, Sessions, named
+from jeton._web_sessions import Sessions, Values, named
 from jeton.sync import Tenant
 
 _json = TaggedJSONSerializer()
 
 
-class _Data(dict[str, Any], SessionMixin):
+class _Data(Values, SessionMixin):
     """What `flask.session` is."""
-
-    def __init__(self, session: Session | None) -> None:
-        self.read = session
-        """As it was when the request began."""
-        parts = {} if session is None else session.parts
-        super().__init__({name: _json.loads(text) for name, text in parts.items()})
 
 
 class JetonSessions(SessionInterface):
@@ -54,7 +47,8 @@ class JetonSessions(SessionInterface):
     def open_session(self, app: Flask, request: Request) -> _Data:
         """The session of a request."""
         cookie = request.cookies.get(self.get_cookie_name(app))
-        return _Data(run(self._sessions(app).read(cookie)) if cookie else None)
+        read = run(self._sessions(app).read(cookie)) if cookie else None
+        return _Data(cookie, read, self._user, _json.loads)
 
     def save_session(self, app: Flask, session: SessionMixin, response: Response) -> None:
         """Keeps what a request has changed."""
@@ -64,7 +58,7 @@ class JetonSessions(SessionInterface):
         # A browser has to know when a session becomes permanent.
         name, before = "_permanent", {} if session.read is None else session.read.parts
         renew = parts.get(name) != before.get(name)
-        new = run(self._sessions(app).keep(session.read, parts, user, renew=renew))
+        new = run(self._sessions(app).keep(session, parts, user, renew=renew))
         if session.read is not None or parts:
             response.vary.add("Cookie")
         if new is None:

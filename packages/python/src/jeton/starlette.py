@@ -11,7 +11,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from jeton._adapters import LIFETIME_MAX
-from jeton._web_sessions import Sessions, named
+from jeton._web_sessions import Sessions, Values, named
 from jeton.model import Seconds
 from jeton.tenant import Tenant
 
@@ -64,14 +64,13 @@ class SessionMiddleware:
             return await self._app(scope, receive, send)
         cookie = HTTPConnection(scope).cookies.get(self._name)
         session = await self._sessions.read(cookie) if cookie else None
-        parts = {} if session is None else session.parts
-        scope["session"] = {name: json.loads(text) for name, text in parts.items()}
+        scope["session"] = values = Values(cookie, session, self._user, json.loads)
 
         async def sent(message: Message) -> None:
             if message["type"] == "http.response.start":
                 data = scope["session"]
                 parts = {name: json.dumps(value) for name, value in data.items()}
-                new = await self._sessions.keep(session, parts, named(data.get(self._user)))
+                new = await self._sessions.keep(values, parts, named(data.get(self._user)))
                 headers = MutableHeaders(scope=message)
                 if cookie or parts:
                     headers.add_vary_header("Cookie")
