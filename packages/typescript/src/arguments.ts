@@ -122,7 +122,7 @@ export function misplaced(options: object, call: string): string | undefined {
 
 /** Returns the criteria, filters or roots that are named, and whose value is empty in the given sense. */
 export function blank(given: object, isBlank: (value: unknown) => boolean, path = ""): Violation[] {
-  const problem = "is named without a value, and would stand for all users: leave it out";
+  const problem = "is named without a value: leave it out if you don't mean it";
   return Object.entries(given)
     .filter(([name, value]) => name !== "includeDead" && isBlank(value))
     .map(([name]) => ({ field: path + name, problem }));

@@ -51,6 +51,7 @@ export function issue(
       return {
         kind: "createFamily",
         request,
+        roots: sessionOf(family),
         answer: (response) =>
           created(response, (issued) => nativeToken(tenant, request.familyId, 0n, secret, issued)),
       };
@@ -69,9 +70,15 @@ export function issueOpaque(
     plan: (_, requestId) => ({
       kind: "createFamily",
       request: creation(family, draw(requestId), first.digest(), true),
+      roots: sessionOf(family),
       answer: (response) => created(response, () => first),
     }),
   };
+}
+
+/** A family whose session is named without a value would outlast the logout. */
+function sessionOf(family: NewFamily): object {
+  return "session" in family && !family.session ? { session: undefined } : {};
 }
 
 function created<T>(
