@@ -5,10 +5,14 @@
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID, type KeyObject } from "node:crypto";
+import { EventEmitter, once } from "node:events";
+import { finished } from "node:stream";
 import { after, before, test } from "node:test";
 
+import fastify from "fastify";
 import type { ClientMetadata } from "oidc-provider";
 
+import * as forFastify from "../../src/fastify/index.js";
 import type { Tenant } from "../../src/index.js";
 import { Cluster } from "../support/nodes.js";
 import { codeFrom, post, Providers, REDIRECT, type Answered } from "../support/providers.js";
@@ -226,4 +230,50 @@ test("a token that comes back after its grace ends the login", async () => {
     assert.equal(logins.isEnded, true);
   });
   await Promise.all(endpoints);
+});
+
+test("Fastify runs no route for a caller that leaves while a hook responds", async (t) => {
+  const [tenant = assert.fail("no tenants")] = tenants;
+  const guard = forFastify.guard({ tenant, keys: { keys: [] }, issuer: "i", audience: "api" });
+  const authenticate = (): forFastify.Presenter => ({ client: "web" });
+  const refresh = forFastify.refreshOnce({ tenant, graceMs: 600_000, authenticate });
+  const [app, events] = [fastify(), new EventEmitter()];
+  t.after(() => app.close());
+  let [runs, leaves] = [0, false];
+  app.addHook("onRequest", (_, reply, done) => {
+    // As in Fastify before 5.12.9: awaiting a reply also ends when its connection closes.
+    reply.then = (fulfilled) =>
+      void finished(reply.raw, () => void Promise.resolve().then(fulfilled));
+    done();
+  });
+  app.addHook("onSend", async (request) => {
+    if (leaves) {
+      request.socket.destroy();
+      await once(events, "never");
+    }
+  });
+  const route = (): object => ({ access_token: String(++runs) });
+  const observed =
+    (hook: forFastify.RefreshHooks["preHandler"]): typeof hook =>
+    async (request, reply) => {
+      await hook(request, reply);
+      // Fastify starts the route before the next turn of the event loop, or never.
+      setImmediate(() => events.emit("decided"));
+    };
+  app.post("/guarded", { preHandler: observed(guard) }, route);
+  app.post("/token", { ...refresh, preHandler: observed(refresh.preHandler) }, route);
+  const url = await app.listen({ host: "127.0.0.1", port: 0 });
+  const body = JSON.stringify({ grant_type: "refresh_token", refresh_token: randomUUID() });
+  const ask = async (path: string): Promise<number | "left"> => {
+    const headers = { "content-type": "application/json", connection: "close" };
+    const asked = fetch(url + path, { method: "POST", headers, body }).then(
+      ({ status }) => status,
+      () => "left" as const,
+    );
+    return (await Promise.all([asked, once(events, "decided")]))[0];
+  };
+  assert.deepEqual([await ask("/token"), runs], [200, 1]);
+  leaves = true;
+  assert.deepEqual([await ask("/token"), runs], ["left", 1], "a repeated refresh");
+  assert.deepEqual([await ask("/guarded"), runs], ["left", 1], "a request without a token");
 });
