@@ -42,7 +42,7 @@ from key_value.aio.protocols import AsyncKeyValue
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
 from jeton._fastmcp import noting_failures, patience
-from jeton.errors import SealError, invalid
+from jeton.errors import Overloaded, SealError, invalid
 from jeton.model import Record, Refused, listed, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import Pepper, Secret, digest
@@ -53,6 +53,8 @@ VALUE_BYTES_MAX = 256 * 1024
 """The largest value, sealed."""
 _READS_MAX = 1_000
 """How many of its latest reads a task remembers."""
+_LOOKUPS_MAX = 100
+"""How often a lookup begins again because its value has moved to another key."""
 _OTHER_KEY = "values that were stored with another key: give the same key everywhere, or [new, old]"
 _MAY_BE_WRONG = "a JetonStore's secret may be wrong: the tenant %r has %s, or name each application"
 
@@ -121,7 +123,7 @@ class JetonStore(AsyncKeyValue):
         return {} if task is None else self._reads.setdefault(task, {})
 
     async def _get(
-        self, collection: str | None, key: str, reads: dict[bytes, int]
+        self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
     ) -> tuple[dict[str, Any] | None, float | None]:
         await self._check()
         places = list(zip(self._digests(collection, key), self._openers, strict=True))
@@ -150,7 +152,9 @@ class JetonStore(AsyncKeyValue):
             absent = [When.record_absent(_KIND, place) for place, _ in places]
             nothing = self._tenant.step.delete_record(_KIND, "no record has this key")
             if not await self._together(nothing, when=absent):
-                return await self._get(collection, key, reads)
+                if lookups == _LOOKUPS_MAX:
+                    raise Overloaded("a value keeps moving: give all processes the same first key")
+                return await self._get(collection, key, reads, lookups + 1)
         return None, None
 
     async def put(

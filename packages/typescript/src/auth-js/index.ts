@@ -87,11 +87,14 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       return session;
     },
     getSessionAndUser: async (sessionToken) => {
-      const found = await sessions.find(sessionToken);
-      if (found === undefined) {
-        return (await users.getSessionAndUser?.(sessionToken)) ?? null;
+      let found = await sessions.find(sessionToken);
+      const old = found === undefined && (await users.getSessionAndUser?.(sessionToken));
+      if (old) {
+        return old;
       }
-      if (found.text === undefined) {
+      // Another request may have moved it between the two reads.
+      found ??= await sessions.find(sessionToken);
+      if (found?.text === undefined) {
         return null;
       }
       const session = dated(JSON.parse(found.text) as AdapterSession);

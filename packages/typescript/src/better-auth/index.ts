@@ -7,11 +7,13 @@
  */
 
 import type { Tenant } from "../tenant.js";
+import type { PreviousStorage } from "../storage/read-sessions.js";
 import { StorageSecrets, type Secrets } from "../storage/secrets.js";
-import { JetonStorage, type PreviousStorage } from "./storage.js";
+import { JetonStorage } from "./storage.js";
 
+export type { PreviousStorage } from "../storage/read-sessions.js";
 export type { Secrets } from "../storage/secrets.js";
-export type { JetonStorage, PreviousStorage } from "./storage.js";
+export type { JetonStorage } from "./storage.js";
 
 /** How things are stored. */
 export interface StorageOptions {
@@ -23,7 +25,7 @@ export interface StorageOptions {
   readonly secret: Secrets | undefined;
   /** Of the records that it keeps. Default `"better-auth"`. */
   readonly kind?: string | undefined;
-  /** The storage that the servers had before: what isn't here yet is read there. */
+  /** The storage that the servers had before: what isn't here yet is read there, and moves when it is written. */
   readonly previous?: PreviousStorage | undefined;
 }
 

@@ -9,27 +9,14 @@
 import type { NewRecord } from "../operations/records.js";
 import { accepted, acceptedOr } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
-import { ReadSessions } from "../storage/read-sessions.js";
+import { ReadSessions, type PreviousStorage } from "../storage/read-sessions.js";
 import { SealedRecords, type Found } from "../storage/sealed-records.js";
 import { OVERTAKEN, type StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 import { beginReading, isSessionList, merged } from "./session-list.js";
 
-/** The storage that `better-auth` had before. */
-export interface PreviousStorage {
-  get(key: string): unknown;
-  delete(key: string): unknown;
-}
-
 /** How long a deletion is remembered: longer than any call takes. */
 const DELETED_MS = 2 * TIMEOUT_MS_MAX;
-
-/** What is there now. */
-interface Current {
-  readonly text: string | undefined;
-  /** Missing: nothing was stored here, at least not for long. */
-  readonly found: Found | undefined;
-}
 
 /** Increments that travel together. */
 interface Batch {
@@ -58,17 +45,14 @@ export class JetonStorage {
     previous: PreviousStorage | undefined,
   ) {
     this.#records = new SealedRecords(tenant, kind, secrets);
-    this.#sessions = new ReadSessions(this.#records);
+    this.#sessions = new ReadSessions(this.#records, previous);
     this.#previous = previous;
   }
 
   /** The value of a key; `null` if there is none. */
   readonly get = async (key: string): Promise<string | null> => {
     const reading = isSessionList(key) ? beginReading(key) : undefined;
-    const { text, found } = await this.#current(key);
-    if (found !== undefined && SESSION.test(key)) {
-      this.#sessions.note(key, found);
-    }
+    const { text } = await this.#sessions.read(key, SESSION.test(key));
     if (reading !== undefined) {
       reading.text = text;
     }
@@ -85,6 +69,7 @@ export class JetonStorage {
       await this.#sessions.save(key, value, living(ttl));
     } else {
       accepted(await this.#records.put(key, value, living(ttl)));
+      await this.#previous?.delete(key);
     }
   };
 
@@ -105,7 +90,7 @@ export class JetonStorage {
   /** The value of a key, which is removed: one caller in the world gets it, the others `null`. */
   readonly getAndDelete = async (key: string): Promise<string | null> => {
     for (;;) {
-      const current = await this.#current(key);
+      const current = await this.#sessions.read(key, false);
       if (current.text === undefined) {
         return null;
       }
@@ -162,19 +147,13 @@ export class JetonStorage {
   /** Changes the list of a user's sessions, even if other requests do so at the same time. */
   async #merge(key: string, value: string | undefined): Promise<void> {
     for (;;) {
-      const current = await this.#current(key);
+      const current = await this.#sessions.read(key, false);
       const list = merged(key, value, current.text);
       if (await this.#replace(key, list?.text, current.found, living(list?.ttl))) {
         await this.#previous?.delete(key);
         return;
       }
     }
-  }
-
-  async #current(key: string): Promise<Current> {
-    const found = await this.#records.find(key);
-    const text = found === undefined ? await this.#previous?.get(key) : found.text;
-    return { text: typeof text === "string" ? text : undefined, found };
   }
 
   /** Stores a value, or that there is none, if it has not changed since. */

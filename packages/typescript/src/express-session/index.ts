@@ -8,10 +8,12 @@
  * A session that was ended stays so: its id is used up, and a request that began before can't store it again.
  */
 
+import { promisify } from "node:util";
+
 import { Store, type SessionData } from "express-session";
 
 import { LIFETIME_MAX_MS } from "../settings.js";
-import { ReadSessions } from "../storage/read-sessions.js";
+import { ReadSessions, type PreviousStorage } from "../storage/read-sessions.js";
 import { SealedRecords, type Storing } from "../storage/sealed-records.js";
 import { StorageSecrets, type Secrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
@@ -29,7 +31,7 @@ export interface StoreOptions {
   readonly kind?: string | undefined;
   /** When an unused session ends, if its cookie has no `maxAge`. Default 1 day. */
   readonly idleMs?: number | undefined;
-  /** The store that the servers had before: sessions that aren't here yet are read there. */
+  /** The store that the servers had before: sessions that aren't here yet are read there, and then move. */
   readonly previous?: Pick<Store, "get" | "destroy"> | undefined;
 }
 
@@ -44,7 +46,7 @@ export class JetonStore extends Store {
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;
   readonly #idleMs: number;
-  readonly #previous: StoreOptions["previous"];
+  readonly #previous: PreviousStorage | undefined;
 
   /** @throws JetonError `INVALID_REQUEST` if there is no secret, or it is too short. */
   constructor(
@@ -53,28 +55,22 @@ export class JetonStore extends Store {
   ) {
     super();
     this.#records = new SealedRecords(tenant, kind, new StorageSecrets(tenant, kind, secret));
-    this.#sessions = new ReadSessions(this.#records);
+    this.#previous = previous && storageOf(previous);
+    this.#sessions = new ReadSessions(this.#records, this.#previous);
     this.#idleMs = idleMs;
-    this.#previous = previous;
   }
 
   /** The session with this id. */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- Fastify's sessions have a type of their own.
   override get(id: string, callback: (error: unknown, session?: any) => void): void {
     this.#find(id).then((session) => {
-      if (session === undefined && this.#previous !== undefined) {
-        this.#previous.get(id, callback);
-      } else {
-        callback(null, session ?? null);
-      }
+      callback(null, session);
     }, callback);
   }
 
   /** Stores a session, unless it was ended. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
-    this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)).then(() => {
-      callback(null);
-    }, callback);
+    report(this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)), callback);
   }
 
   /** Reading a session has already extended it, unless it is only in the store from before. */
@@ -84,31 +80,21 @@ export class JetonStore extends Store {
       return;
     }
     const storing = { ...this.#lifetimeOf(session), when: "absent" } as const;
-    this.#sessions.save(id, JSON.stringify(session), storing).then(() => {
-      callback(null);
-    }, callback);
+    report(this.#sessions.save(id, JSON.stringify(session), storing), callback);
   }
 
   /** Ends a session. */
   override destroy(id: string, callback: Callback = ignore): void {
-    this.#records.end(id).then(() => {
-      if (this.#previous === undefined) {
-        callback(null);
-      } else {
-        this.#previous.destroy(id, callback);
-      }
-    }, callback);
+    const ending = this.#records.end(id).then(() => this.#previous?.delete(id));
+    report(ending, callback);
   }
 
-  /** `null`: it was ended. */
-  async #find(id: string): Promise<SessionData | null | undefined> {
-    const found = await this.#records.find(id);
-    if (found?.text === undefined) {
-      return found && null;
+  async #find(id: string): Promise<SessionData | null> {
+    const { text, found } = await this.#sessions.read(id);
+    const session = JSON.parse(text ?? "null") as SessionData | null;
+    if (session !== null && found !== undefined) {
+      await this.#records.renew(id, found, this.#lifetimeOf(session));
     }
-    this.#sessions.note(id, found);
-    const session = JSON.parse(found.text) as SessionData;
-    await this.#records.renew(id, found, this.#lifetimeOf(session));
     return session;
   }
 
@@ -118,6 +104,21 @@ export class JetonStore extends Store {
     const wanted = typeof originalMaxAge === "number" ? originalMaxAge : this.#idleMs;
     return { idleMs: Math.min(Math.max(IDLE_MS_MIN, wanted), LIFETIME_MAX_MS) };
   }
+}
+
+/** Gives a store with callbacks the form that the other adapters' storages have. */
+function storageOf(store: Pick<Store, "get" | "destroy">): PreviousStorage {
+  const get = promisify(store.get.bind(store));
+  return {
+    get: async (id) => JSON.stringify((await get(id)) ?? undefined),
+    delete: promisify(store.destroy.bind(store)),
+  };
+}
+
+function report(work: Promise<unknown>, callback: Callback): void {
+  work.then(() => {
+    callback(null);
+  }, callback);
 }
 
 function ignore(): void {

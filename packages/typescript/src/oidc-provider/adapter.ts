@@ -67,6 +67,9 @@ const OUTLIVE = new Set(["Grant", "Interaction", "Session"]);
 /** Refusals that mean that a record doesn't exist, or has ended. */
 const GONE: readonly Refusal["code"][] = ["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"];
 
+/** Refusals of a move which mean that Jeton has the payload already, or has ended it. */
+const DECIDED: readonly Refusal["code"][] = ["ALREADY_EXISTS", "ALREADY", "REVOKED"];
+
 /** The adapter that the provider calls to store, find, consume and revoke the objects of one model. */
 export class JetonAdapter {
   readonly #tenant: Tenant;
@@ -135,16 +138,12 @@ export class JetonAdapter {
     }
     await requests.getStore()?.earlyWrites.get(model);
     const reading = SOURCES.has(model) ? grants.readAhead(id) : undefined;
-    const [found] = await Promise.all([this.#records.get(id), reading]);
+    const read = (): Promise<Found | Refused> => this.#records.get(id);
+    const [stored] = await Promise.all([read(), reading]);
     const exchange = model === "RefreshToken" ? exchangeOf(id) : undefined;
-    if (found.outcome === "refused") {
-      const moved = await this.#moved(found, (previous) => previous.find(id), id);
-      const isHere = moved !== undefined && moved["consumed"] === undefined;
-      return isHere && exchange !== undefined ? await this.find(id) : moved;
-    }
-    const payload = payloadOf(found);
-    if (payload === undefined) {
-      return undefined;
+    const { found, payload } = await this.#orMoved(stored, read, (it) => it.find(id), id);
+    if (found === undefined || payload === undefined) {
+      return payload;
     }
     const { accountId, loginTs } = payload;
     Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
@@ -216,8 +215,8 @@ export class JetonAdapter {
   }
 
   async #newest(other: string, ask: Ask): Promise<Payload | undefined> {
-    const found = await this.#records.newest(other);
-    return found.outcome === "found" ? payloadOf(found) : await this.#moved(found, ask);
+    const read = (): Promise<Found | Refused> => this.#records.newest(other);
+    return (await this.#orMoved(await read(), read, ask)).payload;
   }
 
   /** Stores the successor of a refresh token and consumes that, unless another request has done so. */
@@ -257,23 +256,45 @@ export class JetonAdapter {
     return acceptedOr(await this.#successors.get(id), ...GONE)?.text;
   }
 
-  /** What the previous storage has, if there is one: from then on it is stored here. */
-  async #moved(missing: Refused, ask: Ask, id?: string): Promise<Payload | undefined> {
-    acceptedOr(missing, ...GONE);
-    const payload = this.#previous && (await ask(this.#previous));
-    if (!payload || payload["consumed"] !== undefined) {
-      return payload ?? undefined;
+  /** What was read here, or else what the previous storage has. Unless that was consumed, it moves here. */
+  async #orMoved(
+    stored: Found | Refused,
+    read: () => Promise<Found | Refused>,
+    ask: Ask,
+    id?: string,
+  ): Promise<{ found?: Found | undefined; payload: Payload | undefined }> {
+    let found = acceptedOr(stored, ...GONE);
+    if (found === undefined && this.#previous !== undefined) {
+      const payload = await ask(this.#previous);
+      if (payload?.["consumed"] !== undefined) {
+        return { payload };
+      }
+      if (payload) {
+        await this.#move(id ?? String(payload["jti"]), payload, (stored as Refused).position);
+      }
+      // Also if the previous storage has nothing: another request may have just moved it.
+      found = acceptedOr(await read(), ...GONE);
     }
+    return { found, payload: payloadOf(found) };
+  }
+
+  /** Stores a payload of the previous storage, unless it was revoked since the position `missedAt`. */
+  async #move(id: string, payload: Payload, missedAt: bigint): Promise<void> {
     const { exp }: Known = payload;
-    const key = id ?? String(payload["jti"]);
     const expiresIn = exp === undefined ? undefined : exp - Math.floor(Date.now() / 1_000);
     if (expiresIn !== undefined && expiresIn <= 0) {
-      return undefined;
+      return;
     }
-    // If its grant was revoked since the read above, it isn't stored.
-    const storing = { ...this.#storing(payload, expiresIn), authenticatedAt: missing.position };
-    await this.#records.put(key, JSON.stringify(payload), { ...storing, when: "absent" });
-    return payloadOf(acceptedOr(await this.#records.get(key), ...GONE));
+    const storing = { ...this.#storing(payload, expiresIn), authenticatedAt: missedAt };
+    const put = await this.#records.put(id, JSON.stringify(payload), {
+      ...storing,
+      when: "absent",
+    });
+    const isDecided = put.outcome === "put" || DECIDED.includes(put.refusal.code);
+    // The former copy would return once this one has ended. Clients are settings, which stay where they are.
+    if (isDecided && this.#parts.model !== "Client") {
+      await this.#previous?.destroy(id);
+    }
   }
 
   #storing(payload: Payload, expiresIn: number | undefined): Storing {

@@ -3,7 +3,7 @@
  * with a secret that it never sees.
  *
  * While a secret is being replaced, a value is stored under the new or the old one, never under both: storing it
- * again moves it.
+ * again moves it. Its index keys are stored for all secrets, so one read finds it by them wherever it is.
  */
 
 import { JetonError } from "../error.js";
@@ -17,6 +17,11 @@ import type { StorageSecrets } from "./secrets.js";
 
 /** How long the place of a value is taken that never was there: the cluster adds a day to it. */
 const ENDED_MS = 60_000;
+
+/** A sealed value has at most so many other keys, and a record so many index keys. */
+const OTHERS_MAX = 8;
+/** How often a lookup begins again because its value has moved to another secret. */
+const LOOKUPS_MAX = 100;
 
 /** Where a record is. */
 export interface RecordKey {
@@ -76,9 +81,9 @@ export class SealedRecords {
   /** What was stored last under another key. */
   async newest(other: string): Promise<Found | Refused> {
     const { records } = this.#tenant;
-    const ask = async (pepper: Pepper): Promise<Found | Refused> =>
-      this.#found(await records.newest(this.kind, pepper.digest(other)), other, pepper);
-    return await this.#everywhere(other, ask, true);
+    return await this.#inTurn(async (pepper) =>
+      this.#found(await records.newest(this.kind, pepper.digest(other)), other, pepper),
+    );
   }
 
   /** Stores a value; without one, that there is none. */
@@ -159,8 +164,13 @@ export class SealedRecords {
       const record = { kind: this.kind, key: pepper.digest(key) };
       const answer = await this.#tenant.records.consume(record);
       if (answer.outcome === "refused" && ["NOT_FOUND", "EXPIRED"].includes(answer.refusal.code)) {
-        // It may be under way, or stored with another secret: so its place is taken.
-        const steps = [step.putRecord({ ...record, lifetimeMs: ENDED_MS }), step.consume(record)];
+        // It may be under way, or stored with another secret: so its place is taken. If a suspension
+        // hides it, only a deletion frees that place.
+        const steps = [
+          step.deleteRecord(this.kind, record.key),
+          step.putRecord({ ...record, lifetimeMs: ENDED_MS }),
+          step.consume(record),
+        ];
         accepted(await this.#tenant.transact({ steps }));
       } else {
         acceptedOr(answer, "ALREADY");
@@ -184,15 +194,17 @@ export class SealedRecords {
     { others = [], ...storing }: Storing = {},
   ): NewRecord {
     const { kind } = this;
-    const [pepper] = this.#secrets.peppers;
-    const digest = pepper.digest(key);
-    const openers = [key, ...others].map((opener) => pepper.opener(opener));
+    const { peppers } = this.#secrets;
+    const digest = peppers[0].digest(key);
+    const ofOthers = <T>(make: (pepper: Pepper, other: string) => T): T[] =>
+      peppers.flatMap((pepper) => others.map((other) => make(pepper, other))).slice(0, OTHERS_MAX);
+    const openers = [peppers[0].opener(key), ...ofOthers((pepper, other) => pepper.opener(other))];
     return {
       ...storing,
       kind,
       key: digest,
       value: text === undefined ? "" : this.#tenant.records.seal(kind, digest, text, openers),
-      indexKeys: others.map((other) => pepper.digest(other)),
+      indexKeys: ofOthers((pepper, other) => pepper.digest(other)),
     };
   }
 
@@ -218,25 +230,24 @@ export class SealedRecords {
     return { outcome: "found", text, record, pepper };
   }
 
-  /** Asks with one secret after the other. Processes with different first secrets may move the record back and forth meanwhile. */
-  async #everywhere<T extends { readonly outcome: string }>(
-    key: string,
-    ask: (pepper: Pepper) => Promise<T | Refused>,
-    isIndex = false,
-  ): Promise<T | Refused> {
+  /** Asks with one secret after the other, until something is found. */
+  async #inTurn<T extends Answer>(ask: Ask<T>): Promise<T | Refused> {
     await this.#secrets.check();
+    const [first, ...older] = this.#secrets.peppers;
+    let answer = await ask(first);
+    for (const pepper of older) {
+      answer = isMiss(answer) ? await ask(pepper) : answer;
+    }
+    return answer;
+  }
+
+  /** The same, and confirms a miss: processes with different first secrets may move the record back and forth. */
+  async #everywhere<T extends Answer>(key: string, ask: Ask<T>): Promise<T | Refused> {
     const { peppers } = this.#secrets;
-    for (;;) {
-      let answer = await ask(peppers[0]);
-      for (const pepper of peppers.slice(1)) {
-        answer = isMiss(answer) ? await ask(pepper) : answer;
-      }
+    for (let lookups = 0; lookups < LOOKUPS_MAX; lookups++) {
+      const answer = await this.#inTurn(ask);
       if (!isMiss(answer) || peppers.length === 1) {
         return answer;
-      }
-      if (isIndex) {
-        // No condition tests an index key, but reads that leave together are answered together.
-        return (await Promise.all(peppers.map(ask))).find((it) => !isMiss(it)) ?? answer;
       }
       // A transaction sees all places at once. It needs a step, and no record has this key.
       const when = peppers.map((pepper) => holds.recordAbsent(this.kind, pepper.digest(key)));
@@ -245,9 +256,14 @@ export class SealedRecords {
         return answer;
       }
     }
+    const message = `a value of ${this.kind} keeps moving between secrets: give all processes the same first one`;
+    throw new JetonError("OVERLOADED", message, { retriable: true });
   }
 }
 
-function isMiss(answer: { readonly outcome: string }): boolean {
+type Answer = Readonly<Record<"outcome", string>>;
+type Ask<T> = (pepper: Pepper) => Promise<T | Refused>;
+
+function isMiss(answer: Answer): boolean {
   return answer.outcome === "refused" && (answer as Refused).refusal.code === "NOT_FOUND";
 }

@@ -6,7 +6,7 @@ import { EventEmitter, once } from "node:events";
 import { createServer, type RequestListener, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { after, before, test } from "node:test";
-import { promisify } from "node:util";
+import { callbackify, promisify } from "node:util";
 
 import { Auth, type AuthConfig } from "@auth/core";
 import type { Adapter, AdapterUser } from "@auth/core/adapters";
@@ -22,6 +22,12 @@ import { jetonSessions } from "../../src/auth-js/index.js";
 import { jetonStorage } from "../../src/better-auth/index.js";
 import { JetonStore } from "../../src/express-session/index.js";
 import type { Tenant } from "../../src/index.js";
+import {
+  jetonAdapter,
+  type JetonAdapter,
+  type Payload,
+  type PreviousAdapter,
+} from "../../src/oidc-provider/index.js";
 import { SealedRecords } from "../../src/storage/sealed-records.js";
 import { StorageSecrets } from "../../src/storage/secrets.js";
 import { Cluster } from "../support/nodes.js";
@@ -405,3 +411,140 @@ test(
     }
   },
 );
+
+test("a lookup gives up if its value moves every time", async (t) => {
+  const acme = (await cluster.client(PATIENT)).tenant(tenant(0).name).strict();
+  const secrets = new StorageSecrets(acme, "restless", [randomBytes(32), SECRET]);
+  // The transaction that should confirm a miss finds the value each time.
+  t.mock.method(acme, "transact", () => Promise.resolve({ outcome: "otherwise" }));
+  const lookup = new SealedRecords(acme, "restless", secrets).find("id");
+  await assert.rejects(lookup, { reason: "OVERLOADED", retriable: true });
+});
+
+test("an index key finds the newest value, whichever secret each process stores with", async () => {
+  const fresh = randomBytes(32);
+  const [one, other] = [
+    [SECRET, fresh],
+    [fresh, SECRET],
+  ].map((secret) => jetonAdapter(tenant(0), { secret, prefix: "indexed:" })("Session"));
+  assert(one !== undefined && other !== undefined);
+  await one.upsert("first id", { uid: "u", n: 1 }, 600);
+  await other.destroy("first id");
+  await other.upsert("second id", { uid: "u", n: 2 }, 600);
+  const use = async (sessions: JetonAdapter): Promise<void> => {
+    for (let round = 0; round < 20; round++) {
+      assert.deepEqual(await sessions.findByUid("u"), { uid: "u", n: 2 });
+      await sessions.upsert("second id", { uid: "u", n: 2 }, 600);
+    }
+  };
+  await Promise.all([one, other, one, other].map(use));
+  assert.equal(await one.findByUid("another uid"), undefined);
+});
+
+test("a logout during a suspension ends the session", async () => {
+  const alice: AdapterUser = { id: "away", email: "alice@example.com", emailVerified: null };
+  const users: Adapter = { getUser: () => alice };
+  const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
+  const expires = new Date(Date.now() + 600_000);
+  for (const sessionToken of ["logs out", "stays"]) {
+    await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
+  }
+  await tenant(1).revocations.suspend({ subject: alice.id });
+  await adapter.deleteSession?.("logs out");
+  await tenant(1).revocations.resume({ subject: alice.id });
+  assert.equal(await adapter.getSessionAndUser?.("logs out"), null);
+  assert.equal((await adapter.getSessionAndUser?.("stays"))?.user, alice);
+});
+
+/** A store from before Jeton, with the session of one user. */
+class FormerStore {
+  readonly id = randomBytes(16).toString("hex");
+  readonly session = { cookie: { originalMaxAge: 600_000 }, user: "alice", seen: 0 };
+  isThere = true;
+  /** What another process does while the next read is under way. */
+  meanwhile: (() => Promise<unknown>) | undefined;
+
+  async read<T>(value: T): Promise<T | undefined> {
+    const { meanwhile } = this;
+    this.meanwhile = undefined;
+    await meanwhile?.();
+    return this.isThere ? value : undefined;
+  }
+
+  remove(): Promise<void> {
+    this.isThere = false;
+    return Promise.resolve();
+  }
+}
+
+/** What a request does with the session of a former store. */
+interface Moving {
+  readonly load: () => Promise<unknown>;
+  readonly save: () => Promise<unknown>;
+}
+
+const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => Moving>> = {
+  "express-session": (tenant, former) => {
+    const stored = former.session as session.SessionData;
+    const get = callbackify(async (id: string) => await former.read({ ...stored, id }));
+    const destroy = (_: string, done?: () => void): void => void former.remove().then(done);
+    const store = new JetonStore(tenant, { secret: SECRET, previous: { get, destroy } });
+    return {
+      load: () => promisify(store.get.bind(store))(former.id),
+      save: () => promisify(store.touch.bind(store))(former.id, stored),
+    };
+  },
+  "better-auth": (tenant, former) => {
+    const previous = { get: () => former.read("alice"), delete: () => former.remove() };
+    const storage = jetonStorage(tenant, { secret: SECRET, previous });
+    return { load: () => storage.get(former.id), save: () => storage.set(former.id, "alice", 600) };
+  },
+  "Auth.js": (tenant, former) => {
+    const user = { id: "alice", email: "alice@example.com", emailVerified: null };
+    const expires = new Date(Date.now() + 600_000);
+    const session = { sessionToken: former.id, userId: user.id, expires };
+    const users: Adapter = {
+      getUser: () => user,
+      getSessionAndUser: async () => (await former.read({ session, user })) ?? null,
+      deleteSession: () => former.remove(),
+    };
+    const adapter = jetonSessions(tenant, { secret: SECRET, users });
+    return {
+      load: async () => await adapter.getSessionAndUser?.(former.id),
+      save: async () => await adapter.updateSession?.(session),
+    };
+  },
+  "oidc-provider": (tenant, former) => {
+    const payload = { jti: former.id, uid: "u", accountId: "alice", loginTs: 1 };
+    const find = (): Promise<Payload | undefined> => former.read(payload);
+    const destroy = (): Promise<void> => former.remove();
+    const previous = (): PreviousAdapter => ({
+      ...{ find, findByUid: find, destroy },
+      ...{ findByUserCode: unused, revokeByGrantId: unused },
+    });
+    const options = { secret: SECRET, namesSubjects: true, previous };
+    const sessions = jetonAdapter(tenant, options)("Session");
+    return {
+      load: () => sessions.find(former.id),
+      save: () => sessions.upsert(former.id, payload, 600),
+    };
+  },
+};
+
+for (const [place, [name, make]] of Object.entries(MOVING).entries()) {
+  test(`${name}: a session that moves from a former store is neither missed nor revived`, async () => {
+    const own = (await cluster.client(PATIENT)).tenant(
+      await cluster.tenant(`moving-${String(place)}`),
+    );
+    const former = new FormerStore();
+    const [slow, other] = [make(own, former), make(own, former)];
+    former.meanwhile = async () => {
+      assert(await other.load(), "it is read from the former store");
+      await other.save();
+    };
+    assert(await slow.load(), "it is found although it has just moved");
+    await own.revocations.revoke({ where: "whole tenant" });
+    await slow.save();
+    assert.equal((await other.load()) ?? null, null);
+  });
+}
