@@ -14,18 +14,13 @@ import type { Adapter, AdapterSession, VerificationToken } from "@auth/core/adap
 import { accepted, acceptedOr } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
 import { SealedRecords } from "../storage/sealed-records.js";
-import { StorageSecrets, type Secrets } from "../storage/secrets.js";
+import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 
 export type { Secrets } from "../storage/secrets.js";
 
 /** How sessions are stored. */
-export interface SessionsOptions {
-  /**
-   * Tokens are digested and sessions sealed with it: 16 random bytes or more, or a text that has as much in it. The
-   * same for all servers. The cluster never sees it. To replace it, follow docs/develop/storage-secrets.md.
-   */
-  readonly secret: Secrets | undefined;
+export interface SessionsOptions extends SecretOptions {
   /**
    * The adapter of the database that has the users. Sessions that aren't here yet are read there, and move when they
    * are extended.

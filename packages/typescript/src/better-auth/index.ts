@@ -8,7 +8,7 @@
 
 import type { Tenant } from "../tenant.js";
 import type { PreviousStorage } from "../storage/read-sessions.js";
-import { StorageSecrets, type Secrets } from "../storage/secrets.js";
+import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
 import { JetonStorage } from "./storage.js";
 
 export type { PreviousStorage } from "../storage/read-sessions.js";
@@ -16,13 +16,7 @@ export type { Secrets } from "../storage/secrets.js";
 export type { JetonStorage } from "./storage.js";
 
 /** How things are stored. */
-export interface StorageOptions {
-  /**
-   * The secret that digests keys and seals values: at least 16 random bytes, or a text as random. The same for all
-   * servers. The cluster never sees it, and without it the stored data is unreadable. To replace it, follow
-   * docs/develop/storage-secrets.md.
-   */
-  readonly secret: Secrets | undefined;
+export interface StorageOptions extends SecretOptions {
   /** Of the records that it keeps. Default `"better-auth"`. */
   readonly kind?: string | undefined;
   /** The storage that the servers had before: what isn't here yet is read there, and moves when it is written. */

@@ -15,18 +15,13 @@ import { Store, type SessionData } from "express-session";
 import { LIFETIME_MAX_MS } from "../settings.js";
 import { ReadSessions, type PreviousStorage } from "../storage/read-sessions.js";
 import { SealedRecords, type Storing } from "../storage/sealed-records.js";
-import { StorageSecrets, type Secrets } from "../storage/secrets.js";
+import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 
 export type { Secrets } from "../storage/secrets.js";
 
 /** How sessions are stored. */
-export interface StoreOptions {
-  /**
-   * Ids are digested and sessions sealed with it: 16 random bytes or more, or a text that has as much in it. The
-   * same for all servers. The cluster never sees it. To replace it, follow docs/develop/storage-secrets.md.
-   */
-  readonly secret: Secrets | undefined;
+export interface StoreOptions extends SecretOptions {
   /** Of the records that they are kept in. Default `"session"`. */
   readonly kind?: string | undefined;
   /** When an unused session ends, if its cookie has no `maxAge`. Default 1 day. */

@@ -7,7 +7,7 @@
  */
 
 import type { Tenant } from "../tenant.js";
-import { StorageSecrets, type Secrets } from "../storage/secrets.js";
+import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
 import { JetonAdapter, type PreviousAdapter } from "./adapter.js";
 import { Grants } from "./grants.js";
 
@@ -18,13 +18,7 @@ export type { ProviderContext } from "./request.js";
 export { ProtocolError } from "./protocol-error.js";
 
 /** How the adapter keeps things. */
-export interface AdapterOptions {
-  /**
-   * The secret that seals stored data: at least 16 random bytes, or a text as random, as `openssl rand -base64 32`
-   * prints it. The same for all providers of an issuer. The cluster never sees it, and without it the stored data
-   * is unreadable. To replace it, follow docs/develop/storage-secrets.md.
-   */
-  readonly secret: Secrets | undefined;
+export interface AdapterOptions extends SecretOptions {
   /** What the kinds of the records begin with, where several issuers share a tenant. Default `"oidc:"`. */
   readonly prefix?: string | undefined;
   /**

@@ -13,14 +13,8 @@ import {
 import { causeOf, refused, type Refused, type RevocationCause } from "../refusal.js";
 import { familyBytes, NO_BYTES, unixMs } from "../values.js";
 import { revoked, type Revoked } from "./families.js";
-import {
-  decided,
-  readAt,
-  type ChangeOptions,
-  type ReadAt,
-  type ReadOptions,
-  type Scope,
-} from "./step.js";
+import { Operations } from "./operations.js";
+import { decided, readAt, type ChangeOptions, type ReadAt, type ReadOptions } from "./step.js";
 
 /**
  * The claims of an access token. Missing ones match no revocation: always give subject and client, and for an exact
@@ -62,14 +56,7 @@ export interface AccessDenied {
 export type Access = { readonly verdict: "active" } | AccessDenied;
 
 /** Checks, tracks and revokes access tokens by their claims. */
-export class AccessTokens {
-  readonly #scope: Scope;
-
-  /** @internal */
-  constructor(scope: Scope) {
-    this.#scope = scope;
-  }
-
+export class AccessTokens extends Operations {
   /** Judges 1 to 256 tokens: one answer for each, in their order. */
   async check(
     tokens: readonly AccessClaims[],
@@ -77,7 +64,7 @@ export class AccessTokens {
   ): Promise<({ outcome: "checked"; answers: readonly Access[] } & ReadAt) | Refused> {
     const given = listed(tokens, "tokens").map((it) => usable(it, "claims"));
     const request = { tokens: given.map(claimsOf) };
-    const { read, answers, refusal } = await this.#scope.read("checkAccess", request, options);
+    const { read, answers, refusal } = await this.scope.read("checkAccess", request, options);
     const at = readAt(read);
     if (refusal !== undefined) {
       return refused(refusal, at.position);
@@ -101,7 +88,7 @@ export class AccessTokens {
   ): Promise<{ outcome: "tracked"; uri: string; idx: number; position: bigint } | Refused> {
     const { expiresAt } = usable(token, "tracked");
     const request = { claims: claimsOf(token), expiresAtUnixMs: unixMs(expiresAt, "expiresAt") };
-    const response = await this.#scope.send("trackAccessToken", request, options);
+    const response = await this.scope.send("trackAccessToken", request, options);
     return decided(response, (place, position) => ({ outcome: "tracked", ...place, position }));
   }
 
@@ -121,7 +108,7 @@ export class AccessTokens {
     const expiry = unixMs(usable(token, "accessToken").expiresAt, "expiresAt") ?? 0n;
     const expiresAtUnixMs = expiry < UNIX_MS_MIN ? undefined : expiry;
     const request = { jti: token.jti, client: token.client, expiresAtUnixMs };
-    return decided(await this.#scope.send("revokeAccessToken", request, options), revoked);
+    return decided(await this.scope.send("revokeAccessToken", request, options), revoked);
   }
 }
 

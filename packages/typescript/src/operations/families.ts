@@ -9,6 +9,7 @@ import { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken } from "../tokens/refresh-token.js";
 import { familyBytes, mapOf, NO_BYTES, whole, type Attributes } from "../values.js";
 import { familyOf, type Family } from "./family.js";
+import { Operations } from "./operations.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import type { Roots } from "./records.js";
 import {
@@ -17,7 +18,6 @@ import {
   type ReadAt,
   type ReadOptions,
   type ReasonOptions,
-  type Scope,
   type Step,
 } from "./step.js";
 
@@ -86,14 +86,7 @@ export function revoked(result: RevocationResult | undefined, position: bigint):
 }
 
 /** Reads, lists, changes and revokes families of refresh tokens. */
-export class Families {
-  readonly #scope: Scope;
-
-  /** @internal */
-  constructor(scope: Scope) {
-    this.#scope = scope;
-  }
-
+export class Families extends Operations {
   /** Returns a family by its id or any of its tokens, also if it was revoked or has expired. */
   async get(
     which: string | RefreshToken | OpaqueToken,
@@ -103,7 +96,7 @@ export class Families {
       which instanceof RefreshToken || which instanceof OpaqueToken
         ? { familyId: NO_BYTES, token: which.presented() }
         : { familyId: familyBytes(which), token: undefined };
-    return await this.#scope.find("getFamily", request, options, (family) => {
+    return await this.scope.find("getFamily", request, options, (family) => {
       return { outcome: "found", family: familyOf(family) };
     });
   }
@@ -124,7 +117,7 @@ export class Families {
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<Family> | Refused> {
     const request = { filter: this.#filter(which) };
-    return await this.#scope.page("listFamilies", request, options, (it) =>
+    return await this.scope.page("listFamilies", request, options, (it) =>
       it.families.map(familyOf),
     );
   }
@@ -135,7 +128,7 @@ export class Families {
     options: ReadOptions = {},
   ): Promise<({ outcome: "counted"; families: number; atLeast: boolean } & ReadAt) | Refused> {
     const request = { filter: this.#filter(which) };
-    return await this.#scope.find("countFamilies", request, options, ({ families, atLeast }) => {
+    return await this.scope.find("countFamilies", request, options, ({ families, atLeast }) => {
       return { outcome: "counted", families: Number(families), atLeast };
     });
   }
@@ -146,16 +139,16 @@ export class Families {
     change: FamilyChange,
     options?: ChangeOptions,
   ): Promise<{ outcome: "updated"; version: bigint; position: bigint } | Refused> {
-    return await this.#scope.change(updateFamily(familyId, change), options);
+    return await this.scope.change(updateFamily(familyId, change), options);
   }
 
   /** Revokes one family: see {@link revokeFamily}. */
   async revoke(familyId: string, options: ReasonOptions = {}): Promise<Revoked | Refused> {
-    return await this.#scope.change(revokeFamily(familyId, options.reason), options);
+    return await this.scope.change(revokeFamily(familyId, options.reason), options);
   }
 
   #filter(which: WhichFamilies): FamilyFilter {
-    this.#scope.narrowing(usable(which, "filter"));
+    this.scope.narrowing(usable(which, "filter"));
     return {
       subject: which.subject ?? "",
       client: which.client ?? "",

@@ -10,6 +10,7 @@ import { recordContext, sealValue, valueOpener, type OpenValue } from "../sealin
 import { Digest, digestOf, type Key, type Opener } from "../tokens/digest.js";
 import { bytesOf, dateOf, familyBytes, filled, hexOf, NO_BYTES, unixMs, whole } from "../values.js";
 import { consumption, preconditions, type Consumption, type Preconditions } from "./consumption.js";
+import { Operations } from "./operations.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
   decided,
@@ -19,7 +20,6 @@ import {
   type Done,
   type ReadAt,
   type ReadOptions,
-  type Scope,
   type Step,
 } from "./step.js";
 
@@ -252,17 +252,10 @@ export function seenOnce(proof: Proof): Step<Done<"fresh">, "seenOnce"> {
 }
 
 /** Stores, reads and consumes records: small values under keys, such as authorization codes. */
-export class Records {
-  readonly #scope: Scope;
-
-  /** @internal */
-  constructor(scope: Scope) {
-    this.#scope = scope;
-  }
-
+export class Records extends Operations {
   /** Creates or replaces a record. */
   async put(put: NewRecord, options?: ChangeOptions): Promise<Put | Refused> {
-    return await this.#scope.change(putRecord(put), options);
+    return await this.scope.change(putRecord(put), options);
   }
 
   /** Changes what it names of a record, and renews its idle lifetime. */
@@ -272,7 +265,7 @@ export class Records {
     change: RecordChange,
     options?: ChangeOptions,
   ): Promise<Updated | Refused> {
-    return await this.#scope.change(updateRecord(kind, key, change), options);
+    return await this.scope.change(updateRecord(kind, key, change), options);
   }
 
   /** Shows a record. `NOT_FOUND`: there is none, or it is gone. */
@@ -286,7 +279,7 @@ export class Records {
   }
 
   async #get(which: Asked<"getRecord">, options: ReadOptions): Promise<RecordRead> {
-    return await this.#scope.find("getRecord", which, options, (record) => {
+    return await this.scope.find("getRecord", which, options, (record) => {
       return { outcome: "found", record: recordOf(record) };
     });
   }
@@ -311,9 +304,7 @@ export class Records {
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<StoredRecord> | Refused> {
     const request = { kind, indexKey: digestOf(indexKey) };
-    return await this.#scope.page("findRecords", request, options, (it) =>
-      it.records.map(recordOf),
-    );
+    return await this.scope.page("findRecords", request, options, (it) => it.records.map(recordOf));
   }
 
   /** Shows a record of a kind that counts misses, by its key or an index key. */
@@ -325,7 +316,7 @@ export class Records {
     options?: ChangeOptions,
   ): Promise<{ outcome: "found"; record: StoredRecord; position: bigint } | Refused> {
     const { key, indexKey }: { key?: Key; indexKey?: Key } = usable(by, "lookUp");
-    this.#scope.ignoring(key && indexKey ? "indexKey" : undefined);
+    this.scope.ignoring(key && indexKey ? "indexKey" : undefined);
     const request = {
       kind,
       by:
@@ -334,7 +325,7 @@ export class Records {
           : ({ $case: "indexKey", value: digestOf(by.indexKey) } as const),
       guesser: digestOf(guesser),
     };
-    const response = await this.#scope.send("lookUpRecord", request, options);
+    const response = await this.scope.send("lookUpRecord", request, options);
     const { position } = response;
     return decided(response, (found) => ({ outcome: "found", record: recordOf(found), position }));
   }
@@ -349,12 +340,12 @@ export class Records {
     options: ChangeOptions & Pick<RecordChange, "version" | "created"> = {},
   ): Promise<Deleted | Refused> {
     const { version, created } = options;
-    return await this.#scope.change(deleteRecord(kind, key, version, created), options);
+    return await this.scope.change(deleteRecord(kind, key, version, created), options);
   }
 
   /** Deletes all records that have an index key now: at once, however many they are. */
   async deleteAll(kind: string, indexKey: Key, options?: ChangeOptions): Promise<Done<"deleted">> {
-    return await this.#scope.change(deleteRecords(kind, indexKey), options);
+    return await this.scope.change(deleteRecords(kind, indexKey), options);
   }
 
   /** Deletes records that a kind kept after they had expired: at most 1,000 a call. */
@@ -364,7 +355,7 @@ export class Records {
     options?: ChangeOptions,
   ): Promise<{ outcome: "collected"; count: number; more: boolean; position: bigint } | Refused> {
     const request = { kind, beforeUnixMs: unixMs(before, "before") ?? 0n, recordsMax: 0 };
-    const answer = await this.#scope.send("collectExpired", request, options);
+    const answer = await this.scope.send("collectExpired", request, options);
     const { position, refusal, count, more } = answer;
     return refusal ? refused(refusal, position) : { outcome: "collected", count, more, position };
   }
@@ -374,17 +365,17 @@ export class Records {
     shown: Consumption & { readonly familyId?: string | undefined },
     options?: ChangeOptions,
   ): Promise<Consumed | Refused> {
-    return await this.#scope.change(consume(shown), options);
+    return await this.scope.change(consume(shown), options);
   }
 
   /** Says whether a proof is shown for the first time: else it is refused as `REPLAY`. */
   async seenOnce(proof: Proof, options?: ChangeOptions): Promise<Done<"fresh">> {
-    return await this.#scope.change(seenOnce(proof), options);
+    return await this.scope.change(seenOnce(proof), options);
   }
 
   /** Seals a value for the record of this kind and key. Each of the `openers` can open it. */
   seal(kind: string, key: Key, value: string | Uint8Array, openers: readonly Opener[]): Uint8Array {
-    const context = recordContext(this.#scope.tenant, kind, digestOf(key));
+    const context = recordContext(this.scope.tenant, kind, digestOf(key));
     return sealValue(context, bytesOf(value, "value"), openers);
   }
 
@@ -395,7 +386,7 @@ export class Records {
 
   /** @internal Prepares {@link Records.open}. */
   opening(kind: string, key: Key, opener: Opener): OpenValue {
-    return valueOpener(recordContext(this.#scope.tenant, kind, digestOf(key)), opener);
+    return valueOpener(recordContext(this.scope.tenant, kind, digestOf(key)), opener);
   }
 }
 

@@ -20,6 +20,7 @@ import {
   whole,
   type Attributes,
 } from "../values.js";
+import { Operations } from "./operations.js";
 import {
   decided,
   type Asked,
@@ -28,7 +29,6 @@ import {
   type ReadAt,
   type ReadOptions,
   type ReasonOptions,
-  type Scope,
 } from "./step.js";
 import type { CallOptions } from "../transport/call-options.js";
 
@@ -124,18 +124,11 @@ export type Suspendable =
   | "whole tenant";
 
 /** Revokes and suspends all that belongs to a user, a client or other criteria. */
-export class Revocations {
-  readonly #scope: Scope;
-
-  /** @internal */
-  constructor(scope: Scope) {
-    this.#scope = scope;
-  }
-
+export class Revocations extends Operations {
   /** Revokes all that matches, in one step. A reason in `what` has precedence over one in `options`. */
   async revoke(what: RevokeWhere, options?: ReasonOptions): Promise<RevokedWhere | Refused> {
     const request = this.#request(what, false, options?.reason);
-    const answer = await this.#scope.send("revokeWhere", request, options);
+    const answer = await this.scope.send("revokeWhere", request, options);
     return decided(answer, ({ position, matched, predicate, keptFamilyIds, keptSessions }) => ({
       outcome: "revoked",
       position,
@@ -151,7 +144,7 @@ export class Revocations {
     what: RevokeWhere,
     options?: CallOptions,
   ): Promise<({ outcome: "counted" } & Matched) | Refused> {
-    const answer = await this.#scope.read("revokeWhere", this.#request(what, true), options);
+    const answer = await this.scope.read("revokeWhere", this.#request(what, true), options);
     return decided(answer, ({ matched }) => {
       if (matched === undefined) {
         throw malformed("nothing was counted");
@@ -165,7 +158,7 @@ export class Revocations {
     revocation: bigint,
     options: ReadOptions = {},
   ): Promise<({ outcome: "found"; revocation: Revocation } & ReadAt) | Refused> {
-    return await this.#scope.find("getRevocation", { revocation }, options, (progress) => {
+    return await this.scope.find("getRevocation", { revocation }, options, (progress) => {
       return { outcome: "found", revocation: revocationOf(progress) };
     });
   }
@@ -183,10 +176,10 @@ export class Revocations {
       throw invalid({ field: "position", problem: "is not a position" });
     }
     const question = WaitForAllRequest.encode({ position, waitMs: whole(waitMs, "waitMs") ?? 0n });
-    const { caller } = this.#scope;
+    const { caller } = this.scope;
     const { timeoutMs, attemptTimeoutMs } = caller.router.settings;
     const answer = await caller.unary(WAIT_FOR_ALL, question.finish(), WaitForAllResponse, {
-      signal: this.#scope.checked(options, "waitForAll").signal,
+      signal: this.scope.checked(options, "waitForAll").signal,
       timeoutMs: waitMs + (options.timeoutMs ?? timeoutMs),
       paceMs: waitMs + attemptTimeoutMs,
       repeat: "read",
@@ -204,7 +197,7 @@ export class Revocations {
     options: ReasonOptions = {},
   ): Promise<Done<"required">> {
     const request = { subject, reason: options.reason ?? "" };
-    const answer = await this.#scope.send("requireReauthentication", request, options);
+    const answer = await this.scope.send("requireReauthentication", request, options);
     return decided(answer, ({ position }) => ({ outcome: "required", position }));
   }
 
@@ -217,7 +210,7 @@ export class Revocations {
     options: ReasonOptions = {},
   ): Promise<{ outcome: "suspended"; already: boolean; position: bigint } | Refused> {
     const request = { what: suspendable(what), reason: options.reason ?? "" };
-    const { position, refusal, already } = await this.#scope.send("suspend", request, options);
+    const { position, refusal, already } = await this.scope.send("suspend", request, options);
     return refusal ? refused(refusal, position) : { outcome: "suspended", already, position };
   }
 
@@ -227,7 +220,7 @@ export class Revocations {
     options?: ChangeOptions,
   ): Promise<{ outcome: "resumed"; already: boolean; position: bigint } | Refused> {
     const request = { what: suspendable(what) };
-    const { position, refusal, already } = await this.#scope.send("resume", request, options);
+    const { position, refusal, already } = await this.scope.send("resume", request, options);
     return refusal ? refused(refusal, position) : { outcome: "resumed", already, position };
   }
 
@@ -244,17 +237,17 @@ export class Revocations {
     options?: ChangeOptions,
   ): Promise<Done<"sent">> {
     const request = { subject, event, details: JSON.stringify(details) };
-    const { position, refusal } = await this.#scope.send("sendSignal", request, options);
+    const { position, refusal } = await this.scope.send("sendSignal", request, options);
     return refusal ? refused(refusal, position) : { outcome: "sent", position };
   }
 
   #request(what: RevokeWhere, dryRun: boolean, reason?: string): Asked<"revokeWhere"> {
     const { where } = usable(what, "revocation");
     const criteria: Criteria = where === "whole tenant" ? {} : usable(where, "criteria", "where.");
-    this.#scope.narrowing(criteria, blank(criteria, isEmpty, "where."));
+    this.scope.narrowing(criteria, blank(criteria, isEmpty, "where."));
     if (Number(criteria.createdBefore) < UNIX_MS_MIN) {
       const problem = "is before 2001, and would match nothing: a Date takes milliseconds";
-      this.#scope.mistake("time", invalid({ field: "where.createdBefore", problem }));
+      this.scope.mistake("time", invalid({ field: "where.createdBefore", problem }));
     }
     return {
       subject: criteria.subject ?? "",

@@ -5,6 +5,8 @@ import type { Proof, Session as WireSession } from "../generated/jeton/v1/sessio
 import { refusalOf, type Refusal, type Refused } from "../refusal.js";
 import { dateOf, mapOf, NO_BYTES, unixMs, whole, type Attributes } from "../values.js";
 import { revoked, type Revoked } from "./families.js";
+import type { NewFamily } from "./family.js";
+import { Operations } from "./operations.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
   stepOf,
@@ -12,7 +14,6 @@ import {
   type ReadAt,
   type ReadOptions,
   type ReasonOptions,
-  type Scope,
   type Step,
 } from "./step.js";
 
@@ -27,18 +28,14 @@ export interface SignIn {
 }
 
 /** A session to be made. */
-export interface NewSession {
+export interface NewSession extends Pick<
+  NewFamily,
+  "device" | "attributes" | "payload" | "lifetimeMs"
+> {
   /** Its name (`sid`), chosen by you: not guessable. */
   readonly session: string;
   /** Who signed in (`sub`). */
   readonly subject: string;
-  readonly device?: string | undefined;
-  /** At most 16, names of at most 64 and values of at most 256 bytes. */
-  readonly attributes?: Attributes | undefined;
-  /** At most 64 KiB of your own. */
-  readonly payload?: Uint8Array | undefined;
-  /** The absolute lifetime: at most 400 days. Default: the tenant's maximum. */
-  readonly lifetimeMs?: number | undefined;
   /** When it ends if it isn't touched. Default: the tenant's. */
   readonly idleMs?: number | undefined;
   /** Position read when the user's credentials were checked. Default: that of its creation. */
@@ -160,17 +157,10 @@ export function endSession(
 }
 
 /** Creates, reads and ends single sign-on sessions. */
-export class Sessions {
-  readonly #scope: Scope;
-
-  /** @internal */
-  constructor(scope: Scope) {
-    this.#scope = scope;
-  }
-
+export class Sessions extends Operations {
   /** Makes a session. */
   async create(made: NewSession, options?: ChangeOptions): Promise<SessionCreated | Refused> {
-    return await this.#scope.change(createSession(made), options);
+    return await this.scope.change(createSession(made), options);
   }
 
   /** Says that a session was used, so that it doesn't end idle, and may change what it carries. */
@@ -178,12 +168,12 @@ export class Sessions {
     session: string,
     options: ChangeOptions & { readonly change?: SessionChange | undefined } = {},
   ): Promise<SessionTouched | Refused> {
-    return await this.#scope.change(touchSession(session, options.change), options);
+    return await this.scope.change(touchSession(session, options.change), options);
   }
 
   /** Ends a session, and all that is bound to it; names the clients to notify. */
   async end(session: string, options: ReasonOptions = {}): Promise<SessionEnded | Refused> {
-    return await this.#scope.change(endSession(session, options.reason), options);
+    return await this.scope.change(endSession(session, options.reason), options);
   }
 
   /** Returns a session, also if it has ended. */
@@ -191,7 +181,7 @@ export class Sessions {
     session: string,
     options: ReadOptions = {},
   ): Promise<({ outcome: "found"; session: Session } & ReadAt) | Refused> {
-    return await this.#scope.find("getSession", { session }, options, (found) => {
+    return await this.scope.find("getSession", { session }, options, (found) => {
       return { outcome: "found", session: sessionOf(found) };
     });
   }
@@ -214,7 +204,7 @@ export class Sessions {
     options: ReadOptions & PageOptions & { readonly includeEnded?: boolean | undefined } = {},
   ): Promise<Page<Session> | Refused> {
     const request = { subject, includeEnded: options.includeEnded ?? false };
-    return await this.#scope.page("listSessions", request, options, (it) =>
+    return await this.scope.page("listSessions", request, options, (it) =>
       it.sessions.map(sessionOf),
     );
   }
@@ -233,7 +223,7 @@ export class Sessions {
     session: string,
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<string> | Refused> {
-    return await this.#scope.page("listSessionClients", { session }, options, (it) => it.clients);
+    return await this.scope.page("listSessionClients", { session }, options, (it) => it.clients);
   }
 }
 

@@ -10,6 +10,7 @@ import { RefreshToken } from "../tokens/refresh-token.js";
 import { revoked, type Revoked } from "./families.js";
 import { binding, familyOf, type Binding, type Family, type NewFamily } from "./family.js";
 import { issue, issueOpaque, type FamilyIssued } from "./issuing.js";
+import { Operations } from "./operations.js";
 import {
   refresh,
   refreshOpaque,
@@ -26,7 +27,6 @@ import {
   type Done,
   type ReadAt,
   type ReadOptions,
-  type Scope,
   type Step,
 } from "./step.js";
 
@@ -40,14 +40,8 @@ export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
 }
 
 /** Issues, exchanges, checks and revokes refresh tokens. */
-export class Tokens {
-  readonly #scope: Scope;
+export class Tokens extends Operations {
   readonly #sharing = new Sharing<Refreshed>({ stops: true });
-
-  /** @internal */
-  constructor(scope: Scope) {
-    this.#scope = scope;
-  }
 
   /**
    * Makes a family, and issues its first token.
@@ -56,7 +50,7 @@ export class Tokens {
    * `requestId`: only the first call knew the first one's token.
    */
   async issue(family: NewFamily, options?: ChangeOptions): Promise<FamilyIssued | Refused> {
-    return await this.#scope.change(issue(family), { ...options, requestId: undefined });
+    return await this.scope.change(issue(family), { ...options, requestId: undefined });
   }
 
   /**
@@ -80,19 +74,19 @@ export class Tokens {
     }
     const step = refresh(presented, context);
     if (options.requestId !== undefined) {
-      return await this.#scope.change(step, options);
+      return await this.scope.change(step, options);
     }
     const { client, binding: keys, device, ip, adopt = false }: OpaqueRefreshContext = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip, adopt];
-    const [firstAt, until] = [now(), this.#scope.deadlineOf(options, "rotate")];
+    const [firstAt, until] = [now(), this.scope.deadlineOf(options, "rotate")];
     const { answer, first } = await this.#sharing.ask(
       JSON.stringify(key),
       until,
       options.signal,
-      async (deadline, signal) => await this.#scope.change(step, { signal }, { deadline }),
+      async (deadline, signal) => await this.scope.change(step, { signal }, { deadline }),
     );
     const alone = async (): Promise<Refreshed> =>
-      await this.#scope.change(step, options, { deadline: () => until, firstAt });
+      await this.scope.change(step, options, { deadline: () => until, firstAt });
     if (!first && answer.outcome === "refused" && answer.refusal.code === "REVOKED") {
       // It may be from a suspension that ended before this call.
       return await alone();
@@ -129,14 +123,14 @@ export class Tokens {
       client: options.client ?? "",
       binding: binding(options.binding),
     };
-    return await this.#scope.find("validate", request, options, (family) => {
+    return await this.scope.find("validate", request, options, (family) => {
       return { outcome: "active", family: familyOf(family) };
     });
   }
 
   /** Confirms that a token arrived at its client: see {@link touch}. */
   async touch(token: AnyToken, options?: ChangeOptions): Promise<Done<"confirmed">> {
-    return shown(token) === undefined ? NO_TOKEN : await this.#scope.change(touch(token), options);
+    return shown(token) === undefined ? NO_TOKEN : await this.scope.change(touch(token), options);
   }
 
   /** Revokes the family of a token (RFC 7009): any genuine one, the newest or an old one. */
@@ -150,7 +144,7 @@ export class Tokens {
       return { outcome: "unknown", position: 0n };
     }
     const request = { token: presented, client };
-    return decided(await this.#scope.send("revokeToken", request, options), revoked);
+    return decided(await this.scope.send("revokeToken", request, options), revoked);
   }
 
   /**
@@ -162,7 +156,7 @@ export class Tokens {
     first: OpaqueToken,
     options?: ChangeOptions,
   ): Promise<FamilyIssued<OpaqueToken> | Refused> {
-    return await this.#scope.change(issueOpaque(family, first, options?.requestId), options);
+    return await this.scope.change(issueOpaque(family, first, options?.requestId), options);
   }
 
   /** Exchanges an opaque token for `successor`, which your server has minted. */
@@ -172,7 +166,7 @@ export class Tokens {
     context: OpaqueRefreshContext,
     options?: ChangeOptions,
   ): Promise<OpaqueRefreshed> {
-    return await this.#scope.change(refreshOpaque(token, successor, context), options);
+    return await this.scope.change(refreshOpaque(token, successor, context), options);
   }
 }
 

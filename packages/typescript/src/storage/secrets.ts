@@ -13,6 +13,16 @@ import { digest, Pepper, type Opener, type Secret } from "../tokens/digest.js";
 /** One secret, or the new one and those that it replaces. */
 export type Secrets = Secret | readonly Secret[];
 
+/** The option that every adapter with sealed data has. */
+export interface SecretOptions {
+  /**
+   * The secret that digests keys and seals values: at least 16 random bytes, or a text as random, as
+   * `openssl rand -base64 32` prints it. The same for all servers. The cluster never sees it, and without it the
+   * stored data is unreadable. To replace it, follow docs/develop/storage-secrets.md.
+   */
+  readonly secret: Secrets | undefined;
+}
+
 /** The refusals which mean that another process has changed a record since it was read: read it again. */
 export const OVERTAKEN = ["VERSION_MISMATCH", "NOT_FOUND", "ALREADY_EXISTS", "EXPIRED"] as const;
 
