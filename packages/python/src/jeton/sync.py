@@ -16,10 +16,10 @@ on with connections of its own.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager
 from contextvars import copy_context
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
 from jeton import _documents as documents
 from jeton import locks, tenant, vault, view, watching
@@ -34,7 +34,7 @@ from jeton._transport.blocking import BlockingRuntime, run
 from jeton.client import Options
 from jeton.flight import Landed
 from jeton.model import Access, Claims, Refusal, Roots, Seconds
-from jeton.transactions import Step, Steps, Stopped, Transacted, When
+from jeton.transactions import Step, Steps, Stopped, Transacted
 from jeton.vault import MARGIN, Grant
 from jeton.view import OnStale
 from jeton.watching import Event, Place, Snapshot
@@ -53,48 +53,54 @@ class _Face(Generic[T]):
         return repr(self._it)
 
 
+def _forwarded(method: Callable[..., T], finish: Callable[[T], Any]) -> Callable[..., Any]:
+    """Calls a method of the asynchronous object, and returns what `finish` makes of its result."""
+
+    @functools.wraps(method)
+    def call(self: _Face[Any], /, *args: Any, **kwargs: Any) -> Any:
+        return finish(method(self._it, *args, **kwargs))
+
+    return call
+
+
 def _blocking(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """The same method, which returns when it is done."""
-
-    @functools.wraps(method)
-    def call(self: _Face[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return run(method(self._it, *args, **kwargs))
-
-    return call
+    return _forwarded(method, run)
 
 
 def _listed(
     method: Callable[Concatenate[Any, P], asker.Listing[T]],
 ) -> Callable[Concatenate[Any, P], Listing[T]]:
     """The same method, whose answer is an iterator."""
-
-    @functools.wraps(method)
-    def call(self: _Face[Any], /, *args: P.args, **kwargs: P.kwargs) -> Listing[T]:
-        return Listing(method(self._it, *args, **kwargs))
-
-    return call
+    return _forwarded(method, Listing)
 
 
 def _same(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
     """The same method: it makes no call."""
+    return _forwarded(method, lambda result: result)
 
-    @functools.wraps(method)
-    def call(self: _Face[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return method(self._it, *args, **kwargs)
 
-    return call
+def _like(
+    method: Callable[Concatenate[Any, P], Any],
+) -> Callable[[Callable[..., T]], Callable[Concatenate[Any, P], T]]:
+    """Gives a method that passes its arguments on the parameters of the asynchronous one."""
+    return functools.wraps(method, assigned=())
+
+
+def _next(items: AsyncIterator[T]) -> T:
+    try:
+        return run(cast(Coroutine[Any, Any, T], anext(items)))
+    except StopAsyncIteration:
+        raise StopIteration from None
 
 
 class Listing(_Face[asker.Listing[T]], Iterator[T]):
     """All that is listed, page by page, as it is asked for."""
 
     def __next__(self) -> T:
-        try:
-            return run(self._it.__anext__())
-        except StopAsyncIteration:
-            raise StopIteration from None
+        return _next(self._it)
 
 
 class Lease(_Face[locks.Lease]):
@@ -144,10 +150,7 @@ class Watcher(_Face[watching.Watcher], Iterator[Snapshot | Event]):
         return self._it.place
 
     def __next__(self) -> Snapshot | Event:
-        try:
-            return run(self._it.__anext__())
-        except StopAsyncIteration:
-            raise StopIteration from None
+        return _next(self._it)
 
     close = _same(watching.Watcher.close)
 
@@ -275,41 +278,26 @@ class Tenant(_Face[tenant.Tenant]):
     log_out = _blocking(tenant.Tenant.log_out)
     wait_for_all = _blocking(tenant.Tenant.wait_for_all)
 
-    def acquire(
-        self,
-        lock: str,
-        *,
-        ttl: Seconds = locks.TTL,
-        wait: Seconds = 0.0,
-        holder: str | None = None,
-        timeout: Seconds | None = None,
-    ) -> Lease | Refusal:
+    @_like(tenant.Tenant.acquire)
+    def acquire(self, *args: Any, **kwargs: Any) -> Lease | Refusal:
         """Gets a lock, or waits for it: first come, first served.
 
         The client renews the lease until it is released. `ttl` is how long the lock stays taken if
         its holder crashes. `timeout` is what the call may take beyond `wait`. Refused with `HELD`
         if another caller has it and the wait is over. A lock is not reentrant.
         """
-        it = self._it.acquire(lock, ttl=ttl, wait=wait, holder=holder, timeout=timeout)
-        lease = run(it)
+        lease = run(self._it.acquire(*args, **kwargs))
         return lease if isinstance(lease, Refusal) else Lease(lease)
 
-    def lock(
-        self,
-        lock: str,
-        *,
-        ttl: Seconds = locks.TTL,
-        wait: Seconds = 0.0,
-        holder: str | None = None,
-        timeout: Seconds | None = None,
-    ) -> Held:
+    @_like(tenant.Tenant.lock)
+    def lock(self, *args: Any, **kwargs: Any) -> Held:
         """The same for a block: `with tenant.lock("nightly") as lease: …`.
 
         Raises `Refused` if it isn't granted, and `LeaseLost` at the end of the block if it was lost
         meanwhile. Threads can't be interrupted: call `lease.check()` before what must not happen
         twice.
         """
-        return Held(self._it.lock(lock, ttl=ttl, wait=wait, holder=holder, timeout=timeout))
+        return Held(self._it.lock(*args, **kwargs))
 
     def single_flight(
         self,
@@ -366,36 +354,22 @@ class Tenant(_Face[tenant.Tenant]):
         """The operations again, to be done together by `transact`."""
         return self._it.step
 
-    def transact(
-        self,
-        *then: Step,
-        when: Sequence[When] = (),
-        otherwise: Sequence[Step] = (),
-        timeout: Seconds | None = None,
-    ) -> Transacted | Stopped | Refusal:
+    @_like(tenant.Tenant.transact)
+    def transact(self, *then: Step, **kwargs: Any) -> Transacted | Stopped | Refusal:
         """Does several operations, as `step` makes them, at one position, or none of them.
 
         If a condition doesn't hold, the steps of `otherwise` are done instead.
         """
-        return run(self._it.transact(*then, when=when, otherwise=otherwise, timeout=timeout))
+        return run(self._it.transact(*then, **kwargs))
 
-    def watch(
-        self,
-        begin: Place | None = None,
-        *,
-        snapshot: bool = False,
-        probe_every: Seconds = 0.2,
-        silence_max: Seconds = 1.0,
-    ) -> Watcher:
+    @_like(tenant.Tenant.watch)
+    def watch(self, *args: Any, **kwargs: Any) -> Watcher:
         """Every revocation of the tenant, once and in order, even if nodes fail.
 
         From now on; or after a `Place` that was received before; or with `snapshot` all that is in
         force first. Another thread may `close` it.
         """
-        it = self._it.watch(
-            begin, snapshot=snapshot, probe_every=probe_every, silence_max=silence_max
-        )
-        return Watcher(it)
+        return Watcher(self._it.watch(*args, **kwargs))
 
     def view(self, *, max_staleness: Seconds = 3.0, on_stale: OnStale = "deny") -> RevocationView:
         """A local view of revocations, which checks access tokens without calling the cluster.

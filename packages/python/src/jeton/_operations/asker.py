@@ -16,6 +16,7 @@ from jeton.model import ReadMark, Refusal, Refused, Seconds, ms
 from jeton.tokens import digest
 
 T = TypeVar("T")
+W = TypeVar("W")
 F = TypeVar("F", bound=Callable[..., Any])
 
 _TEXT_CRITERIA = ("subject", "client", "device", "session", "grant", "region", "ip")
@@ -114,6 +115,11 @@ class _Answer(Protocol):
 def unless_refused(answer: _Answer, result: Callable[[], T]) -> T | Refusal:
     """The refusal that an answer contains, or else its result."""
     return result() if answer.refusal is None else Refusal.of(answer.refusal)
+
+
+def decided(answer: _Answer, outcome: W | None, result: Callable[[W], T]) -> T | Refusal:
+    """The refusal that an answer contains, or else the result of the outcome that it must have."""
+    return unless_refused(answer, lambda: result(given(outcome, "outcome")))
 
 
 def message_of(part: Any, kind: type[Any]) -> Any:

@@ -14,6 +14,7 @@ from jeton._operations.asker import (
     Key,
     Listing,
     consistency,
+    decided,
     given,
     key_digest,
     message_of,
@@ -306,7 +307,7 @@ class Families(Asker):
             consistency=consistency(at_least, max_age),
         )
         answer = await self._ask(m.VALIDATE, request, timeout)
-        return unless_refused(answer, lambda: _family(answer.active, answer.read))
+        return decided(answer, answer.active, lambda it: Family.of(it, ReadMark.of(answer.read)))
 
     async def touch(
         self,
@@ -371,7 +372,7 @@ class Families(Asker):
         else:
             return NO_TOKEN
         answer = await self._ask(m.GET_FAMILY, request, timeout)
-        return unless_refused(answer, lambda: _family(answer.family, answer.read))
+        return decided(answer, answer.family, lambda it: Family.of(it, ReadMark.of(answer.read)))
 
     @with_criteria
     def list_families(
@@ -422,10 +423,7 @@ class Families(Asker):
             consistency=consistency(at_least, max_age),
         )
         answer = await self._ask(m.COUNT_FAMILIES, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        count = given(answer.count, "count")
-        return Count(count.families, count.at_least)
+        return decided(answer, answer.count, lambda it: Count(it.families, it.at_least))
 
 
 def _successor(token: Token, plain: bytes) -> bytes | OpaqueToken:
@@ -446,10 +444,6 @@ def _opaque(token: OpaqueToken | None, field: str) -> OpaqueToken | None:
 
 def _digest(own: bytes | OpaqueToken) -> bytes:
     return own.digest if isinstance(own, OpaqueToken) else digest(own)
-
-
-def _family(it: m.Family | None, read: m.ReadMark | None) -> Family:
-    return Family.of(given(it, "family"), ReadMark.of(read))
 
 
 def _filter(

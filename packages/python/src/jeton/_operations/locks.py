@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jeton._operations.asker import Asker, consistency, given, unless_refused
+from jeton._operations.asker import Asker, consistency, decided
 from jeton._wire import messages as m
 from jeton.model import LockState, Refusal, Seconds
 
@@ -21,4 +21,4 @@ class LockStates(Asker):
         """Returns a lock's holder, and how many callers wait."""
         request = m.GetLockRequest(lock=lock, consistency=consistency(at_least, max_age))
         answer = await self._ask(m.GET_LOCK, request, timeout)
-        return unless_refused(answer, lambda: LockState.of(given(answer.lock, "lock"), answer.read))
+        return decided(answer, answer.lock, lambda it: LockState.of(it, answer.read))

@@ -11,6 +11,7 @@ from jeton._operations.asker import (
     Key,
     Listing,
     consistency,
+    decided,
     given,
     key_digest,
     message_of,
@@ -154,8 +155,7 @@ class Records(Asker):
             consistency=consistency(at_least, max_age),
         )
         answer = await self._ask(m.GET_RECORD, request, timeout)
-        read = ReadMark.of(answer.read)
-        return unless_refused(answer, lambda: Record.of(given(answer.record, "record"), read))
+        return decided(answer, answer.record, lambda it: Record.of(it, ReadMark.of(answer.read)))
 
     def find_records(
         self,
@@ -199,7 +199,7 @@ class Records(Asker):
         )
         answer = await self._ask(m.LOOK_UP_RECORD, request, timeout, request_id)
         read = ReadMark(answer.position, None)
-        return unless_refused(answer, lambda: Record.of(given(answer.record, "record"), read))
+        return decided(answer, answer.record, lambda it: Record.of(it, read))
 
     async def delete_record(
         self,

@@ -10,6 +10,7 @@ from typing import Any
 from jeton._operations.asker import (
     Asker,
     consistency,
+    decided,
     given,
     message_of,
     pairs,
@@ -275,10 +276,7 @@ class Revocations(Asker):
             claims=message_of(claims, Claims), expires_at_unix_ms=maybe_unix_ms(expires_at)
         )
         answer = await self._ask(m.TRACK_ACCESS_TOKEN, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        place = given(answer.place, "place")
-        return Tracked(answer.position, place.uri, place.idx)
+        return decided(answer, answer.place, lambda it: Tracked(answer.position, it.uri, it.idx))
 
     async def send_signal(
         self,
@@ -309,8 +307,7 @@ class Revocations(Asker):
 def _revocation(
     answer: m.RevokeTokenResponse | m.RevokeFamilyResponse | m.RevokeAccessTokenResponse,
 ) -> Revocation | Refusal:
-    result = answer.result
-    return unless_refused(answer, lambda: Revocation(answer.position, given(result, "result")))
+    return decided(answer, answer.result, lambda result: Revocation(answer.position, result))
 
 
 def _matched(it: m.MatchCount) -> Matched:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from jeton._operations.asker import Asker, Listing, consistency, given, message_of, pairs
+from jeton._operations.asker import Asker, Listing, consistency, decided, given, message_of, pairs
 from jeton._wire import messages as m
 from jeton.model import (
     CreatedSession,
@@ -120,9 +120,7 @@ class Sessions(Asker):
         """Returns a session, active or ended."""
         request = m.GetSessionRequest(session=session, consistency=consistency(at_least, max_age))
         answer = await self._ask(m.GET_SESSION, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Session.of(given(answer.session, "session"), ReadMark.of(answer.read))
+        return decided(answer, answer.session, lambda it: Session.of(it, ReadMark.of(answer.read)))
 
     def list_sessions(
         self,
