@@ -10,11 +10,15 @@ mod user;
 mod walk;
 mod ways;
 
+use std::time::Duration;
+
 use anyhow::Result;
 use jeton_client::admin::{OauthClient, SettingsChange};
 use jeton_client::{
-    Consistency, Cut, NewFamily, NewRecord, OauthReach, OauthSecret, OsEntropy, digest,
+    Begin, Claims, Consistency, Cut, NewFamily, NewRecord, Notice, OauthReach, OauthSecret,
+    OsEntropy, Verdict, ViewOptions, digest,
 };
+use tokio::time::timeout;
 
 use crate::upgrades::named;
 use crate::world::{PATIENCE, TENANT, binary};
@@ -93,5 +97,53 @@ async fn logins_that_only_seem_expired_are_revoked_and_excepted_like_others() ->
     node.client().admin().set_clock_back(PATIENCE).await?;
     assert!(!user::is_active(&tenant, &revoked.token).await?);
     assert!(user::is_active(&tenant, &excepted.token).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn views_keep_their_revocations_during_a_jump_and_begin_anew_when_it_is_undone() -> Result<()>
+{
+    let access_ttl = Duration::from_secs(5 * 60);
+    for jump in [Duration::from_secs(8 * 60), user::DAY * 5] {
+        let mut node = Node::new(binary()?).await?;
+        let settings = SettingsChange::new().access_ttl_max(access_ttl);
+        node.client().admin().create_tenant(TENANT, settings, PATIENCE).await?;
+        let tenant = node.client().tenant(TENANT)?;
+        let login = tenant.create_family(NewFamily::new("alice", "web"), PATIENCE).await?;
+        let (subject, position) = (Some("alice"), Some(login.position));
+        let claims = Claims { subject, position, ..Claims::default() };
+        let mut watcher = tenant.watch(Begin::Snapshot, Duration::from_millis(100), PATIENCE);
+        let mut next = async || timeout(PATIENCE, watcher.next()).await;
+        tenant.revoke_where(Cut::of_subject("alice"), PATIENCE).await?;
+        let Notice::Snapshot { entries, .. } = next().await? else { panic!("no snapshot") };
+
+        node.ahead = jump;
+        node.start().await?;
+        let tenant = node.client().tenant(TENANT)?;
+        let during = tenant.revoke_where(Cut::of_subject("bob"), PATIENCE).await?;
+        let view = tenant.view(ViewOptions::default())?;
+        view.fresh(during, PATIENCE).await?;
+        assert!(matches!(view.check(&claims), Verdict::Denied(_)), "a new view, {jump:?}");
+        // A running view removes what has expired by the time of an echo.
+        let echoed_at = loop {
+            match next().await? {
+                Notice::Fresh { place, .. } if place.position >= during => break place.at,
+                Notice::Snapshot { .. } => panic!("the watcher has lost its place"),
+                _ => {}
+            }
+        };
+        assert!(echoed_at < entries[0].until, "a running view, {jump:?}");
+
+        node.client().admin().set_clock_back(PATIENCE).await?;
+        let anew = async {
+            loop {
+                if let Notice::Snapshot { entries, .. } = watcher.next().await {
+                    break entries;
+                }
+            }
+        };
+        let [alice, bob] = &timeout(PATIENCE, anew).await?[..] else { panic!("not both") };
+        assert!(bob.at < alice.until, "the time of a revocation is corrected, {jump:?}");
+    }
     Ok(())
 }

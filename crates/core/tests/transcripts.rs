@@ -170,6 +170,7 @@ transcripts! {
     the_clock_jumps: "the clock jumps.txt",
     ends_are_corrected_with_the_clock: "ends are corrected with the clock.txt",
     nothing_returns_with_the_clock: "nothing returns with the clock.txt",
+    snapshots_outlast_a_jump: "snapshots outlast a jump.txt",
     a_retry_comes_after_a_jump: "a retry comes after a jump.txt",
     a_forgotten_login_is_revoked: "a forgotten login is revoked.txt",
     a_late_logout_keeps_the_id: "a late logout keeps the id.txt",

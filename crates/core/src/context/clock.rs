@@ -49,7 +49,12 @@ impl Jump {
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
     pub fn last(tables: &impl ReadTables) -> Result<Option<Self>, TablesError> {
-        read_row(tables, &keys::clock_jump())
+        Ok(read_row(tables, &keys::clock_jump())?.filter(|jump: &Self| !jump.is_undone()))
+    }
+
+    /// Setting the clock back leaves a jump over no time, since the position of that command.
+    fn is_undone(&self) -> bool {
+        self.from == self.to
     }
 
     /// What the clock would show without the jump.
@@ -139,6 +144,19 @@ pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
     }
     let doubted_until = first.plus(DOUBTED);
     note(ctx, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
+}
+
+/// Records that the clock has just been set back.
+pub(crate) fn note_set_back<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
+    if ctx.level < Level::OF_BUDGETS {
+        return ctx.remove(&keys::clock_jump());
+    }
+    note(ctx, Jump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now })
+}
+
+/// The position at which the clock was set back, if it has not jumped since.
+pub(crate) fn set_back_at(tables: &impl ReadTables) -> RowsResult<Option<Position>> {
+    Ok(read_row(tables, &keys::clock_jump())?.filter(Jump::is_undone).map(|jump| jump.since))
 }
 
 fn note<T: Tables>(ctx: &mut Context<'_, T>, jump: Jump) -> RowsResult<()> {

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::SetClockBack;
-use crate::context::clock::Jump;
+use crate::context::clock::{self, Jump};
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::error::Outcome;
@@ -70,8 +70,8 @@ pub(crate) fn set_clock_back<T: Tables>(
     }
     let by = ctx.now.since(to);
     ClockCorrection { jump, by, to, level: ctx.level }.move_rows(ctx)?;
-    ctx.remove(&keys::clock_jump())?;
     ctx.now = to;
+    clock::note_set_back(ctx)?;
     Ok(Done::ClockSetBack(by))
 }
 
@@ -209,7 +209,7 @@ impl ClockCorrection {
         row.sessions.iter_mut().fold(false, |moved, it| self.instant(&mut it.at) | moved)
     }
 
-    /// The row of the jump is removed, so a reply from before it notes how long it must be kept.
+    /// The row of the jump is replaced, so a reply from before it notes how long it must be kept.
     pub(crate) fn reply(&self, row: &mut Remembered) -> bool {
         let kept = self.jump.keeps_reply(row.reply.at).filter(|_| self.level >= Level::OF_BUDGETS);
         let moved = self.instant(&mut row.reply.at);

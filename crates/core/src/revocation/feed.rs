@@ -21,7 +21,7 @@ use crate::command::{Except, Signal, Suspendable};
 use crate::context::subject_index::{self, NameDigest};
 use crate::context::{Context, clock, expiry};
 use crate::ids::{
-    ClientId, DeviceId, FamilyId, Jti, Position, SessionId, SubjectId, TenantId, UnixMs,
+    ClientId, DeviceId, DurationMs, FamilyId, Jti, Position, SessionId, SubjectId, TenantId, UnixMs,
 };
 use crate::limits;
 use crate::planted::Fault;
@@ -250,6 +250,54 @@ pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
     at > now.plus(clock::DOUBTED)
 }
 
+/// The cluster's clock, as readers of the feed need it.
+///
+/// A view removes the revocations that have expired by the time that it receives. So while a jump
+/// of the clock may still be undone, it receives the time without that jump.
+#[derive(Debug, Clone, Copy)]
+pub struct FeedClock {
+    now: UnixMs,
+    /// The size of the jump that is in doubt.
+    doubted: DurationMs,
+    set_back_at: Option<Position>,
+}
+
+impl FeedClock {
+    /// The clock of this state.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below failed.
+    pub fn of(tables: &impl ReadTables, meta: &Meta) -> Result<Self, TablesError> {
+        let doubted = meta.clock.since(clock::surely(tables, meta.clock)?);
+        Ok(Self { now: meta.clock, doubted, set_back_at: clock::set_back_at(tables)? })
+    }
+
+    /// The time that has certainly been reached.
+    #[must_use]
+    pub fn surely(&self) -> UnixMs {
+        self.now.minus(self.doubted)
+    }
+
+    /// The same for a reader that has seen the time `seen`, which may be later than this clock.
+    #[must_use]
+    pub fn surely_after(&self, seen: UnixMs) -> UnixMs {
+        self.now.max(seen).minus(self.doubted)
+    }
+
+    /// Whether the clock was set back after a position that was reached at `at`. That has corrected
+    /// the times of entries, so a reader must begin anew.
+    #[must_use]
+    pub fn was_set_back_after(&self, position: Position, at: UnixMs) -> bool {
+        Some(position) < self.set_back_at || is_undone(at, self.now)
+    }
+
+    /// Whether a reader can continue after a position that was reached at `at`.
+    #[must_use]
+    pub fn reaches_back_to(&self, position: Position, at: UnixMs) -> bool {
+        !self.was_set_back_after(position, at) && !at.passed(limits::FEED_KEPT, self.surely())
+    }
+}
+
 /// Returns up to `rows_max` entries after `after`, in order.
 ///
 /// # Errors
@@ -297,7 +345,8 @@ impl Snapshot {
         tenant: &TenantId,
         rows_max: usize,
     ) -> Result<(Vec<FeedEntry>, bool), TablesError> {
-        let (began, clock) = *self.began.get_or_insert((meta.position, meta.clock));
+        let (began, clock) =
+            *self.began.get_or_insert((meta.position, clock::surely(tables, meta.clock)?));
         if !self.suspensions_done {
             let (found, next) = suspensions(tables, tenant, self.cursor.as_deref(), rows_max)?;
             self.suspensions_done = next.is_none();

@@ -43,7 +43,7 @@ macro_rules! every_kind {
                 [crate::revocation::Cutoff]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
-            /// The last jump of the clock. Pinned.
+            /// The last jump of the clock, or where it was undone. Pinned.
             0x06 CLOCK_JUMP clock_jump [no_tenant] [crate::context::clock::Jump]
                 clock [stays "it goes with the jump"] person [nobody] backup [out] due [never]
             /// The deletion of all records with an index key, until the sweep has removed them.

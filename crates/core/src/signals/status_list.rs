@@ -19,7 +19,7 @@ use crate::ids::{
 };
 use crate::limits::STATUS_LIST_LEN;
 use crate::revocation::access::{self, Access};
-use crate::revocation::feed::{self, Change, FeedEntry};
+use crate::revocation::feed::{self, Change, FeedClock, FeedEntry};
 use crate::rows::meta::Meta;
 use crate::signals::shuffle::ListOrder;
 use crate::signals::tracked::{self, Tracked};
@@ -106,8 +106,8 @@ impl StatusList {
         rows_max: usize,
     ) -> Result<bool, TablesError> {
         let Some(tenant) = Tenant::load(tables, id)? else { return Ok(true) };
-        let round = self.round.take();
-        let mut round = round.unwrap_or_else(|| self.begin(meta, &tenant));
+        let (round, clock) = (self.round.take(), FeedClock::of(tables, meta)?);
+        let mut round = round.unwrap_or_else(|| self.begin(meta, clock, &tenant));
         if let Some(after) = round.after {
             let found = feed::entries(tables, id, after, rows_max)?;
             found.iter().for_each(|entry| round.news.add(entry));
@@ -190,13 +190,13 @@ impl StatusList {
         Ok(found)
     }
 
-    fn begin(&self, meta: &Meta, tenant: &Tenant) -> Round {
+    fn begin(&self, meta: &Meta, clock: FeedClock, tenant: &Tenant) -> Round {
         let predicates = tenant.active.iter().map(|it| it.position.0);
         let predicates = predicates.fold(0, |sum: u64, it| sum.wrapping_mul(31).wrapping_add(it));
         let begun = Moment { position: meta.position, clock: meta.clock, predicates };
         let mut news = ChangedNames::default();
         if let Some(seen) = self.seen {
-            let is_known = feed::reaches_back_to(seen.clock, meta.clock);
+            let is_known = clock.reaches_back_to(seen.position, seen.clock);
             news.all = !is_known || seen.predicates != predicates;
         }
         let after = self.seen.map(|seen| seen.position);

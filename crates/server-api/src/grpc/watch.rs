@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
+use jeton_core::feed::{FeedClock, Snapshot};
 use jeton_core::ids::{Position, TenantId, UnixMs};
+use jeton_core::read;
 use jeton_core::reply::Refusal;
-use jeton_core::{feed as core_feed, read};
 use jeton_raft::{Consistency, ReadError, ReadPoint};
 use jeton_server_base::access::{self, Caller};
 use jeton_server_base::calls::failures::{self, unreadable};
@@ -158,19 +159,19 @@ async fn snapshot(
 ) -> Result<(), Failure> {
     known(services, tenant).await?;
     let cluster = services.node.cluster();
-    let mut snapshot = core_feed::Snapshot::default();
+    let mut snapshot = Snapshot::default();
     loop {
         // A caller that reads fast never makes this wait.
         yield_now().await;
         let ((found, last), position, clock) = read_state(&services.node, |tables, meta| {
             let part = snapshot.part(tables, meta, tenant, ROWS_A_LOOK)?;
-            Ok((part, meta.position, meta.clock))
+            Ok((part, meta.position, FeedClock::of(tables, meta)?))
         })?;
         if found.is_empty() && !last {
             continue;
         }
         let events = found.iter().map(|entry| wire::event(cluster, entry)).collect();
-        let complete_at = last.then(|| place(services, position, clock));
+        let complete_at = last.then(|| place(services, position, clock.surely()));
         let part = v1::SnapshotRevocationsResponse { events, complete_at };
         out.send(part).await?;
         if last {
@@ -225,14 +226,15 @@ impl Watcher {
         }
         known(&services, &tenant).await?;
         let feed = services.feed(&tenant)?;
-        let (position, clock) =
-            read_state(&services.node, |_, meta| Ok((meta.position, meta.clock)))?;
-        let at = from.map_or((position, clock), |from| (from.position, from.at));
+        let (position, clock) = read_state(&services.node, |tables, meta| {
+            Ok((meta.position, FeedClock::of(tables, meta)?))
+        })?;
+        let at = from.map_or((position, clock.surely()), |from| (from.position, from.at));
         if at.0 > position {
             let problem = "is in the future: this cluster has not reached it";
             return Err(Violation::new("start.from.position", problem).into());
         }
-        if !core_feed::reaches_back_to(at.1, clock) {
+        if !clock.reaches_back_to(at.0, at.1) {
             return Err(compacted());
         }
         let started = place(&services, at.0, at.1);
@@ -317,7 +319,7 @@ impl Watcher {
                     yield_now().await;
                 }
                 Next::Nothing(position, clock) => {
-                    self.at = (position, clock.max(self.at.1));
+                    self.at = (position, clock.surely_after(self.at.1));
                     return Ok(());
                 }
                 Next::Compacted => return Err(compacted()),
@@ -349,6 +351,7 @@ fn probe(message: &v1::WatchRequest) -> Result<u64, Failure> {
 }
 
 fn compacted() -> Failure {
-    let words = "the position is older than 24 hours: take a snapshot, and watch from its position";
+    let words = "the position is older than 24 hours, or the cluster's clock was set back since: \
+                 take a snapshot, and watch from its position";
     Failure::new(Code::OutOfRange, reason::COMPACTED, words)
 }

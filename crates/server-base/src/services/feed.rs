@@ -10,7 +10,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use jeton_core::feed::{self, Change, FeedEntry};
+use jeton_core::feed::{self, Change, FeedClock, FeedEntry};
 use jeton_core::ids::{Position, TenantId, UnixMs};
 use jeton_core::reply::Event;
 use jeton_core::tables::TablesError;
@@ -47,20 +47,20 @@ struct Tail {
     /// `entries` contains everything after this position, up to `read_to`.
     from: Position,
     read_to: Position,
-    /// The cluster's clock at `read_to`.
-    clock: UnixMs,
+    /// The cluster's clock at the last read.
+    clock: FeedClock,
     /// The last notification after which the tail was refreshed.
     woken: u64,
 }
 
-type FeedRead = (Vec<FeedEntry>, Position, UnixMs);
+type FeedRead = (Vec<FeedEntry>, Position, FeedClock);
 
 /// The next step of a watcher.
 pub enum Next {
     /// These entries, in order.
     Entries(Vec<Arc<FeedEntry>>),
     /// No entries up to the position that this node has applied; with the clock there.
-    Nothing(Position, UnixMs),
+    Nothing(Position, FeedClock),
     /// The feed no longer reaches back to the watcher's position.
     Compacted,
 }
@@ -78,7 +78,8 @@ impl Feeds {
             return Ok(feed);
         }
         feeds.retain(|_, feed| feed.strong_count() > 0);
-        let (from, clock) = node.view(|_, meta| Ok((meta.position, meta.clock)))?;
+        let (from, clock) =
+            node.view(|tables, meta| Ok((meta.position, FeedClock::of(tables, meta)?)))?;
         let tail = Tail { entries: VecDeque::new(), from, read_to: from, clock, woken: 0 };
         let (tenant, wakes) = (tenant.clone(), watch::Sender::new(0));
         let counts = Arc::clone(counts);
@@ -137,7 +138,7 @@ impl Feed {
             self.refresh(node, &mut tail)?;
             tail.woken = wake;
         }
-        if feed::is_undone(at, tail.clock) {
+        if tail.clock.was_set_back_after(after, at) {
             return Ok(Next::Compacted);
         }
         if after >= tail.from {
@@ -157,7 +158,7 @@ impl Feed {
         self.counts.read();
         node.view(|tables, meta| {
             let found = feed::entries(tables, &self.tenant, after, ROWS_A_LOOK)?;
-            Ok((found, meta.position, meta.clock))
+            Ok((found, meta.position, FeedClock::of(tables, meta)?))
         })
     }
 
@@ -165,7 +166,7 @@ impl Feed {
     fn read(&self, node: &Node, after: Position, at: UnixMs) -> Result<Next, TablesError> {
         let (found, position, clock) = self.read_rows(node, after)?;
         // Checked after the read, since entries may have been removed meanwhile.
-        if !feed::reaches_back_to(at, clock) {
+        if !clock.reaches_back_to(after, at) {
             return Ok(Next::Compacted);
         }
         if found.is_empty() {
@@ -179,10 +180,11 @@ impl Feed {
             let after = tail.read_to;
             let (found, position, clock) = self.read_rows(node, after)?;
             let more = found.len() == ROWS_A_LOOK;
-            (tail.read_to, tail.clock) = match found.last() {
-                Some(last) if more => (last.position, last.at),
-                _ => (position.max(after), clock),
+            tail.read_to = match found.last() {
+                Some(last) if more => last.position,
+                _ => position.max(after),
             };
+            tail.clock = clock;
             tail.entries.extend(found.into_iter().map(Arc::new));
             while tail.entries.len() > TAIL_MAX {
                 if let Some(oldest) = tail.entries.pop_front() {
