@@ -13,6 +13,11 @@ public final class Revocations {
     this.scope = scope;
   }
 
+  /** Everything of the tenant. It is here so that it can't end a chain of criteria by mistake. */
+  public static RevokeWhere wholeTenant() {
+    return new RevokeWhere().with("wholeTenant", true);
+  }
+
   /** Revokes everything that matches, for one login or 100,000. */
   public Answer<RevocationSummary> revoke(RevokeWhere where) {
     return scope.change(

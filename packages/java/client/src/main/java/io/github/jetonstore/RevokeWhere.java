@@ -13,19 +13,15 @@ public final class RevokeWhere extends Request<RevokeWhere> {
   /** Matches nothing yet: name a criterion. */
   public RevokeWhere() {}
 
-  /** Everything of the tenant. */
-  public static RevokeWhere ofWholeTenant() {
-    return new RevokeWhere().with("wholeTenant", true);
-  }
-
   /**
    * Everything of the tenant.
    *
-   * @deprecated At the end of a chain, it discards the criteria. Use {@link #ofWholeTenant}.
+   * @deprecated At the end of a chain, it discards the criteria. Use {@link
+   *     Revocations#wholeTenant}.
    */
   @Deprecated
   public static RevokeWhere wholeTenant() {
-    return ofWholeTenant();
+    return Revocations.wholeTenant();
   }
 
   /** A user. */

@@ -13,6 +13,7 @@ import io.github.jetonstore.OpaqueToken;
 import io.github.jetonstore.Opener;
 import io.github.jetonstore.Pepper;
 import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.Revocations;
 import io.github.jetonstore.RevokeWhere;
 import io.github.jetonstore.Roots;
 import io.github.jetonstore.Step;
@@ -178,7 +179,7 @@ class AuthorizationServiceTest {
   @Test
   void aSlowRequestUndoesNoRevocation() {
     for (RevokeWhere where :
-        List.of(new RevokeWhere().subject("alice"), RevokeWhere.ofWholeTenant())) {
+        List.of(new RevokeWhere().subject("alice"), Revocations.wholeTenant())) {
       String access = random();
       String refresh = random();
       OAuth2Authorization login =
