@@ -39,10 +39,11 @@ export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
   return stepOf("touch", request, (_, position) => ({ outcome: "confirmed", position }));
 }
 
+/** The refreshes under way, by client: its tenant objects come and go. */
+const refreshes = new WeakMap<object, Sharing<Refreshed>>();
+
 /** Issues, exchanges, checks and revokes refresh tokens. */
 export class Tokens extends Operations {
-  readonly #sharing = new Sharing<Refreshed>({ stops: true });
-
   /**
    * Makes a family, and issues its first token.
    *
@@ -79,8 +80,11 @@ export class Tokens extends Operations {
     const { client, binding: keys, device, ip, adopt = false }: OpaqueRefreshContext = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip, adopt];
     const [firstAt, until] = [now(), this.scope.deadlineOf(options, "rotate")];
-    const { answer, first } = await this.#sharing.ask(
-      JSON.stringify(key),
+    const { caller, tenant, isStrict } = this.scope;
+    const sharing = refreshes.get(caller) ?? new Sharing<Refreshed>({ stops: true });
+    refreshes.set(caller, sharing);
+    const { answer, first } = await sharing.ask(
+      JSON.stringify([tenant, isStrict, ...key]),
       until,
       options.signal,
       async (deadline, signal) => await this.scope.change(step, { signal }, { deadline }),

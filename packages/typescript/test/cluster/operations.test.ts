@@ -123,7 +123,7 @@ test("calls for one token within one process share one request", async () => {
   );
   const answers = await Promise.all(
     Array.from({ length: 100 }, async () =>
-      accepted(await tokens.refresh(token, { client: "web" })),
+      accepted(await client.tenant("sharing").tokens.refresh(token, { client: "web" })),
     ),
   );
   assert.equal(answers.filter(({ outcome }) => outcome === "rotated").length, 1);
