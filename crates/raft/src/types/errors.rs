@@ -24,7 +24,9 @@ pub enum ProposeError {
     )]
     NotProposed { retry_after: Duration },
     /// The command may or may not take effect. Repeat it under the same request id.
-    #[error("whether it took effect is unknown ({why}); repeat it under the same request id")]
+    #[error(
+        "whether it took effect is unknown ({why}); only a retry under the same request id is safe"
+    )]
     Unknown { why: &'static str },
     /// The deadline passed. `sent`: the command may have entered a log.
     #[error(

@@ -4,7 +4,8 @@
 //! nothing is committed meanwhile. A follower rarely lacks more than a few entries. So the leader
 //! first asks about several of its last ones at once. Probes up to the newest entry that the
 //! follower has confirmed are then answered without the network, since logs that share an entry
-//! share all before it.
+//! share all before it. So are the commit notices between the probes, which a busy leader sends as
+//! soon as nearer followers make a majority.
 
 use std::time::Duration;
 
@@ -48,9 +49,13 @@ impl KnownLog {
         self.last.is_some()
     }
 
-    /// The last entry of a probe, if the follower has it already.
-    pub(super) fn answer(&self, probe: &AppendRequest) -> Option<LogId> {
-        let last = probe.entries.last()?.log_id;
-        (probe.vote == self.vote && Some(last) <= self.last).then_some(last)
+    /// Whether the follower has everything up to the end of this request already.
+    pub(super) fn covers(&self, request: &AppendRequest) -> bool {
+        self.is_some() && request.vote == self.vote && end_of(request) <= self.last
     }
+}
+
+/// The newest entry that a follower has once it accepts this request.
+pub(super) fn end_of(request: &AppendRequest) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }

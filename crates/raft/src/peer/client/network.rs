@@ -18,7 +18,7 @@ use openraft::raft::{AppendEntriesResponse, SnapshotResponse, StreamAppendError}
 use openraft::{OptionalSend, RaftNetworkV2};
 
 use super::connect::{Lane, PeerCallError};
-use super::known_log::KnownLog;
+use super::known_log::{KnownLog, end_of};
 use super::replicate::{PIPELINE_REQUESTS, Pipeline, check_size};
 use super::{Peers, send_snapshot, within};
 use crate::peer::convert::{
@@ -29,8 +29,8 @@ use crate::peer::pb;
 use crate::store::Snapshot;
 use crate::store::snapshot::SnapshotFile;
 use crate::types::{
-    AppendRequest, AppendResult, LogId, NodeId, TransferRequest, TransferResponse, TypeConfig,
-    Vote, VoteRequest, VoteResponse,
+    AppendRequest, AppendResult, NodeId, TransferRequest, TransferResponse, TypeConfig, Vote,
+    VoteRequest, VoteResponse,
 };
 
 /// Opening a pipeline may need a new connection. openraft's timeout is meant for one request, and
@@ -100,19 +100,18 @@ impl PeerNetwork {
         vote.and_then(vote_response_from_pb).map_err(|why| PeerCallError::broken(address, why))
     }
 
-    /// The last entry of the first request of a stream, if the peer is known to have it.
-    async fn answer_probe(&mut self, first: &AppendRequest, wait: Duration) -> Option<LogId> {
-        if self.known.is_none() {
-            let log = self.peers.log.as_ref()?;
+    /// Whether the peer is known to have everything in the first request of a stream.
+    async fn is_known(&mut self, first: &AppendRequest, wait: Duration) -> bool {
+        if self.known.is_none()
+            && let Some(log) = &self.peers.log
             // Only a search begins so far back.
-            if first.entries.last()?.log_id > log.id_before_last(1)? {
-                return None;
-            }
+            && log.id_before_last(1).is_some_and(|recent| end_of(first) <= Some(recent))
+        {
             let address = self.address();
             let peer = (self.target, address.as_str());
             self.known = Some(KnownLog::ask(&self.peers, log, peer, first.vote, wait).await);
         }
-        self.known?.answer(first)
+        self.known.is_some_and(|known| known.covers(first))
     }
 
     async fn open_pipeline<S>(
@@ -164,7 +163,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: AppendRequest,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let sent = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let sent = end_of(&rpc);
         let (address, request) = (&self.address(), append_to_pb(&rpc));
         check_size(address, &request)?;
         let call = self.peers.heartbeat(self.target, address, request, option.hard_ttl());
@@ -194,8 +193,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(stream::empty()) as AppendAnswers<'s>);
             };
-            if let Some(last) = self.answer_probe(&first, option.hard_ttl()).await {
-                return Ok(Box::pin(stream::iter([Ok(Ok(Some(last)))])) as _);
+            if self.is_known(&first, option.hard_ttl()).await {
+                return Ok(Box::pin(stream::iter([Ok(Ok(end_of(&first)))])) as _);
             }
             let pipeline = self.open_pipeline(&first, input, option.hard_ttl()).await?;
             Ok(Box::pin(pipeline) as _)

@@ -44,7 +44,8 @@ pub(crate) struct Pipeline<S> {
     answers: Streaming<pb::AppendResponse>,
     /// An error or a refusal was returned: nothing follows.
     over: bool,
-
+    /// Requests that were sent, and have no answer yet.
+    unanswered: usize,
     notice: HeldNotice,
     waited: Arc<FollowerWaiters>,
 }
@@ -60,7 +61,7 @@ impl<S> Pipeline<S> {
     ) -> Self {
         let (input, requests) = (Some(input), Some(requests));
         let (over, notice) = (false, HeldNotice::default());
-        Self { address, input, requests, answers, over, notice, waited }
+        Self { address, input, requests, answers, over, unanswered: 1, notice, waited }
     }
 }
 
@@ -84,7 +85,6 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                 }
                 Poll::Ready(Some(request)) => {
                     self.notice.take();
-
                     append_to_pb(&request)
                 }
                 Poll::Ready(None) => {
@@ -98,6 +98,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                 }
             };
             check_size(&self.address, &request)?;
+            self.unanswered += 1;
             if requests.start_send(request).is_err() {
                 self.requests = None;
             }
@@ -138,6 +139,10 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
         if let Err(error) = this.feed(cx) {
             return this.end(Err(error.into()));
         }
+        // The peer's own end of the stream would take another round trip.
+        if this.input.is_none() && this.unanswered == 0 {
+            return Poll::Ready(None);
+        }
         let address = &this.address;
         let answer = match ready!(Pin::new(&mut this.answers).poll_next(cx)) {
             // The peer ends its answers after the last request, or when it goes down.
@@ -145,6 +150,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
             None => Err(PeerCallError::unreachable(address, "it ended the stream")),
             Some(Err(status)) => Err(PeerCallError::from_status(address, &status)),
             Some(Ok(response)) => {
+                this.unanswered = this.unanswered.saturating_sub(1);
                 append_result_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
             }
         };

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
+use jeton_storage::log::{LogOptions, RaftLog};
 use openraft::errors::RPCError;
 use openraft::raft::AppendEntriesRequest;
+use openraft::storage::RaftLogStorageExt as _;
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
@@ -17,6 +19,7 @@ use crate::peer::client::connect::Lane;
 use crate::peer::client::network::PeerNetwork;
 use crate::peer::convert::append_to_pb;
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
+use crate::store::log_store::LogStore;
 
 async fn network(served: &Served) -> PeerNetwork {
     peers().new_client(SERVER, &served.member()).await
@@ -38,6 +41,32 @@ async fn requests_are_pipelined_and_answered_in_order() {
     let matched: Vec<_> = answers.into_iter().map(|a| a.unwrap().unwrap().unwrap().index).collect();
     assert_eq!(matched, (0..8).collect::<Vec<_>>());
     assert_eq!(*served.raft.appended.borrow(), (0..8).collect::<Vec<_>>());
+}
+
+/// A busy leader has a commit notice ready before each probe, and before the first one, too.
+#[tokio::test]
+async fn a_new_leaders_search_and_its_commit_notices_are_answered_by_one_round_of_questions() {
+    let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("/log"));
+    disk.create_dir_all(dir).unwrap();
+    let (log, _) = RaftLog::open(disk, dir, LogOptions::default()).unwrap();
+    let mut log = LogStore::new(log).unwrap();
+    log.blocking_append((0..=100).map(|index| entry(index, 1))).await.unwrap();
+    let served = Served::running(0).await;
+    let mut network =
+        peers().sending(log, Arc::default()).new_client(SERVER, &served.member()).await;
+    let notice = |next| AppendEntriesRequest { entries: Vec::new(), ..append(next, 0) };
+    let mut matched = Vec::new();
+    for request in
+        [notice(0), append(50, 1), notice(51), append(99, 1), notice(100), append(100, 1)]
+    {
+        let answers = network.stream_append(futures::stream::iter([request]), option()).await;
+        let answers: Vec<_> = timeout(PATIENCE, answers.unwrap().collect()).await.unwrap();
+        matched.extend(answers.into_iter().map(|it| it.unwrap().unwrap().map(|id| id.index)));
+    }
+    assert_eq!(matched, [None, Some(50), Some(50), Some(99), Some(99), Some(100)]);
+    let mut arrived = served.raft.appended.borrow().clone();
+    arrived.sort_unstable();
+    assert_eq!(arrived, [36, 68, 84, 92, 96, 98, 99, 100], "the questions, and the new entry");
 }
 
 #[tokio::test]
