@@ -363,19 +363,9 @@ const OF_HANDLES: Record<string, Verb> = {
 
 const VERBS = { ...OF_TOKENS, ...OF_RECORDS, ...OF_REVOCATIONS, ...OF_HANDLES };
 
-const tenants = new WeakMap<Client, Map<string, Tenant>>();
-
-/** Keeps each tenant, as programs do. Only the calls of one such object share their refreshes. */
-function tenantOf(client: Client, name: string): Tenant {
-  const known = tenants.get(client) ?? new Map<string, Tenant>();
-  const tenant = known.get(name) ?? client.tenant(name);
-  tenants.set(client, known.set(name, tenant));
-  return tenant;
-}
-
 async function responseTo(asked: Question, signal: AbortSignal): Promise<Response> {
   try {
-    const tenant = tenantOf(handles.get(asked.via ?? "default") as Client, asked.tenant);
+    const tenant = (handles.get(asked.via ?? "default") as Client).tenant(asked.tenant);
     const call = { signal, ...(pick({ ...asked, misspelt: {} }, "timeout_ms") as object) };
     const verb = VERBS[asked.do];
     return (

@@ -3,8 +3,12 @@ package io.github.jetonstore;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.util.Collections;
+import java.util.List;
 import java.util.Map;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -17,6 +21,17 @@ class RevokeWhereTest {
     Map<String, String> unknownPlan = Collections.singletonMap("plan", null);
     assertThrows(IllegalArgumentException.class, () -> where.attributes(unknownPlan));
     assertThrows(IllegalArgumentException.class, () -> SuspendableFormat.write(null));
+  }
+
+  /** Java lets a static method end a chain of calls, which then discards the criteria. */
+  @Test
+  void noFactoryCanEndAChainWithoutAWarning() {
+    List<Method> factories =
+        Stream.of(RevokeWhere.class.getMethods())
+            .filter(it -> Modifier.isStatic(it.getModifiers()))
+            .filter(it -> !it.isAnnotationPresent(Deprecated.class))
+            .toList();
+    assertEquals(List.of(), factories);
   }
 
   @ParameterizedTest
