@@ -118,7 +118,10 @@ impl Archive {
         name: Name,
         keys: &BackupKeys,
     ) -> Result<Finding, BackupError> {
-        self.verify(node, name, keys, move |it| it.header.cluster == name.cluster).await
+        // A backup gets its name before it is made, so an older content is another backup's.
+        let fits =
+            move |it: &Verified| it.header.cluster == name.cluster && it.header.made_at >= name.at;
+        self.verify(node, name, keys, fits).await
     }
 
     /// Reads only the header of a backup.
