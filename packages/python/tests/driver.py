@@ -38,6 +38,8 @@ class Question(dict[str, Any]):
                 picked[ours] = self[theirs]
             elif f"{theirs}_ms" in self:
                 picked[ours] = seconds(self[f"{theirs}_ms"])
+        if "request_id" in picked:
+            picked["request_id"] = picked["request_id"].encode()
         if "roots" in picked:
             picked["roots"] = jeton.Roots(**picked["roots"])
         return picked
@@ -191,7 +193,7 @@ async def of_revocations(tenant: Any, asked: Question) -> Json | None:
         case "revoke_access":
             did = await tenant.revoke_access_token(**pick("jti", "client"))
         case "revoke_where":
-            did = await tenant.revoke_where(**pick("subject", "client", "device"))
+            did = await tenant.revoke_where(**pick("subject", "client", "device", "request_id"))
         case "log_out":
             did = await tenant.log_out(**pick("subject"))
         case "reauthenticate":

@@ -65,6 +65,7 @@ const FIELDS: Record<string, readonly [string, (value: unknown) => unknown]> = {
   family: ["familyId", (it) => it],
   position: ["position", position],
   version: ["version", position],
+  request_id: ["requestId", (it) => new TextEncoder().encode(String(it))],
   authenticated_at: ["authenticatedAt", position],
   issued_at_ms: ["issuedAt", date],
   expires_at_ms: ["expiresAt", date],
@@ -366,7 +367,8 @@ const VERBS = { ...OF_TOKENS, ...OF_RECORDS, ...OF_REVOCATIONS, ...OF_HANDLES };
 async function responseTo(asked: Question, signal: AbortSignal): Promise<Response> {
   try {
     const tenant = (handles.get(asked.via ?? "default") as Client).tenant(asked.tenant);
-    const call = { signal, ...(pick({ ...asked, misspelt: {} }, "timeout_ms") as object) };
+    const options: object = pick({ ...asked, misspelt: {} }, "timeout_ms", "request_id");
+    const call = { signal, ...options };
     const verb = VERBS[asked.do];
     return (
       (await verb?.(asked.strict === true ? tenant.strict() : tenant, asked, call)) ?? {

@@ -196,7 +196,8 @@ async fn revoke(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<
                 asked,
                 subject = text("subject"),
                 client = text("client"),
-                device = text("device")
+                device = text("device"),
+                request_id = request_id("request_id")
             );
             tenant.revoke_where(cut, time).await?
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jeton_client::{
-    Claims, Error, FamilyId, KeyDigest, Position, RefreshToken, Refusal, UnixMs, digest,
+    Claims, Error, FamilyId, KeyDigest, Position, RefreshToken, Refusal, RequestId, UnixMs, digest,
 };
 use serde_json::Value;
 
@@ -86,6 +86,10 @@ impl<'a> Question<'a> {
     pub fn family(self, name: &str) -> Result<FamilyId> {
         let bytes = jeton_core::text::hex::decode_array(self.text(name)?);
         bytes.map(FamilyId).ok_or(NoResult::Untypable)
+    }
+
+    pub fn request_id(self, name: &str) -> Result<RequestId> {
+        self.text(name)?.as_bytes().try_into().map(RequestId).map_err(|_| NoResult::Untypable)
     }
 
     /// The manual responds with `invalid_grant` to a text that is no token.

@@ -165,6 +165,9 @@ func ofRevocations(ctx context.Context, tenant *jeton.Tenant, asked question) (r
 	case "reauthenticate":
 		return revoked(tenant.RequireReauthentication(ctx, subject, ""))
 	case "revoke_where":
+		if asked.RequestID != "" {
+			ctx = jeton.WithRequestID(ctx, [16]byte([]byte(asked.RequestID)))
+		}
 		it, err := tenant.RevokeWhere(ctx, criteria(asked)...)
 		return revoked(it.Position, err)
 	case "revoke":

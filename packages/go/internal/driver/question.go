@@ -24,6 +24,7 @@ type question struct {
 	Version, Position                uint64
 	Attributes                       map[string]string
 	JTI, Event, Details              string
+	RequestID                        string `json:"request_id"`
 	Claims                           claims
 
 	record

@@ -70,6 +70,9 @@ final class Driver {
       String via = asked.names("via") ? asked.text("via") : "default";
       tenant = ((JetonClient) HANDLES.get(via)).tenant(asked.text("tenant"));
       tenant = asked.json().flag("strict") ? tenant.strict() : tenant;
+      if (asked.names("request_id")) {
+        tenant = tenant.withRequestId(asked.text("request_id").getBytes(UTF_8));
+      }
       asked.withDuration("timeout_ms", timeout -> tenant = tenant.withTimeout(timeout));
       return asked.names("misspelt") ? "untypable" : ofTokens(asked.text("do"));
     } catch (Question.Untypable e) {
