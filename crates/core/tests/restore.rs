@@ -8,8 +8,8 @@ use bytes::Bytes;
 use jeton_core::access::AccessClaims;
 use jeton_core::backup::{self, CredentialKind, Header, Plan, RestoreError, Survey};
 use jeton_core::command::{
-    Acquire, Command, CreateFamily, CreateSession, CreateTenant, Entry, KeyMaterial, Operation,
-    Precondition, PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer,
+    Acquire, Command, Consume, CreateFamily, CreateSession, CreateTenant, Entry, KeyMaterial,
+    Operation, Precondition, PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer,
     TenantSettings, TouchSession, TrackAccessToken,
 };
 use jeton_core::identity::{self, Identity, SetIdentity};
@@ -278,6 +278,27 @@ fn a_second_restore_does_not_return_what_the_first_one_took_for_one_time() {
     // Nothing in the next backup shows that this kind is consumed.
     restored.put("invitation", other).unwrap();
     assert!(!restored.restore(false).has("invitation"));
+}
+
+#[test]
+fn a_record_from_a_backup_is_consumed_only_after_it_was_written_again() {
+    let mut world = World::new();
+    world.put("invitation", |_| {}).unwrap();
+    let mut restored = world.restore(false);
+    assert!(restored.has("invitation"));
+    let consume = Operation::Consume(Box::new(Consume {
+        kind: RecordKind::new("invitation").unwrap(),
+        key: KeyDigest([1; 16]),
+        preconditions: Vec::new(),
+        guesser: None,
+        family: None,
+        revoke_on_replay: false,
+        keep_value: false,
+    }));
+    // It may have been consumed after the backup.
+    assert_eq!(restored.ask(2, 0, consume.clone()), Err(Refusal::NotFound));
+    restored.put("invitation", |_| {}).unwrap();
+    restored.ask(3, 0, consume).unwrap();
 }
 
 #[test]
