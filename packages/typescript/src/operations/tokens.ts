@@ -47,10 +47,11 @@ export class Tokens extends Operations {
   /**
    * Makes a family, and issues its first token.
    *
-   * After an unknown outcome, call it again. It then makes another family, whatever the
-   * `requestId`: only the first call knew the first one's token.
+   * After an unknown outcome, call it again. It takes no `requestId`, and makes another family:
+   * only the first call knew the first one's token.
    */
   async issue(family: NewFamily, options?: ChangeOptions): Promise<FamilyIssued | Refused> {
+    this.scope.ignoring(options?.requestId ? "requestId" : undefined);
     return await this.scope.change(issue(family), { ...options, requestId: undefined });
   }
 

@@ -215,6 +215,7 @@ test("an option of another call is an error on a strict tenant, and has no effec
     (it) => it.tokens.refresh(token, { client: "web" }, { binding: { jkt: "a" } } as never),
     (it) => it.transact({ steps: [step.refresh(token, adopting)] }),
     (it) => it.locks.acquire("l", { requestId: Buffer.alloc(16) } as never),
+    (it) => it.tokens.issue({ subject: "bob", client: "web" }, { requestId: Buffer.alloc(16) }),
     (it) => it.vault(vault).put("n", { accessToken: "a" }, version),
     (it) => it.vault(vault).get("n", () => Promise.resolve({ accessToken: "a" }), roots),
     (it) => it.vault(vault).delete("n", version),
