@@ -177,8 +177,7 @@ type Error struct {
 	Message string
 	// Retriable says whether the same call may succeed later.
 	Retriable bool
-	// OutcomeKnown: the call certainly had no effect. Otherwise it may have one, or still get it: repeat it with its RequestID,
-	// or read first.
+	// OutcomeKnown: the call certainly had no effect. Otherwise it may have one, or still get it: repeat it with its RequestID.
 	OutcomeKnown bool
 	// RequestID is that of a change: see [WithRequestID].
 	RequestID [16]byte

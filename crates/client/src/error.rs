@@ -107,7 +107,7 @@ pub enum Error {
 
 impl Error {
     /// Returns whether the operation may have taken effect all the same. If so, repeat it under the
-    /// same request id, or read the current state before you go on.
+    /// same request id. A read does not settle it: it may take effect later.
     #[must_use]
     pub fn outcome_unknown(&self) -> bool {
         match self {

@@ -60,7 +60,7 @@ export class JetonError extends Error {
   readonly retriable: boolean;
   /**
    * `true`: it certainly did not happen (or was a read). `false`: it may have happened, or may still
-   * happen. Repeat it under the same `requestId` then, or read before going on.
+   * happen. Repeat it under the same `requestId` then. It may also take effect after a read.
    */
   readonly outcomeKnown: boolean;
   /** When to retry, if the cluster named a time. */

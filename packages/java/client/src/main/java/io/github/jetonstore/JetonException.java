@@ -66,7 +66,7 @@ public class JetonException extends RuntimeException {
 
   /**
    * {@code true}: the call had no effect. {@code false}: it may have one, or still get one. Repeat
-   * it with the same {@link Tenant#withRequestId request id} then, or read first.
+   * it with the same {@link Tenant#withRequestId request id} then.
    */
   public boolean outcomeKnown() {
     return outcomeKnown;
