@@ -46,7 +46,8 @@ final class RevocationFeed implements AutoCloseable {
    *
    * @param notices of a whole snapshot, or one. Empty: there is nothing new
    * @param position everything up to here has arrived
-   * @param at the time of that position, by the cluster's clock
+   * @param at the time of that position, by the cluster's clock. That of a revocation may be too
+   *     late, if the clock has jumped
    * @param isSnapshot whether these notices replace all earlier ones
    */
   record Update(List<RevocationNotice> notices, long position, Instant at, boolean isSnapshot) {}

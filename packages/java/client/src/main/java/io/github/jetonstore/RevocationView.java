@@ -143,7 +143,9 @@ public final class RevocationView implements AutoCloseable {
       feed = opened;
       for (var update = opened.next(); update != null && !closed; update = opened.next()) {
         take(update);
-        if (MonotonicClock.now() > anewAt) {
+        // Only an echo, which has no notices, has a time that the cluster is sure of. The time of a
+        // revocation may come from a clock that has jumped ahead.
+        if (update.notices().isEmpty() && MonotonicClock.now() > anewAt) {
           if (!marks.isWhole()) {
             // What this release doesn't know may be over.
             break;

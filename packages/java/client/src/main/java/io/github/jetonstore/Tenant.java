@@ -135,14 +135,19 @@ public final class Tenant {
 
   /** Revocations as they happen, each once and in order, from now on. */
   public RevocationWatch watch() {
-    return watch(RevocationFeed.NOW);
+    return new RevocationWatch(scope, RevocationFeed.NOW);
   }
 
   /**
    * The same, after a notice of an earlier watch: its {@link RevocationNotice#place}. The place
    * {@code "snapshot"} begins with all revocations that are in force.
+   *
+   * @throws IllegalArgumentException if the place is null or empty, as one that was never saved
    */
   public RevocationWatch watch(String place) {
+    if (place == null || place.isEmpty()) {
+      throw new IllegalArgumentException("the place is empty: give a notice's, or \"snapshot\"");
+    }
     return new RevocationWatch(scope, place);
   }
 

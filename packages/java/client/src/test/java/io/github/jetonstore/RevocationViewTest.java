@@ -1,11 +1,13 @@
 package io.github.jetonstore;
 
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.sun.net.httpserver.HttpExchange;
 import io.github.jetonstore.FakeNode.Reply;
 import java.io.IOException;
+import java.lang.reflect.Field;
 import java.time.Duration;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CountDownLatch;
@@ -17,9 +19,10 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.NullAndEmptySource;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** What a view does with streams that no node of this release sends. */
+/** What a view or watch does with streams that a healthy node of this release doesn't send. */
 @Timeout(60)
 class RevocationViewTest {
   private static final AccessClaims ALICE = AccessClaims.of("alice", "web");
@@ -136,6 +139,58 @@ class RevocationViewTest {
       view.awaitFresh(PATIENCE);
     }
     disconnected.await();
+  }
+
+  @Test
+  void theTimeOfARevocationMakesAViewForgetNothing() throws Exception {
+    long jumpedMs = Duration.ofDays(2).toMillis();
+    start = snapshot(1) + logout("alice", 2, 0);
+    repeated = logout("bob", 3, jumpedMs);
+    try (RevocationView view = client.tenant("acme").view()) {
+      await(() -> isDenied(view, "bob"));
+      // The feed may treat the skipped time as silence, and resume on a new stream.
+      start = repeated;
+      skip(Duration.ofSeconds(61));
+      repeated = logout("carol", 4, jumpedMs) + logout("dave", 5, jumpedMs);
+      await(() -> isDenied(view, "dave"));
+      assertTrue(isDenied(view, "alice"), "the cluster has not confirmed that time");
+
+      repeated = fresh(5).replace("c.5.0", "c.5." + jumpedMs);
+      await(() -> !isDenied(view, "alice"));
+      assertTrue(isDenied(view, "dave"));
+    }
+  }
+
+  @ParameterizedTest
+  @NullAndEmptySource
+  void aWatchRejectsAPlaceThatWasNeverSaved(String place) {
+    assertThrows(IllegalArgumentException.class, () -> client.tenant("acme").watch(place));
+  }
+
+  private static boolean isDenied(RevocationView view, String subject) {
+    return view.check(AccessClaims.of(subject, "web")) instanceof Access.Denied;
+  }
+
+  /** Advances the library's clock, as if the machine had been suspended. */
+  private static void skip(Duration time) throws ReflectiveOperationException {
+    Field suspendedMs = MonotonicClock.class.getDeclaredField("suspendedMs");
+    suspendedMs.setAccessible(true);
+    synchronized (MonotonicClock.class) {
+      suspendedMs.setLong(null, suspendedMs.getLong(null) + time.toMillis());
+    }
+  }
+
+  /** A logout that matters for an hour. */
+  private static String logout(String subject, long position, long atMs) {
+    String event =
+        """
+        event: revocation
+        id: c.%1$d.%2$d
+        data: {"at":{"position":"%1$d","atUnixMs":"%2$d"},"untilUnixMs":"%3$d",\
+        "changes":[{"cutoff":{"subject":"%4$s"}}]}
+
+        """;
+    return event.formatted(position, atMs, atMs + 3_600_000, subject);
   }
 
   private static String snapshot(long at) {
