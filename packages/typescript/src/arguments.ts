@@ -63,6 +63,8 @@ const SHAPES = {
   accessToken: names("jti client expiresAt"),
   transaction: names("when steps otherwise"),
   view: names("maxStalenessMs onStale probeEveryMs silenceMaxMs"),
+  guard: names(`tenant keys issuer audience maxStalenessMs clockToleranceMs familyClaim deviceClaim
+    log cookie refreshCookie refresh secure cookieDomain cookieMaxAgeMs`),
   watch: names("from signal"),
   vault: names("secret kind marginMs failureMs refreshTimeoutMs"),
 };
@@ -75,8 +77,9 @@ interface Rule {
 /** What a field must be, by its name. Other fields are checked where they are converted or encoded. */
 const RULES = new Map([
   ...rule("a text", isText, "subject client device session grant jti familyId kind holder"),
+  ...rule("a text", isText, "familyClaim deviceClaim"),
   ...rule("true or false", isBoolean, "graceUntilUsed revokeOnReplay keepValue adopt"),
-  ...rule("true or false", isBoolean, "includeDead includeEnded"),
+  ...rule("true or false", isBoolean, "includeDead includeEnded secure"),
   ...rule("a number from 0 on", isAmount, "timeoutMs maxAgeMs waitMs ttlMs marginMs failureMs"),
   ...rule("a number from 0 on", isAmount, "maxStalenessMs probeEveryMs silenceMaxMs"),
   ...rule("a position", (it) => /^\d+$/u.test(String(it)), "position"),
@@ -99,12 +102,13 @@ export function usable<T>(given: T, shape: keyof typeof SHAPES, path = ""): T {
     throw invalid({ field: shape, problem: "is no plain object" });
   }
   const known = SHAPES[shape];
-  const violations: Violation[] = [];
-  for (const [name, value] of Object.entries(given)) {
-    const rule = RULES.get(name);
-    if (!known.includes(name)) {
-      violations.push({ field: path + name, problem: `is unknown: there are ${known.join(", ")}` });
-    } else if (rule !== undefined && !isMissing(value) && !rule.holds(value)) {
+  const violations = Object.keys(given)
+    .filter((name) => !known.includes(name))
+    .map((name) => ({ field: path + name, problem: `is unknown: there are ${known.join(", ")}` }));
+  // By name, as the library reads them: a field may be inherited, or a getter of a class.
+  for (const name of known) {
+    const [rule, value] = [RULES.get(name), Reflect.get(given, name) as unknown];
+    if (rule !== undefined && !isMissing(value) && !rule.holds(value)) {
       violations.push({ field: path + name, problem: `is not ${rule.wanted}` });
     }
   }
@@ -128,13 +132,12 @@ export function blank(given: object, isBlank: (value: unknown) => boolean, path 
     .map(([name]) => ({ field: path + name, problem }));
 }
 
-/** Returns the empty or unusable criteria and roots that `Object.entries` overlooks, such as getters of a class. */
+/** Returns the empty criteria and roots that `Object.entries` overlooks, such as getters of a class. */
 export function overlooked(given: object): Violation[] {
   return [...SHAPES.criteria, "familyId"]
     .filter((name) => name in given && !Object.keys(given).includes(name))
-    .map((field) => ({ field, value: Reflect.get(given, field) as unknown }))
-    .filter(({ field, value }) => isEmpty(value) || RULES.get(field)?.holds(value) === false)
-    .map(({ field }) => ({ field, problem: "has no usable value, and would stand for all users" }));
+    .filter((name) => isEmpty(Reflect.get(given, name)))
+    .map((field) => ({ field, problem: "has no usable value, and would stand for all users" }));
 }
 
 /** Like `Object.entries`, but also returns inherited fields and the getters of a class. */

@@ -12,6 +12,7 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 
+import { blank, entriesOf, usable } from "../arguments.js";
 import { invalid, type Violation } from "../error.js";
 import { LASTING } from "../locks/locks.js";
 import { Sharing } from "../operations/sharing.js";
@@ -64,11 +65,6 @@ export interface GuardOptions extends CookieOptions {
   readonly log?: ((line: string) => void) | undefined;
 }
 
-/** A misspelt option, such as the name of a claim, could admit revoked tokens. */
-const OPTIONS =
-  `tenant keys issuer audience maxStalenessMs clockToleranceMs familyClaim deviceClaim log
-  cookie refreshCookie refresh secure cookieDomain cookieMaxAgeMs`.split(/\s+/u);
-
 /** What matters of a request. */
 export interface Asking {
   readonly method?: string | undefined;
@@ -105,20 +101,22 @@ export class Guard {
   readonly #refreshing = new Sharing<TokenResponse | undefined>();
   #loggedAt = -Infinity;
 
-  /** @throws JetonError `INVALID_REQUEST`, naming all that is wrong. */
+  /** @throws JetonError `INVALID_REQUEST`, naming the options that are wrong. */
   constructor(options: GuardOptions) {
-    const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = options;
-    const violations: Violation[] = Object.keys(options)
-      .filter((name) => !OPTIONS.includes(name))
-      .map((field) => ({ field, problem: `is unknown: there are ${OPTIONS.join(", ")}` }));
+    // A spread alone would lose the getters of a class, and with `issuer` the check of the issuer.
+    const given = { ...usable(options, "guard"), ...Object.fromEntries(entriesOf(options)) };
+    const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = given;
     // JavaScript callers may leave out fields without which every request would be let in.
-    for (const field of ["tenant", "issuer", "audience"] as const) {
-      if (([undefined, ""] as unknown[]).includes(options[field])) {
-        violations.push({ field, problem: "is missing" });
-      }
-    }
+    const violations: Violation[] = (["tenant", "issuer", "audience"] as const)
+      .filter((field) => !given[field])
+      .map((field) => ({ field, problem: "is missing" }));
+    // Elsewhere `null` counts as left out. Here it would turn a check off.
+    const { familyClaim, deviceClaim, secure } = given;
+    violations.push(
+      ...blank({ familyClaim, deviceClaim, secure }, (it) => it === null || it === ""),
+    );
     for (const field of ["clockToleranceMs", "cookieMaxAgeMs"] as const) {
-      const ms = options[field] ?? 0;
+      const ms = given[field] ?? 0;
       if (!Number.isFinite(ms) || ms < 0) {
         violations.push({ field, problem: "is no number from 0 on" });
       }
@@ -135,7 +133,7 @@ export class Guard {
     if (violations.length > 0) {
       throw invalid(...violations);
     }
-    this.#options = { ...options, tenant: tenant.strict() };
+    this.#options = { ...given, tenant: tenant.strict() };
     this.#keys = new Keys(keys);
     this.#view = tenant.view({ maxStalenessMs });
   }

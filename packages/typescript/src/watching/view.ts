@@ -31,7 +31,7 @@ export interface ViewOptions {
   readonly maxStalenessMs?: number | undefined;
   /**
    * What happens beyond that. `"deny"` (default): no token is active. `"allow"`: the view uses its old data, and
-   * accepts tokens that were revoked since.
+   * accepts tokens that were revoked since. Until it has loaded, it accepts every token.
    */
   readonly onStale?: "deny" | "allow" | undefined;
   /** How often the view sends a probe. Default 200 ms. */
@@ -65,10 +65,7 @@ export class RevocationView implements Disposable {
   constructor(router: Router, tenant: string, access: AccessTokens, options: ViewOptions) {
     usable(options, "view");
     this.#access = access;
-    const close = (): void => {
-      this.close();
-    };
-    router.closed.addEventListener("abort", close, { signal: this.#closed.signal });
+    router.closed.addEventListener("abort", this.close.bind(this), { signal: this.#closed.signal });
     this.#options = {
       maxStalenessMs: options.maxStalenessMs ?? 3_000,
       onStale: options.onStale ?? "deny",
@@ -154,8 +151,8 @@ export class RevocationView implements Disposable {
   }
 
   get #isFresh(): boolean {
-    const ageMs = this.stalenessMs ?? Infinity;
-    return this.#marks.isWhole && ageMs <= this.#options.maxStalenessMs;
+    const ageMs = this.stalenessMs;
+    return this.#marks.isWhole && ageMs !== undefined && ageMs <= this.#options.maxStalenessMs;
   }
 
   async #keep(router: Router, tenant: string): Promise<void> {

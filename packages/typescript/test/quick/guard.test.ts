@@ -97,6 +97,47 @@ test("a large clock tolerance admits no token that a revocation could miss", asy
   });
 });
 
+test("an option without a usable value is an error, and turns no check off", async () => {
+  await guarding((options) => {
+    for (const name of ["familyClaim", "deviceClaim", "secure", "issuer", "audience"]) {
+      for (const value of ["", null, 0]) {
+        const wrong = { ...options, keys: { keys: [] }, [name]: value };
+        assert.throws(() => guard(wrong), { message: new RegExp(`${name} is `, "u") });
+      }
+    }
+    guard({ ...options, keys: { keys: [] }, familyClaim: undefined, secure: false });
+    return Promise.resolve();
+  });
+});
+
+test("options that are getters count", async () => {
+  await guarding(async ({ tenant, issuer, audience }) => {
+    const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
+    class Options {
+      readonly tenant = tenant;
+      readonly audience = audience;
+      readonly keys = { keys: [{ ...publicKey.export({ format: "jwk" }) }] };
+      readonly #names = { issuer, family: "family" };
+      get issuer(): string {
+        return this.#names.issuer;
+      }
+      get familyClaim(): string {
+        return this.#names.family;
+      }
+    }
+    const made = new Guard(new Options());
+    const statusOf = async (claims: object): Promise<number> => {
+      const exp = Math.floor(Date.now() / 1_000) + 600;
+      const token = signed({ iss: issuer, aud: audience, exp, ...claims }, privateKey);
+      const judged = await made.judge({ headers: { authorization: `Bearer ${token}` } });
+      return "denied" in judged ? judged.denied.status : 200;
+    };
+    await until("its view is fresh", async () => (await statusOf({})) === 200);
+    assert.equal(await statusOf({ iss: "https://other.example.com" }), 401);
+    assert.equal(await statusOf({ family: "no id" }), 401);
+  });
+});
+
 test("a wrong option is an error at once, not with each request", async () => {
   await guarding((options) => {
     for (const keys of [

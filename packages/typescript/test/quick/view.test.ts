@@ -71,6 +71,33 @@ for (const [what, change] of Object.entries({ kind: UNKNOWN, root: UNKNOWN_ROOT 
   });
 }
 
+test("a view that has never loaded is stale, even if it may be of any age", async () => {
+  await watching(async (feed, view) => {
+    feed.inForce = [ENDED];
+    const open = view({ maxStalenessMs: Infinity });
+    assert.equal(open.check(ALICE).verdict, "stale");
+    await open.fresh();
+    assert.equal(open.check(ALICE).verdict, "denied");
+    assert.equal(open.check({ ...ALICE, session: "other" }).verdict, "active");
+  });
+});
+
+test("claims that are getters or inherited are checked like others", async () => {
+  await watching(async (_, view, acme) => {
+    const open = view();
+    await open.fresh();
+    for (const [name, value] of Object.entries({ position: NaN, issuedAt: new Date(NaN) })) {
+      for (const field of [{ get: () => value }, { value }]) {
+        const claims = Object.create(Object.defineProperty({}, name, field)) as typeof ALICE;
+        const error = { reason: "INVALID_REQUEST", message: new RegExp(`${name} is not`, "u") };
+        assert.throws(() => open.check(claims), error);
+        await assert.rejects(acme.access.check([claims]), error);
+      }
+    }
+    assert.equal(open.check(Object.create(ALICE) as typeof ALICE).verdict, "active");
+  });
+});
+
 const UNREADABLE: Record<string, WatchResponse["response"]> = {
   "a message of an unknown kind": undefined,
   "an event without a position": {
