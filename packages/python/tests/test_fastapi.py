@@ -295,6 +295,9 @@ def test_what_is_wrong_with_its_options_is_named(issuer: Issuer) -> None:
         ({"keys": "file:///etc/keys"}, "keys"),
         ({"issuer": ""}, "issuer"),
         ({"audience": []}, "audience"),
+        *(({"family_claim": it}, "family_claim") for it in ("", None, b"family")),
+        *(({"device_claim": it}, "device_claim") for it in ("", None, b"device")),
+        ({"secure": None}, "secure"),
     ]:
         with pytest.raises(jeton.InvalidRequest) as error:
             make(jeton.Client().tenant("acme"), **{**good, **options})

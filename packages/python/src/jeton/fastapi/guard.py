@@ -107,11 +107,14 @@ class Guard(SecurityBase):
           the login sets them: with another domain, the browser keeps the cookies of both, and a
           logout that deletes the login's leaves the user logged in.
         """
-        wrong = [
-            Violation(name, "is missing")
-            for name, value in {"issuer": issuer, "audience": audience}.items()
-            if not value
-        ]
+        needed = {"issuer": issuer, "audience": audience}
+        wrong = [Violation(name, "is missing") for name, value in needed.items() if not value]
+        # These values would silently turn a check off.
+        for name, claim in {"family_claim": family_claim, "device_claim": device_claim}.items():
+            if not (claim and isinstance(claim, str)):
+                wrong.append(Violation(name, f"is {claim!r}: name a claim, or leave it out"))
+        if secure not in (True, False):
+            wrong.append(Violation("secure", f"is {secure!r}: give True or False"))
         if (refresh is None) != (refresh_cookie is None) or (refresh and not cookie):
             wrong.append(Violation("refresh", "needs refresh_cookie and cookie, too"))
         try:
@@ -206,8 +209,7 @@ class Guard(SecurityBase):
             for other in list(self._views):
                 if other.is_closed():
                     self._views.pop(other, None)
-            view = self._tenant.view(max_staleness=self._max_staleness)
-            self._views[loop] = view
+            view = self._views[loop] = self._tenant.view(max_staleness=self._max_staleness)
         try:
             access = await view.check_or_ask(self._claims(claims), timeout=_ASKING)
         except Error as error:
