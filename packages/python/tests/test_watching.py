@@ -51,6 +51,31 @@ def test_every_revocation_arrives_once_and_in_order(face: Face, nodes: Cluster) 
     run_story(face, nodes, story)
 
 
+def test_a_watch_that_ends_within_a_snapshot_continues_without_a_gap(
+    face: Face, nodes: Cluster
+) -> None:
+    async def story(acme: jeton.Tenant) -> None:
+        done = {unwrap(await acme.revoke_where(subject=name(it))).position for it in "ab"}
+        watcher = acme.watch(snapshot=True)
+        first = await watcher.__anext__()
+        watcher.close()
+        assert isinstance(first, jeton.Snapshot)
+        events = [it for it in first.events if it.position in done]
+        assert len(events) == 2, "the events keep their positions"
+        # One that comes in any case, so that a watch without a snapshot doesn't wait.
+        done.add(unwrap(await acme.revoke_where(subject=name("c"))).position)
+        for event in events:
+            saved = jeton.Place(event.place.cluster, event.place.position, event.place.unix_ms)
+            watcher = acme.watch(saved)
+            again = await watcher.__anext__()
+            watcher.close()
+            assert isinstance(again, jeton.Snapshot)
+            assert done <= {it.position for it in again.events}
+            assert not watcher.why_left, "no node is blamed"
+
+    run_story(face, nodes, story)
+
+
 def test_claims_are_taken_as_the_token_has_them() -> None:
     family: Any = bytes(range(16))
     text: Any = {"family": family.hex(), "position": "7"}

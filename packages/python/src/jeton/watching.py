@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -40,6 +40,8 @@ _SNAPSHOT_TIME = 60.0
 _PROBES_MAX = 32
 _HOPELESS = ("TENANT_UNKNOWN", "INVALID_REQUEST")
 """Failures that every node would report."""
+_NO_CLUSTER = bytes(16)
+"""The cluster of a place within a snapshot. A watch that begins there takes a new snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +90,8 @@ class Event:
     """What one command revoked, suspended or resumed."""
 
     place: Place
-    """To resume from, once this was received."""
+    """To resume from, once this was received. For an event within a `Snapshot`, the watch then
+    begins with a new snapshot: to continue after the snapshot, use `Snapshot.place`."""
     until: datetime | None
     """From then on all access tokens that it could affect have expired. None: never."""
     changes: tuple[Change, ...]
@@ -164,8 +167,10 @@ def _change(it: m.RevocationChange) -> Change:
     )
 
 
-def _event(it: m.RevocationEvent) -> Event:
-    return Event(Place.of(it.at), maybe_instant(it.until_unix_ms), tuple(map(_change, it.changes)))
+def _event(it: m.RevocationEvent, in_snapshot: bool = False) -> Event:
+    # A snapshot is not ordered by position, so the feed after this event lacks some of the rest.
+    place = replace(Place.of(it.at), cluster=_NO_CLUSTER) if in_snapshot else Place.of(it.at)
+    return Event(place, maybe_instant(it.until_unix_ms), tuple(map(_change, it.changes)))
 
 
 class _Open:
@@ -184,8 +189,7 @@ class _Open:
         if len(self.sent) < _PROBES_MAX:
             self.nonce += 1
             self.sent.append((self.nonce, uptime()))
-            probe = m.WatchProbe(nonce=self.nonce)
-            self.call.send(m.WatchRequest(probe=probe).encode())
+            self.call.send(m.WatchRequest(probe=m.WatchProbe(nonce=self.nonce)).encode())
 
     def echoed(self, nonce: int) -> float | None:
         """When the probe left; those before it need no echo any more."""
@@ -211,7 +215,7 @@ class Watcher:
         if not isinstance(begin, Place | None):
             raise mistyped("begin", begin, "a jeton.Place")
         self._tenant = tenant
-        self._snapshot = snapshot
+        self._snapshot = snapshot or (begin is not None and begin.cluster == _NO_CLUSTER)
         self._probe_every = probe_every
         self._silence = silence
         self._next = random.randrange(len(tenant._core.settings.addresses))
@@ -235,12 +239,10 @@ class Watcher:
         return self
 
     async def __anext__(self) -> Snapshot | Event:
-        while True:
-            notice = await self.next()
-            if notice is None:
-                raise StopAsyncIteration
+        while (notice := await self.next()) is not None:
             if not isinstance(notice, Fresh):
                 return notice
+        raise StopAsyncIteration
 
     async def next(self) -> Notice | None:
         """What comes next; `None` once it was closed.
@@ -334,7 +336,7 @@ class Watcher:
         events: list[Event] = []
         while (data := await call.next(deadline)) is not None:
             part = m.SnapshotRevocationsResponse.decode(data)
-            events += map(_event, part.events)
+            events += (_event(it, in_snapshot=True) for it in part.events)
             if part.complete_at is not None:
                 return Snapshot(Place.of(part.complete_at), tuple(events))
         raise NotSent("the snapshot was cut off")
