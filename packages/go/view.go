@@ -25,7 +25,8 @@ const (
 type ViewOptions struct {
 	// MaxStaleness is the age, by a monotonic clock, up to which the view accepts tokens. 0: 3 s.
 	MaxStaleness time.Duration
-	// AllowStale also accepts tokens if the view is older. It still denies what it knows to be revoked.
+	// AllowStale also accepts tokens if the view is older. It still denies what it knows to be revoked. Until it has loaded, it
+	// accepts every token.
 	AllowStale bool
 }
 

@@ -28,7 +28,7 @@ const (
 type Place string
 
 const (
-	// FromNow begins with what happens from now on.
+	// FromNow begins with what happens from now on. It is the zero Place: if you have saved no place, pass FromSnapshot instead.
 	FromNow Place = ""
 	// FromSnapshot begins with everything that is in force.
 	FromSnapshot Place = "snapshot"

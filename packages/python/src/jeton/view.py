@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 OnStale = Literal["deny", "ask", "allow"]
 """What a view does when it is too old. With `deny` and `ask`, `check` reports no token as active,
-and `check_or_ask` asks the cluster. With `allow` it uses old data, and may accept revoked ones."""
+and `check_or_ask` asks the cluster. With `allow` it uses old data, and may accept revoked ones:
+until it has loaded, it accepts every token."""
 
 _FOREIGN = "this view was made before this process was forked: make one of its own here"
 _FORGET_EVERY = 60.0
@@ -202,9 +203,8 @@ class RevocationView:
             return denied
         if claims.jti and not claims.client:
             raise invalid("client", "is empty: name the client that the jti was issued to")
-        if self._on_stale == "allow":
-            return Access(active=True)
-        if confirmed is None or uptime() - confirmed > self._max_staleness:
+        is_stale = confirmed is None or uptime() - confirmed > self._max_staleness
+        if is_stale and self._on_stale != "allow":
             return Access(active=False, stale=True)
         return Access(active=True)
 
