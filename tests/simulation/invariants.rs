@@ -7,4 +7,5 @@ pub mod latency;
 pub mod listings;
 pub mod liveness;
 pub mod replicas;
+pub mod rivals;
 pub mod times;

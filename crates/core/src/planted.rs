@@ -61,6 +61,8 @@ faults! {
     UnsyncedPromise,
     /// Reads name the leader's commit index, and ignore its promises.
     IgnoredPromise,
+    /// A leader that is deposed just after its election leaves the next one to the timers.
+    IdleWinner,
 }
 
 #[cfg(feature = "planted-faults")]

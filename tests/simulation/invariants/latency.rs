@@ -63,5 +63,5 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     callers.tenant_on(node)?.put_record(NewRecord::new("timed", digest("timed")), PATIENCE).await?;
     let took = now() - begun;
     ensure!(took <= FAILOVER_MAX, "without the leader, a write at node {node} takes {took:?}");
-    Ok(())
+    super::rivals::holds(callers, leader).await
 }

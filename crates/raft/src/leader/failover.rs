@@ -10,10 +10,16 @@
 //! regions these take longer than callers wait, so there three missed heartbeats count as a closed
 //! port. After a false alarm, openraft grants that leader no lease again. So the follower itself
 //! refuses pre-votes for as long as it has contact with the leader.
+//!
+//! Two elections can overlap. The loser's vote may then be the higher one, and depose the winner,
+//! whose followers would wait for three heartbeats once more. So across regions, a leader that is
+//! deposed just after its election releases its followers, and stands again.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{join, join_all};
+use jeton_core::planted::Fault;
 use jeton_core::reply::Reply;
 use openraft::async_runtime::instant::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -27,7 +33,8 @@ use crate::peer::handler::{CallError, ForwardAnswers};
 use crate::replica::Replica;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
-use crate::types::{Member, NodeId};
+use crate::types::node_health::Health;
+use crate::types::{Member, NodeId, Vote};
 
 /// The voters see a leader go at about the same time. The first one gives the others this long to
 /// see it, too.
@@ -53,8 +60,16 @@ impl ForwardAnswers for Lifeline {
 /// Watches the leader, and helps to replace it when it is gone.
 pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     let mut leadership = replica.watch_leadership();
+    // The vote by which this node was the latest leader, and since when.
+    let mut elected: Option<(Vote, Instant)> = None;
     loop {
         let now = leadership.borrow_and_update().clone();
+        let vote = Vote::new_committed(now.term, replica.id());
+        elected = match now.role {
+            Role::Leader => elected.filter(|it| it.0 == vote).or(Some((vote, Instant::now()))),
+            Role::Follower { .. } => None,
+            Role::Nobody => elected,
+        };
         replica.liveness().set_leader_is_back(false);
         let replacing = async {
             if let Role::Follower { leader, member } = &now.role
@@ -80,6 +95,14 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                     let notices_silence = replica.config().timers.silence_max().is_some();
                     replica.liveness().set_leader_is_back(notices_silence);
                 }
+            }
+            if now.role == Role::Nobody
+                && let Some((vote, since)) = elected
+                && replica.config().timers.silence_max().is_some_and(|it| since.elapsed() < it)
+                && !Fault::IdleWinner.is_planted()
+            {
+                stand_again(replica, &now, vote).await;
+                elected = None;
             }
             std::future::pending::<()>().await;
         };
@@ -153,5 +176,19 @@ async fn replace_leader(replica: &Replica, now: &Leadership, gone: NodeId) {
     sleep(OTHERS_NOTICE_WITHIN + turn * rank).await;
     while Instant::now() < until && replica.raft().trigger().elect(true).await.is_ok() {
         sleep(round).await;
+    }
+}
+
+/// Ends the leases that were granted to this node's lost leadership, and stands for election. A
+/// rival that can win has one round trip for that.
+async fn stand_again(replica: &Replica, now: &Leadership, lost: Vote) {
+    let turn = replica.config().timers.round_trip_max();
+    let others = now.members.iter().filter(|(node, _)| *node != replica.id());
+    let released = others.map(|(node, member)| replica.peers().release(*node, member, lost, turn));
+    join(join_all(released), sleep(turn)).await;
+    if replica.health() != Health::Stopping {
+        tracing::info!("this node was deposed just after its election: it stands again");
+        // This fails only if consensus has stopped.
+        let _ = replica.raft().trigger().elect(true).await;
     }
 }

@@ -19,8 +19,9 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use jeton_core::ids::{Position, UnixMs, millis};
 use jeton_storage::disk::Disk;
-use openraft::RaftNetworkFactory;
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::network::RPCOption;
+use openraft::raft::{StreamAppendError, StreamAppendResult, TransferLeaderRequest};
+use openraft::{RaftNetworkFactory, RaftNetworkV2 as _};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
@@ -290,6 +291,17 @@ impl Peers {
         let left = until.saturating_duration_since(Instant::now());
         let answer = self.heartbeat(to, address, append, left).await.map_err(named(to))?;
         Ok(!matches!(answer, Err(StreamAppendError::HigherVote(_))))
+    }
+
+    /// Tells a member that the leader of this vote, which is this node, no longer leads. A member
+    /// that misses this waits until the lease expires.
+    pub async fn release(&self, to: NodeId, at: &Member, lost: Vote, wait: Duration) {
+        let mut network = self.network(to, at, Lane::Liveness);
+        // A leader that names itself as its successor transfers nothing, but ends its lease.
+        let request = TransferLeaderRequest::new(lost, lost.leader_id.node_id, None);
+        if let Err(error) = network.transfer_leader(request, RPCOption::new(wait)).await {
+            tracing::debug!(peer = to, %error, "a member was not released from its lease");
+        }
     }
 
     /// Asks a member whether it has no newer vote than this one on disk. `None`: its release can't

@@ -1,0 +1,82 @@
+//! When two elections overlap, the loser's vote can depose the winner. Across regions, the cluster
+//! then has a leader again before any timer expires.
+//!
+//! By chance this happens once in thousands of seeds. So the callers play the loser.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use jeton_client::admin::ClusterStatus;
+use jeton_raft::peer::Peers;
+use jeton_raft::peer::handler::Identity;
+use jeton_raft::{Member, Timers};
+use jeton_storage::disk::MemDisk;
+use openraft::impls::leader_id_adv::LeaderId;
+use openraft::network::RPCOption;
+use openraft::raft::VoteRequest;
+use openraft::{LogId, RaftNetworkFactory as _, RaftNetworkV2 as _, Vote};
+use tokio::time::sleep;
+
+use crate::callers::{Callers, PATIENCE};
+use crate::network::Simulated;
+use crate::node::peer_address;
+use crate::world::now;
+
+/// By then, all followers have granted their new leader a lease.
+const LEASED: Duration = Duration::from_millis(300);
+
+/// `gone` is a node that is cut off. Its vote can't win.
+pub async fn holds(callers: &Callers, gone: usize) -> Result<()> {
+    let rival = status(callers, gone).await?.node_id;
+    let (follower, before) = leader_after(callers, gone, 0).await?;
+    let winner = callers.founders().into_iter().find(|it| ![gone, follower].contains(it));
+    let winner = status(callers, winner.context("no third node")?).await?.node_id;
+    let admin = callers.clients[follower - 1].admin();
+    let (transferred, elected) =
+        tokio::join!(admin.transfer_leader(Some(winner), PATIENCE), async {
+            let (_, elected) = leader_after(callers, gone, before.term).await?;
+            sleep(LEASED).await;
+            vote_for(rival, elected.term + 1, follower, &before).await?;
+            let begun = now();
+            leader_after(callers, gone, elected.term).await?;
+            anyhow::Ok(now() - begun)
+        });
+    transferred?;
+    let took = elected?;
+    ensure!(took < Timers::REGIONS.election_min, "a deposed winner is replaced after {took:?}");
+    Ok(())
+}
+
+async fn status(callers: &Callers, node: usize) -> Result<ClusterStatus> {
+    Ok(callers.clients[node - 1].admin().status(PATIENCE).await?)
+}
+
+/// The first node beside `gone` that leads in a later term, and its status.
+async fn leader_after(callers: &Callers, gone: usize, term: u64) -> Result<(usize, ClusterStatus)> {
+    let until = now() + PATIENCE;
+    loop {
+        for node in callers.founders().into_iter().filter(|node| *node != gone) {
+            let status = status(callers, node).await?;
+            if status.term > term && status.leader_id == Some(status.node_id) {
+                return Ok((node, status));
+            }
+        }
+        ensure!(now() < until, "nobody leads after term {term}");
+        sleep(Duration::from_millis(40)).await;
+    }
+}
+
+/// Makes a node vote for a rival, as if the request had come before the winner's lease.
+async fn vote_for(rival: u64, term: u64, node: usize, status: &ClusterStatus) -> Result<()> {
+    let identity = Identity { cluster: status.cluster.context("no cluster")?, node: rival };
+    let mut peers = Peers::new(Arc::new(Simulated), identity, Arc::new(MemDisk::new()));
+    let member = Member { peer_addr: peer_address(node).to_string(), client_addr: String::new() };
+    let vote = Vote::<LeaderId<u64, u64>>::new(term, rival);
+    let last_log_id = Some(LogId::new(vote.leader_id, u64::MAX));
+    let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
+    let mut network = peers.new_heartbeat_client(status.node_id, &member).await;
+    let response = network.vote(request, RPCOption::new(PATIENCE)).await?;
+    ensure!(response.vote_granted, "node {node} doesn't vote for the rival");
+    Ok(())
+}
