@@ -18,7 +18,7 @@
 
 pub mod access;
 pub(crate) mod denial;
-mod ended;
+pub(crate) mod ended;
 pub mod feed;
 pub(crate) mod grant;
 pub(crate) mod liveness;

@@ -7,8 +7,9 @@ use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::ids::{FamilyId, TenantId, UnixMs};
 use crate::reply::{Done, EventKind, LoginEventKind, Refusal, RevocationCause, RevokedBy};
+use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
-use crate::revocation::outliving;
+use crate::revocation::{ended, outliving};
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{Tenant, TenantRows};
 
@@ -27,6 +28,28 @@ pub(crate) fn kill<T: Tables>(
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), loaded.row.encode());
     ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
+}
+
+/// Marks a family that has already ended with one of its roots, so that views learn of it. A view
+/// knows no parents, and an access token need not name its session or device. Nobody else is told
+/// again.
+pub(crate) fn tell_views<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    family: FamilyId,
+    mut loaded: LoadedFamily,
+    by: RevokedBy,
+) -> RowsResult<()> {
+    if ctx.level < Level::OF_BUDGETS || loaded.row.dead.is_some() {
+        return Ok(());
+    }
+    if ended::wants_to_know(ctx, id)? {
+        ended::was_over(ctx, id, true);
+    }
+    ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: by.cause }));
+    loaded.row.die(by);
+    ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
+    Ok(())
 }
 
 pub(crate) fn revoke_family<T: Tables>(
@@ -96,7 +119,9 @@ fn end<T: Tables>(
     by: RevokedBy,
 ) -> Outcome {
     let already = !is_left(tenant.rows(ctx.tables, then), ctx.level, family, &loaded)?;
-    if !already {
+    if already {
+        tell_views(ctx, &tenant.id, family, loaded, by)?;
+    } else {
         kill(ctx, &tenant.id, family, &mut loaded, by);
     }
     Ok(Done::Revoked { already })

@@ -106,11 +106,12 @@ fn revoke<T: Tables>(
     };
     let dead = loaded.revoked.as_ref().is_some_and(RevokedBy::is_for_ever);
     let is_left = !dead || family::revoke::is_left(rows, ctx.level, family, &loaded)?;
+    let by = ctx.kills(RevocationCause::CodeReplay, None);
     if loaded.row.dead.is_none() && is_left {
-        let by = ctx.kills(RevocationCause::CodeReplay, None);
         family::revoke::kill(ctx, &tenant.id, family, &mut loaded, by);
+        return Ok(());
     }
-    Ok(())
+    family::revoke::tell_views(ctx, &tenant.id, family, loaded, by)
 }
 
 /// Row 5: replaces the record with a tombstone, which names the family that will be created from

@@ -32,14 +32,14 @@ pub struct Ended {
 }
 
 /// Whether the tenant has any stream.
-pub(super) fn wants_to_know<T: Tables>(ctx: &Context<'_, T>, id: &TenantId) -> RowsResult<bool> {
+pub(crate) fn wants_to_know<T: Tables>(ctx: &Context<'_, T>, id: &TenantId) -> RowsResult<bool> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, id);
     Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())
 }
 
-/// Records that something matched by a sweep had already ended: another revocation ended it, or it
+/// Records that what the next change revokes had already ended: another revocation ended it, or it
 /// expired so long ago that all its access tokens have expired, too.
-pub(super) fn was_over<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, clients_know: bool) {
+pub(crate) fn was_over<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, clients_know: bool) {
     ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
 }
 

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use super::liveness::Liveness;
 use super::spared::Spared;
 use super::{Cutoff, outliving};
 use crate::codec::read_row;
@@ -70,9 +71,11 @@ fn end<T: Tables>(
         let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == found.created) else {
             continue;
         };
+        let by = ctx.kills(cause, reason.cloned());
         if family::revoke::is_left(rows, ctx.level, found.family, &loaded)? {
-            let by = ctx.kills(cause, reason.cloned());
             family::revoke::kill(ctx, &tenant.id, found.family, &mut loaded, by);
+        } else if loaded.liveness(then, then) != Liveness::Gone {
+            family::revoke::tell_views(ctx, &tenant.id, found.family, loaded, by)?;
         }
     }
     super::put(ctx, tenant, keys::grant_cut(&tenant.id, grant), reason, Spared::default())

@@ -11,6 +11,7 @@ use super::{Cutoff, mask_of};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
 use crate::context::level::Level;
+use crate::family::{FamilyRow, LoadedFamily};
 use crate::ids::{FamilyId, Position, SessionId};
 use crate::revocation::access::Claims;
 use crate::revocation::liveness::Liveness;
@@ -44,8 +45,8 @@ pub(crate) struct Spared {
 }
 
 impl Spared {
-    /// Returns the exceptions that are active. If `matching` ends a family's session, the family is
-    /// not spared: it ends with the session.
+    /// Returns the exceptions that are active. If `matching` ends a family's session or one of its
+    /// ancestors, the family is not spared: it ends with them.
     pub(crate) fn alive(
         rows: TenantRows<'_, impl ReadTables>,
         matching: &Criteria,
@@ -91,16 +92,51 @@ impl Spared {
             {
                 continue;
             }
-            if let Some(bound) = &loaded.row.session
-                && !spared.has_session(bound)
-                && let Some(session) = session::load(rows, bound)?
-                && matching.matches(&session.row.facts(bound))
-            {
-                continue;
+            if !spared.loses_session(rows, matching, &loaded.row)? {
+                spared.families.push((*family, loaded.row.created));
             }
-            spared.families.push((*family, loaded.row.created));
+        }
+        if Level::in_force(rows.tables)? >= Level::OF_BUDGETS {
+            for (family, _) in spared.families.clone() {
+                if spared.loses_ancestor(rows, matching, family)? {
+                    spared.families.retain(|(other, _)| *other != family);
+                }
+            }
         }
         Ok(spared)
+    }
+
+    /// Whether `matching` ends the session to which a family is bound.
+    fn loses_session(
+        &self,
+        rows: TenantRows<'_, impl ReadTables>,
+        matching: &Criteria,
+        row: &FamilyRow,
+    ) -> RowsResult<bool> {
+        let Some(bound) = row.session.as_ref().filter(|it| !self.has_session(it)) else {
+            return Ok(false);
+        };
+        Ok(session::load(rows, bound)?.is_some_and(|it| matching.matches(&it.row.facts(bound))))
+    }
+
+    /// Whether `matching` ends a family from which an active one was exchanged.
+    fn loses_ancestor(
+        &self,
+        rows: TenantRows<'_, impl ReadTables>,
+        matching: &Criteria,
+        family: FamilyId,
+    ) -> RowsResult<bool> {
+        let mut next = family::load(rows, family)?.and_then(|it| it.row.links.parent);
+        while let Some(parent) = next
+            && let Some(LoadedFamily { row, .. }) = family::load(rows, parent)?
+        {
+            let is_hit = matching.matches(&row.facts()) && !self.spares(&row.roots(parent));
+            if is_hit || self.loses_session(rows, matching, &row)? {
+                return Ok(true);
+            }
+            next = row.links.parent;
+        }
+        Ok(false)
     }
 
     /// Whether something with these roots is spared.
