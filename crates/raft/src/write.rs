@@ -9,12 +9,13 @@ pub(crate) mod disk_space;
 pub(crate) mod forwarding;
 pub(crate) mod pacing;
 mod rotations;
+mod younger_cluster;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jeton_core::command::{Command, Operation, Part};
+use jeton_core::command::{Command, Operation};
 use jeton_core::ids::TenantId;
 use jeton_core::read::{DecodedTenants, RotationRead};
 use jeton_core::reply::{Refusal, Reply};
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::read::Reads;
 use crate::replica::Replica;
+use crate::time::standstills::SOCKETS_READ_WITHIN;
 use crate::types::errors::ProposeError;
 use crate::types::node_health::Health;
 use crate::types::reply_sink::{ReplySink, ReplyWaiter};
@@ -35,6 +37,8 @@ use disk_space::DiskSpace;
 const OWN_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the commands that it has proposed.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
+/// Not all callers name their time limit. They are taken to wait at least this long.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// Takes commands, and answers each of them exactly once.
 pub(crate) struct Writes {
@@ -99,11 +103,11 @@ impl Writes {
             sink.reply(tag, Err(ProposeError::NotServing { why }));
             return;
         }
-        let refused = is_login(&command.operation).then(|| self.logins_refused.lock().clone());
-        if let Some(why) = refused.flatten() {
-            sink.reply(tag, Err(ProposeError::OlderCluster { why }));
+        if self.may_be_abandoned(&command, deadline.saturating_duration_since(received)) {
+            sink.reply(tag, Err(ProposeError::NotProposed { retry_after: SOCKETS_READ_WITHIN }));
             return;
         }
+        let Some(sink) = self.admit_beside_older_cluster(&command, tag, sink) else { return };
         let mut waiting = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
         waiting.since = received.min(waiting.since);
         let (needed, in_force) = (waiting.level, self.replica.progress().levels.in_force());
@@ -130,6 +134,13 @@ impl Writes {
             }
             Err(error) => self.fail_read(waiting, &error),
         }
+    }
+
+    /// Whether this is a `Resume` that may have waited in a socket until its caller gave up. It
+    /// would lift a suspension that was made meanwhile. A caller that still waits repeats it.
+    fn may_be_abandoned(&self, command: &Command, patience: Duration) -> bool {
+        let waited = || Duration::from_millis(self.replica.standstills().look().0);
+        matches!(command.operation, Operation::Resume(_)) && waited() > patience.min(PATIENCE_MIN)
     }
 
     /// Answers a command, and releases the equal rotations that waited for it.
@@ -203,11 +214,6 @@ impl Writes {
         self.propose(command, Instant::now() + OWN_DEADLINE).await
     }
 
-    /// Refuses logins for this reason from now on; `None` accepts them again.
-    pub(crate) fn refuse_logins(&self, why: Option<Arc<str>>) {
-        *self.logins_refused.lock() = why;
-    }
-
     /// Wakes the batcher, which may have been waiting for the clocks of a majority.
     pub(crate) fn wake_batcher(&self) {
         self.queue.more.notify_one();
@@ -256,16 +262,5 @@ impl Writes {
     pub(crate) fn close(&self) {
         let left = std::mem::take(&mut *self.settling.lock());
         self.answer_all(self.queue.close().into_iter().chain(left), ProposeError::Shutdown);
-    }
-}
-
-/// Whether an operation is a login.
-fn is_login(operation: &Operation) -> bool {
-    match operation {
-        Operation::CreateFamily(_) | Operation::CreateSession(_) => true,
-        Operation::Transact(transact) => transact
-            .parts()
-            .any(|part| matches!(part, Part::CreateFamily(_) | Part::CreateSession(_))),
-        _ => false,
     }
 }

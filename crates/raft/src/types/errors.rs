@@ -47,6 +47,12 @@ pub enum ProposeError {
     /// cluster accepts no logins.
     #[error("{why}")]
     OlderCluster { why: Arc<str> },
+    /// In that state, a logout was applied here, but may be missing in the older cluster.
+    #[error(
+        "this logout has reached only one of two clusters: repeat it in the other one, or once \
+         only one is left; {why}"
+    )]
+    Unconfirmed { why: Arc<str> },
     /// Not all members can apply the command yet.
     #[error(
         "this needs level {needed}, but level {in_force} stays in force until all nodes run a \

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jeton_core::backup::PROOFS_LIVE;
+use jeton_core::command::RevokeFamily;
 use jeton_core::ids::Generation;
 use jeton_core::reply::{Done, Refusal};
 use jeton_raft::offline::{OfflineError, OperatorKeys, Recovered, Restore, recover};
 use jeton_raft::{Consistency, Node, NodeConfig, ProposeError};
 
 use crate::harness::{
-    Cluster, Family, Place, deadline, done, family, insist, new_family, pause, read, single,
+    Cluster, Family, Place, command, deadline, done, family, insist, new_family, pause, read,
+    single,
 };
 
 /// Every file below a directory, and what is in it.
@@ -112,7 +114,7 @@ async fn one_directory_is_enough_for_a_new_cluster_and_stays_as_it_was() {
 
 /// Two survivors, and an operator who recovers both.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_younger_of_two_clusters_takes_no_logins_until_its_operator_allows_them() {
+async fn the_younger_of_two_clusters_takes_no_logins_and_confirms_no_logouts_until_it_is_allowed() {
     let (_cluster, family, from) = lost().await;
     let (_elders, _, elder) = recovered(&from, false).await;
     let (place, _, younger) = recovered(&from, false).await;
@@ -132,6 +134,11 @@ async fn the_younger_of_two_clusters_takes_no_logins_until_its_operator_allows_t
     assert!(why.contains(&elder.cluster().to_string()), "{why}");
     assert!(younger.status().problems.iter().any(|it| it.kind() == "older_cluster"));
     done(&younger, family.rotate().0).await;
+    let logout = command(RevokeFamily { family: family.id, reason: None }.into());
+    let unconfirmed = younger.propose(logout, deadline()).await;
+    assert!(matches!(unconfirmed, Err(ProposeError::Unconfirmed { .. })), "{unconfirmed:?}");
+    let reply = insist(&younger, family.rotate().0).await;
+    assert!(matches!(reply.outcome, Err(Refusal::Revoked(_))), "{reply:?}");
     new_family(&elder).await;
     younger.shutdown().await;
     config.other_clusters = vec![elder.cluster()];

@@ -1,15 +1,20 @@
 //! Clocks that are wrong.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
+use jeton_core::command::{Resume, Suspend, Suspendable};
 use jeton_core::ids::UnixMs;
 use jeton_core::level::Level;
 use jeton_core::reply::Refusal;
-use jeton_raft::{Clock, Consistency, Health, MembersError, Node, Problem, Seams, SystemClock};
+use jeton_raft::{
+    Clock, Consistency, Health, MembersError, Node, Problem, ProposeError, Seams, SystemClock,
+};
 
 use crate::harness::{
-    Cluster, Family, create_tenant, deadline, done, family, insist, new_family, pause, read, single,
+    Cluster, Family, command, create_tenant, deadline, done, family, insist, new_family, pause,
+    read, single, single_seamed,
 };
 
 /// Runs an hour ahead.
@@ -190,4 +195,37 @@ async fn a_cluster_that_started_with_wrong_clocks_gives_log_ins_back_when_they_a
         assert_eq!(view.dead, None);
     }
     cluster.stop().await;
+}
+
+/// The clocks of a machine that has been suspended for so many seconds.
+#[derive(Default)]
+struct Slept(AtomicU64);
+
+impl Clock for Slept {
+    fn wall(&self) -> UnixMs {
+        SystemClock.wall()
+    }
+
+    fn uptime(&self) -> Duration {
+        SystemClock.uptime() + Duration::from_secs(self.0.load(Ordering::Acquire))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resume_that_may_have_waited_in_a_socket_lifts_no_suspension() {
+    let clock = Arc::new(Slept::default());
+    let (_place, node) = single_seamed(|seams| seams.clock = Arc::clone(&clock) as _).await;
+    let family = family(&node).await;
+    let what = Suspendable::Family(family.id);
+    done(&node, command(Suspend { what: what.clone(), reason: None }.into())).await;
+    let resume = command(Resume { what }.into());
+
+    clock.0.store(5, Ordering::Release);
+    let declined = node.propose(resume.clone(), deadline()).await;
+    assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
+    assert!(insist(&node, family.rotate().0).await.outcome.is_err());
+    // A caller that still waits repeats it.
+    insist(&node, resume).await;
+    done(&node, family.rotate().0).await;
+    node.shutdown().await;
 }

@@ -81,6 +81,9 @@ pub fn of_proposal(error: &ProposeError, leader: Option<String>) -> Failure {
         | ProposeError::OlderCluster { .. } => {
             unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words)
         }
+        ProposeError::Unconfirmed { .. } => {
+            Failure::new(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words)
+        }
         ProposeError::Shutdown => shutting_down().leader(leader),
         ProposeError::NotServing { .. } => {
             let words = format!("{words}; ask another node");

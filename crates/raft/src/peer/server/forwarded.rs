@@ -97,7 +97,7 @@ fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedR
             | ProposeError::Shutdown
             | ProposeError::NotServing { .. },
         ) => Case::NotProposed(true),
-        Err(ProposeError::Unknown { .. }) => Case::Unknown(true),
+        Err(ProposeError::Unknown { .. } | ProposeError::Unconfirmed { .. }) => Case::Unknown(true),
         Err(ProposeError::Overloaded { retry_after }) => {
             Case::OverloadedRetryAfterMs(millis(retry_after))
         }
