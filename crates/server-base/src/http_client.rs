@@ -8,6 +8,7 @@ mod secrets;
 mod transport;
 
 use std::io;
+use std::num::IntErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -125,8 +126,12 @@ impl HttpResponse {
 /// Reads `Retry-After`, which has seconds or a date (RFC 9110 §10.2.3).
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = |name| headers.get(name)?.to_str().ok();
-    if let Ok(seconds) = text(RETRY_AFTER)?.parse() {
-        return Some(Duration::from_secs(seconds));
+    match text(RETRY_AFTER)?.parse::<u64>() {
+        Ok(seconds) => return Some(Duration::from_secs(seconds)),
+        Err(error) if *error.kind() == IntErrorKind::PosOverflow => {
+            return Some(Duration::from_secs(u64::MAX));
+        }
+        Err(_) => {}
     }
     let unix_ms = |name| {
         let date = DateTime::parse_from_rfc2822(text(name)?).ok()?;
@@ -239,6 +244,7 @@ mod tests {
             retry_after(&HeaderMap::from_iter(headers)).map(|after| after.as_secs())
         };
         assert_eq!(seconds("7"), Some(7));
+        assert_eq!(seconds("99999999999999999999999"), Some(u64::MAX));
         assert_eq!(seconds("Sun, 06 Nov 1994 08:49:37 GMT"), Some(37));
         assert_eq!(seconds("Sun, 06 Nov 1994 08:00:00 GMT"), Some(0));
         assert_eq!(seconds("soon"), None);

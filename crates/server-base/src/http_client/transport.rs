@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use axum::body::{Body, Bytes};
 use axum::http::header::{AUTHORIZATION, HOST, PROXY_AUTHORIZATION, USER_AGENT};
-use axum::http::{HeaderValue, Request, Response, Uri};
+use axum::http::{HeaderValue, Request, Response, StatusCode, Uri};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http_body::Frame;
@@ -52,6 +52,7 @@ impl Transport {
             let proxy = proxy_for(&uri, |name| std::env::var(name).ok())?;
             let forwarder = proxy.as_ref().filter(|_| !is_https(&uri));
             address(&mut request, &uri, forwarder).map_err(explained)?;
+            let forwarder = forwarder.map(|proxy| origin(proxy.uri()));
             let stream = match proxy {
                 None => self.dial(&uri).call(uri).await?,
                 Some(proxy) => self.connect_through(&proxy, &uri).await.map_err(|error| {
@@ -63,6 +64,12 @@ impl Transport {
             let mut task = JoinSet::new();
             task.spawn(connection);
             let response = sender.send_request(request).await.map_err(explained)?;
+            if let Some(proxy) = forwarder
+                && response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED
+            {
+                let why = format!("the proxy {proxy} needs other credentials: put them in its URL");
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+            }
             Ok(response.map(|body| ResponseBody { body, _connection: task }))
         })
     }

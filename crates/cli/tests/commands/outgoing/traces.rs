@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::protections::certificates;
-use super::{Node, log};
+use super::{Node, log, until};
 use crate::{PATIENCE, code, jeton};
 
 /// Accepts a tunnel to `collector`, as a proxy that wants a password.
@@ -22,6 +22,21 @@ async fn tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
     assert!(head.contains("Proxy-Authorization: Basic YTpi"), "{head}");
     stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
     stream
+}
+
+/// Makes a call that is part of a trace.
+async fn make_spans(node: &Node) {
+    assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
+    let body = r#"{"tenant":"acme","session":"s","subject":"alice"}"#;
+    let request = format!(
+        "POST /v1/SessionService/CreateSession HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\
+         traceparent: 00-{:032}-{:016}-01\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        7,
+        9,
+        body.len()
+    );
+    assert!(node.send(&request).await.starts_with("HTTP/1.1 200"));
 }
 
 #[tokio::test]
@@ -38,17 +53,7 @@ async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() 
         proxy.local_addr().unwrap()
     );
     let node = Node::start(dir.path(), "", &variables).await;
-    assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
-    let body = r#"{"tenant":"acme","session":"s","subject":"alice"}"#;
-    let request = format!(
-        "POST /v1/SessionService/CreateSession HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\
-         traceparent: 00-{:032}-{:016}-01\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        7,
-        9,
-        body.len()
-    );
-    assert!(node.send(&request).await.starts_with("HTTP/1.1 200"));
+    make_spans(&node).await;
 
     let partly = r#"{"partialSuccess":{"rejectedSpans":"2","errorMessage":"hush1, hush3: old"}}"#;
     for (status, response) in [(503, ""), (200, partly)] {
@@ -65,4 +70,21 @@ async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() 
     node.shows_metric("jeton_trace_spans_lost_total 2").await;
     let log = log(dir.path());
     assert!(log.contains(&format!("https://{collector}")) && !log.contains("hush"), "{log}");
+}
+
+#[tokio::test]
+async fn a_proxy_that_wants_credentials_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, collector) = (proxy.local_addr().unwrap(), free_address().unwrap());
+    let variables = format!("HTTP_PROXY={address} OTEL_EXPORTER_OTLP_ENDPOINT=http://{collector}");
+    let node = Node::start(dir.path(), "", &variables).await;
+    make_spans(&node).await;
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = proxy.accept().await {
+            Call::take(stream).await.unwrap().unwrap().answer(407, "").await.unwrap();
+        }
+    });
+    let named = format!("the proxy http://{address} needs other credentials");
+    until("the log names the proxy", async || log(dir.path()).contains(&named)).await;
 }
