@@ -212,14 +212,12 @@ impl Client {
             }
             return Ok((Some(leader), hop.pause));
         }
+        if let Some(node) = node.filter(|_| decision.leave) {
+            self.router.leave(node, &why);
+        }
         match decision.next {
             Next::Stop(error) => Err(self.router.explain(error)),
-            Next::Again { pause, elsewhere } => {
-                if let Some(node) = node.filter(|_| elsewhere) {
-                    self.router.leave(node, &why);
-                }
-                Ok((None, pause))
-            }
+            Next::Again(pause) => Ok((None, pause)),
         }
     }
 }

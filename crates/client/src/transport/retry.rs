@@ -56,6 +56,8 @@ pub(crate) struct RetryDecision {
     pub hop: Option<Hop>,
     /// What to do otherwise.
     pub next: Next,
+    /// Whether to leave the node then. After the last attempt, that helps the next call.
+    pub leave: bool,
 }
 
 /// A hop to the leader that a failure named.
@@ -72,13 +74,8 @@ pub(crate) struct Hop {
 /// What to do after an attempt without an answer, if no leader is known.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Try again.
-    Again {
-        /// How long to wait first.
-        pause: Duration,
-        /// Whether to try another node, if there is one.
-        elsewhere: bool,
-    },
+    /// Try again after this pause.
+    Again(Duration),
     /// Give up with this error.
     Stop(Error),
 }
@@ -144,24 +141,25 @@ impl<'a> Retry<'a> {
         let late = matches!(&error, CallError::Failed(it) if it.code == Code::DeadlineExceeded);
         self.timeouts += u32::from(late || now >= self.end);
         let why = error.to_string();
+        let leave = !matches!(error, CallError::Full { .. });
         let next = match error {
-            CallError::NotSent(_) => self.again(None, true, why, now),
+            CallError::NotSent(_) => self.again(None, why, now),
             CallError::Lost(_) | CallError::TimedOut { sent: true } => {
                 self.may_have_happened();
-                self.again(None, true, why, now)
+                self.again(None, why, now)
             }
             CallError::TimedOut { sent: false } => {
                 self.reached = true;
-                self.again(None, true, why, now)
+                self.again(None, why, now)
             }
             CallError::Full { max } if !self.unknown => {
                 Next::Stop(Error::TooManyOutstanding { max })
             }
-            CallError::Full { .. } => self.again(None, false, why, now),
+            CallError::Full { .. } => self.again(None, why, now),
             CallError::Garbled(what) => Next::Stop(Error::Protocol { what }),
             CallError::Failed(failure) => return self.judge_failure(failure, now),
         };
-        RetryDecision { hop: None, next }
+        RetryDecision { hop: None, next, leave }
     }
 
     fn judge_failure(&mut self, mut failure: Failure, now: Instant) -> RetryDecision {
@@ -184,11 +182,11 @@ impl<'a> Retry<'a> {
             if !late || self.said.is_none() {
                 self.said = Some(words.clone());
             }
-            let next = self.again(failure.retry_after, passing, words, now);
+            let next = self.again(failure.retry_after, words, now);
             let hop = leader.and_then(|address| self.hop(address, leave, &next, now));
-            return RetryDecision { hop, next };
+            return RetryDecision { hop, next, leave: passing };
         }
-        RetryDecision { hop: None, next: Next::Stop(self.error_of(failure)) }
+        RetryDecision { hop: None, next: Next::Stop(self.error_of(failure)), leave: false }
     }
 
     /// Returns the hop to the leader, if it is allowed and there is time for it.
@@ -199,19 +197,13 @@ impl<'a> Retry<'a> {
         }
         let pause = match next {
             _ if self.hops == 0 => Duration::ZERO,
-            Next::Again { pause, .. } => *pause,
+            Next::Again(pause) => *pause,
             Next::Stop(_) => return None,
         };
         Some(Hop { address, pause, leave })
     }
 
-    fn again(
-        &self,
-        at_least: Option<Duration>,
-        elsewhere: bool,
-        why: String,
-        now: Instant,
-    ) -> Next {
+    fn again(&self, at_least: Option<Duration>, why: String, now: Instant) -> Next {
         if self.repeat == Repeat::Never && self.unknown {
             return Next::Stop(self.give_up(Some(why)));
         }
@@ -219,7 +211,7 @@ impl<'a> Retry<'a> {
         // The cluster's own message helps the caller more than a last attempt without enough time.
         let spare = if self.said.is_some() && !self.unknown { LAST_TRY } else { Duration::ZERO };
         match now.checked_add(pause + spare) {
-            Some(next) if next < self.deadline => Next::Again { pause, elsewhere },
+            Some(next) if next < self.deadline => Next::Again(pause),
             _ => Next::Stop(self.give_up(Some(self.with_before(why)))),
         }
     }

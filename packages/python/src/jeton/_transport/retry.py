@@ -34,14 +34,19 @@ _LAST_TRY = 0.05
 _PASSING = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 
+def is_local(error: CallError) -> bool:
+    """Whether another node may do better."""
+    if isinstance(error, Failed):
+        return error.failure.code in _PASSING
+    return not isinstance(error, Full)
+
+
 @dataclass(slots=True)
 class Again:
     """Try again."""
 
     pause: float
     """Seconds to wait first."""
-    elsewhere: bool
-    """Whether to leave the node, if there is another one."""
     leader: str | None = None
     """The leader's address in the failure: call it if that is allowed."""
 
@@ -98,7 +103,7 @@ class Retry:
             self._reached = True
         if isinstance(error, Lost) or (isinstance(error, TimedOut) and error.sent):
             self._may_have_happened()
-        return self._again(0.0, not isinstance(error, Full), str(error), now)
+        return self._again(0.0, str(error), now)
 
     def _judge_failure(self, failure: Failure, now: float) -> Again:
         self._reached = True
@@ -115,23 +120,23 @@ class Retry:
         self._said = failure.message
         hint = failure.metadata.get("leader") if is_passing and self._hops < HOPS_MAX else None
         try:
-            again = self._again(failure.retry_after or 0.0, is_passing, failure.message, now)
+            again = self._again(failure.retry_after or 0.0, failure.message, now)
         except errors.Error:
             # There is no time for the pause, but the way to a leader has none.
             if not hint or self._hops or now >= self.deadline:
                 raise
-            again = Again(max(0.0, self.deadline - now), elsewhere=True)
+            again = Again(max(0.0, self.deadline - now))
         again.leader = hint
         return again
 
-    def _again(self, at_least: float, elsewhere: bool, why: str, now: float) -> Again:
+    def _again(self, at_least: float, why: str, now: float) -> Again:
         bound = _PAUSE_FIRST * (1 << min(max(self._attempts - 1, 0), 16))
         pause = at_least + random.uniform(0, min(bound, _PAUSE_MAX))
         # The cluster's answer is worth more than a last attempt without time.
         spare = _LAST_TRY if self._said and not self._unknown else 0.0
         if now + pause + spare < self.deadline:
             self._before = why
-            return Again(pause, elsewhere)
+            return Again(pause)
         # A last attempt that was too short for an answer hides none that came before.
         before = self._said or self._before
         if before and before != why:
@@ -144,7 +149,7 @@ class Retry:
             return errors.Unavailable(f"no node can be reached: {why}")
         tries = f"{self._attempts} attempt{'s' if self._attempts > 1 else ''}"
         outcome = (
-            "whether it happened is unknown: repeat it with the same request_id, or read"
+            "whether it happened is unknown: repeat it, with the same request_id if it has one"
             if self._unknown
             else "it did not happen"
         )

@@ -20,11 +20,11 @@ from math import inf
 from time import monotonic
 
 from jeton._shelter import Shelter
-from jeton._transport.failure import CallError, Code, Failed, NotSent, TimedOut
+from jeton._transport.failure import CallError, Code, Failed, NotSent
 from jeton._transport.hints import Hints
 from jeton._transport.link import Link
 from jeton._transport.pipeline import Request
-from jeton._transport.retry import Retry
+from jeton._transport.retry import Retry, is_local
 from jeton._transport.runtime import Mutex, Runtime
 from jeton._transport.scout import Scout
 from jeton._transport.settings import Address, Settings
@@ -135,7 +135,7 @@ class Router:
                     return answer
                 except CallError as raised:
                     error = raised
-            if link is not None and isinstance(error, TimedOut):
+            if link is not None and is_local(error):
                 # Also if this call has no time for another one: the next call has.
                 self._leave(link, error)
             is_stranger = isinstance(error, Failed) and error.failure.code == Code.UNAUTHENTICATED
@@ -151,8 +151,6 @@ class Router:
                 leader = await self._follow(again.leader, link, retry.deadline)
             if leader is not None:
                 pause = retry.hop(pause)
-            if link is not None and (leader is not None or again.elsewhere):
-                self._leave(link, error)
             if pause:
                 await self.runtime.sleep(pause)
 
