@@ -140,6 +140,11 @@ export function overlooked(given: object): Violation[] {
     .map((field) => ({ field, problem: "has no usable value, and would stand for all users" }));
 }
 
+/** Returns a copy that can be spread. A spread of the original would lose the getters of a class. */
+export function fieldsOf<T extends object | undefined>(given: T): T {
+  return given && { ...given, ...Object.fromEntries(entriesOf(given)) };
+}
+
 /** Like `Object.entries`, but also returns inherited fields and the getters of a class. */
 export function entriesOf<T extends object>(given: T): [string, T[keyof T]][] {
   const found = new Set(Object.keys(given));

@@ -14,7 +14,7 @@
 
 import { createHmac } from "node:crypto";
 
-import { entriesOf, isMissing, isText, usable } from "./arguments.js";
+import { entriesOf, fieldsOf, isMissing, isText, usable } from "./arguments.js";
 import { now, within } from "./clock.js";
 import { finishFirst } from "./exit-guard.js";
 import { invalid, JetonError, malformed } from "./error.js";
@@ -248,7 +248,9 @@ export class Vault {
     this.#pepper = new Pepper(purposed(secret, "names"));
     this.#opener = new Opener(purposed(secret, "records"));
     this.#flightSecret = purposed(secret, "flights");
-    this.#older = older.map((secret) => new Vault(scope, records, locks, { ...options, secret }));
+    this.#older = older.map(
+      (secret) => new Vault(scope, records, locks, { ...fieldsOf(options), secret }),
+    );
   }
 
   /**

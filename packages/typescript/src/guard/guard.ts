@@ -12,7 +12,7 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 
-import { blank, entriesOf, usable } from "../arguments.js";
+import { blank, fieldsOf, usable } from "../arguments.js";
 import { invalid, type Violation } from "../error.js";
 import { LASTING } from "../locks/locks.js";
 import { Sharing } from "../operations/sharing.js";
@@ -103,18 +103,16 @@ export class Guard {
 
   /** @throws JetonError `INVALID_REQUEST`, naming the options that are wrong. */
   constructor(options: GuardOptions) {
-    // A spread alone would lose the getters of a class, and with `issuer` the check of the issuer.
-    const given = { ...usable(options, "guard"), ...Object.fromEntries(entriesOf(options)) };
+    const given = fieldsOf(usable(options, "guard"));
     const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = given;
     // JavaScript callers may leave out fields without which every request would be let in.
     const violations: Violation[] = (["tenant", "issuer", "audience"] as const)
       .filter((field) => !given[field])
       .map((field) => ({ field, problem: "is missing" }));
-    // Elsewhere `null` counts as left out. Here it would turn a check off.
-    const { familyClaim, deviceClaim, secure } = given;
-    violations.push(
-      ...blank({ familyClaim, deviceClaim, secure }, (it) => it === null || it === ""),
-    );
+    // Elsewhere `null` counts as left out. Here it would turn a check off, or delete a cookie.
+    const { familyClaim, deviceClaim, secure, cookieMaxAgeMs } = given;
+    const checks = { familyClaim, deviceClaim, secure, cookieMaxAgeMs };
+    violations.push(...blank(checks, (it) => it === null || it === ""));
     for (const field of ["clockToleranceMs", "cookieMaxAgeMs"] as const) {
       const ms = given[field] ?? 0;
       if (!Number.isFinite(ms) || ms < 0) {

@@ -6,6 +6,7 @@
  * ```
  */
 
+import { fieldsOf } from "../arguments.js";
 import type { Tenant } from "../tenant.js";
 import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
 import { JetonAdapter, type PreviousAdapter } from "./adapter.js";
@@ -45,5 +46,6 @@ export function jetonAdapter(
   const { secret, prefix = "oidc:" } = options;
   const secrets = new StorageSecrets(strict, `${prefix}Secret`, secret);
   const grants = new Grants(strict, `${prefix}Grant`, secrets.peppers);
-  return (model) => new JetonAdapter(strict, { ...options, secrets, grants, model, prefix });
+  return (model) =>
+    new JetonAdapter(strict, { ...fieldsOf(options), secrets, grants, model, prefix });
 }

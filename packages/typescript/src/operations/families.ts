@@ -1,6 +1,6 @@
 /** Families of refresh tokens: looking at them, changing them, ending them. */
 
-import { usable } from "../arguments.js";
+import { fieldsOf, usable } from "../arguments.js";
 import { malformed } from "../error.js";
 import { RevocationResult } from "../generated/jeton/v1/access.js";
 import type { FamilyFilter } from "../generated/jeton/v1/token.js";
@@ -108,7 +108,7 @@ export class Families extends Operations {
    * @throws RefusedError if there is no such tenant.
    */
   list(which: WhichFamilies, options: ReadOptions = {}): AsyncGenerator<Family, void, undefined> {
-    return pages(async (pageToken) => await this.page(which, { ...options, pageToken }));
+    return pages(async (pageToken) => await this.page(which, { ...fieldsOf(options), pageToken }));
   }
 
   /** One page of {@link Families.list}. */

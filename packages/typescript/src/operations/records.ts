@@ -3,7 +3,7 @@
  * consents. Keys reach the cluster as digests only: see {@link Key}.
  */
 
-import { usable } from "../arguments.js";
+import { fieldsOf, usable } from "../arguments.js";
 import type { Record as WireRecord, RecordRoots } from "../generated/jeton/v1/record.js";
 import { refused, type Refused } from "../refusal.js";
 import { recordContext, sealValue, valueOpener, type OpenValue } from "../sealing/envelope.js";
@@ -294,7 +294,9 @@ export class Records extends Operations {
     indexKey: Key,
     options: ReadOptions = {},
   ): AsyncGenerator<StoredRecord, void, undefined> {
-    return pages(async (pageToken) => await this.page(kind, indexKey, { ...options, pageToken }));
+    return pages(
+      async (pageToken) => await this.page(kind, indexKey, { ...fieldsOf(options), pageToken }),
+    );
   }
 
   /** One page of {@link Records.find}. */

@@ -1,6 +1,6 @@
 /** Single sign-on sessions (`sid`), which families of refresh tokens may be bound to. */
 
-import { usable } from "../arguments.js";
+import { fieldsOf, usable } from "../arguments.js";
 import type { Proof, Session as WireSession } from "../generated/jeton/v1/session.js";
 import { refusalOf, type Refusal, type Refused } from "../refusal.js";
 import { dateOf, mapOf, NO_BYTES, unixMs, whole, type Attributes } from "../values.js";
@@ -195,7 +195,9 @@ export class Sessions extends Operations {
     subject: string,
     options: ReadOptions & { readonly includeEnded?: boolean | undefined } = {},
   ): AsyncGenerator<Session, void, undefined> {
-    return pages(async (pageToken) => await this.page(subject, { ...options, pageToken }));
+    return pages(
+      async (pageToken) => await this.page(subject, { ...fieldsOf(options), pageToken }),
+    );
   }
 
   /** One page of {@link Sessions.list}. */
@@ -215,7 +217,9 @@ export class Sessions extends Operations {
    * @throws RefusedError if there is no such session or tenant.
    */
   clients(session: string, options: ReadOptions = {}): AsyncGenerator<string, void, undefined> {
-    return pages(async (pageToken) => await this.clientsPage(session, { ...options, pageToken }));
+    return pages(
+      async (pageToken) => await this.clientsPage(session, { ...fieldsOf(options), pageToken }),
+    );
   }
 
   /** One page of {@link Sessions.clients}. */

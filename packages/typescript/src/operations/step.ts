@@ -3,7 +3,7 @@
  * a transaction.
  */
 
-import { blank, isMissing, misplaced, overlooked, usable } from "../arguments.js";
+import { blank, fieldsOf, isMissing, misplaced, overlooked, usable } from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { ReadMark } from "../generated/jeton/v1/token.js";
 import type { TransactOperation } from "../generated/jeton/v1/transaction.js";
@@ -180,7 +180,7 @@ export class Scope {
       throw invalid({ field: "requestId", problem });
     }
     Object.assign(request, { request: { id, ageMs: 0n } });
-    return await this.#call(kind, request, { ...options, ...way, repeat: "named" });
+    return await this.#call(kind, request, { ...fieldsOf(options), ...way, repeat: "named" });
   }
 
   /** Sends a read until it is answered. */
@@ -191,7 +191,7 @@ export class Scope {
     way?: Partial<Way>,
   ): Promise<ResponseOf<K>> {
     Object.assign(request, { consistency: consistency(this.checked(options, kind)) });
-    return await this.#call(kind, request, { ...options, ...way, repeat: "read" });
+    return await this.#call(kind, request, { ...fieldsOf(options), ...way, repeat: "read" });
   }
 
   /** Reads one thing, and returns what `found` makes of it, or the refusal. */

@@ -1,6 +1,6 @@
 /** Refresh tokens: issuing, exchanging, checking and revoking them. */
 
-import { isMissing } from "../arguments.js";
+import { fieldsOf, isMissing } from "../arguments.js";
 import { now } from "../clock.js";
 import { invalid, JetonError } from "../error.js";
 import { PresentedToken } from "../generated/jeton/v1/types.js";
@@ -52,7 +52,7 @@ export class Tokens extends Operations {
    */
   async issue(family: NewFamily, options?: ChangeOptions): Promise<FamilyIssued | Refused> {
     this.scope.ignoring(options?.requestId ? "requestId" : undefined);
-    return await this.scope.change(issue(family), { ...options, requestId: undefined });
+    return await this.scope.change(issue(family), { ...fieldsOf(options), requestId: undefined });
   }
 
   /**

@@ -27,7 +27,9 @@ before(async () => {
   const name = await cluster.tenant("op");
   tenant = (await cluster.client()).tenant(name);
   one = jetonAdapter(tenant, { secret, namesSubjects: true });
-  two = jetonAdapter((await cluster.client()).tenant(name), { secret, namesSubjects: true });
+  // Options may be inherited, or getters of a class.
+  const inherited = Object.create({ secret, namesSubjects: true }) as { secret: Buffer };
+  two = jetonAdapter((await cluster.client()).tenant(name), inherited);
 });
 
 after(async () => {
@@ -131,7 +133,7 @@ test("a grant ends with its tokens of all kinds, and with those that are being m
 });
 
 test("a revocation of a subject ends what hangs on it, if that is named", async () => {
-  await one("RefreshToken").upsert("of bob", { accountId: "bob", clientId: "web" }, 60);
+  await two("RefreshToken").upsert("of bob", { accountId: "bob", clientId: "web" }, 60);
   await one("RefreshToken").upsert("of eve", { accountId: "eve", clientId: "web" }, 60);
   accepted(await tenant.revocations.revoke({ where: { subject: "bob" } }));
   assert.equal(await two("RefreshToken").find("of bob"), undefined);
