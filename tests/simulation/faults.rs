@@ -371,11 +371,16 @@ impl Faults {
         self.cuts.extend(cuts);
     }
 
+    /// Ends all cuts. A node that stands still stays silent: no real one runs without its clocks.
     fn join(&mut self, sim: &mut Sim<'_>) {
         for cut in std::mem::take(&mut self.cuts) {
+            let (Cut::Both(a, b) | Cut::OneWay(a, b)) = cut;
+            let is_held =
+                self.machines.iter().any(|it| [a, b].contains(&it.number) && it.is_still());
             match cut {
-                Cut::Both(a, b) => sim.release(address(a), address(b)),
-                Cut::OneWay(from, to) => sim.repair_oneway(address(from), address(to)),
+                _ if is_held => sim.hold(address(a), address(b)),
+                Cut::Both(..) => sim.release(address(a), address(b)),
+                Cut::OneWay(..) => sim.repair_oneway(address(a), address(b)),
             }
         }
     }

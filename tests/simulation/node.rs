@@ -125,6 +125,10 @@ impl Machine {
         *self.clock.still_since.lock() = since;
     }
 
+    pub fn is_still(&self) -> bool {
+        self.clock.still_since.lock().is_some()
+    }
+
     /// Installs the newest release for the next start. Returns whether it was an older one.
     pub fn upgrade(&self) -> bool {
         self.level.replace(Level::KNOWN) < Level::KNOWN
