@@ -41,7 +41,7 @@ const SEED: &str = "JETON_SIMULATION_SEED";
 /// Names a fault to plant there.
 const FAULT: &str = "JETON_SIMULATION_FAULT";
 /// Short seeds that the tests always run. Each planted fault must fail one of them.
-const SEEDS: [u64; 5] = [12, 1, 6, 11, 10];
+const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 /// So many of them run twice.
 const REPEATED: usize = 2;
 
