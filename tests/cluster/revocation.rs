@@ -19,7 +19,14 @@ async fn revoking_a_hundred_thousand_families_is_one_command() -> Result<()> {
     let families = world.families("mallory", FAMILIES).await?;
     let other = world.families("trudy", 1).await?.remove(0);
 
-    let before = world.commands(leader).await?;
+    // On a busy machine, the client has repeated logins, and batches of copies may still wait.
+    let before = loop {
+        let applied = world.commands(leader).await?;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        if world.commands(leader).await? == applied {
+            break applied;
+        }
+    };
     let started = Instant::now();
     let cut = tenant.revoke_where(Cut::of_subject("mallory").reason("stolen"), PATIENCE).await?;
     let revoking = started.elapsed();
