@@ -20,7 +20,9 @@ async fn revoking_a_hundred_thousand_families_is_one_command() -> Result<()> {
     let other = world.families("trudy", 1).await?.remove(0);
 
     // On a busy machine, the client has repeated logins, and batches of copies may still wait.
+    let deadline = Instant::now() + PATIENCE;
     let before = loop {
+        assert!(Instant::now() < deadline, "the leader doesn't come to rest");
         let applied = world.commands(leader).await?;
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         if world.commands(leader).await? == applied {
