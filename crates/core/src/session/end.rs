@@ -7,11 +7,13 @@ use crate::command::EndSession;
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
+use crate::ids::{SessionId, TenantId};
 use crate::limits;
 use crate::reply::{Done, EventKind, RevocationCause, SessionEnded};
+use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
-use crate::revocation::outliving;
-use crate::tables::Tables;
+use crate::revocation::{ended, outliving};
+use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
 
 pub(crate) fn end<T: Tables>(
@@ -37,12 +39,33 @@ pub(crate) fn end<T: Tables>(
     let expired = ctx.level >= Level::OF_LASTING_REVOCATIONS
         && ended.is_some_and(|by| by.is_by_clock())
         && super::killed(ctx.rows_of(tenant), &command.session, loaded.row.created)?.is_none();
-    if !already || expired {
+    let is_new = !already || expired;
+    // It may have ended with its device, and a view doesn't know a session's device.
+    let is_new_to_views =
+        ctx.level >= Level::OF_BUDGETS && loaded.row.device.is_some() && loaded.row.dead.is_none();
+    if is_new || is_new_to_views {
         assert!(loaded.row.dead.is_none(), "a session dies once");
         loaded.row.dead = Some(ctx.kills(RevocationCause::Session, command.reason.clone()));
-        let subject = loaded.row.subject.clone();
+        let (session, subject) = (command.session.clone(), loaded.row.subject.clone());
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
-        ctx.event(id, None, EventKind::SessionEnded { session: command.session.clone(), subject });
+        if is_new {
+            ctx.event(id, None, EventKind::SessionEnded { session, subject });
+        } else {
+            tell_views(ctx, id, session)?;
+        }
     }
     Ok(Done::SessionEnded(SessionEnded { already, clients, more }))
+}
+
+/// Puts a session that had already ended into the feed. Nobody but views is told again.
+fn tell_views<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    session: SessionId,
+) -> RowsResult<()> {
+    if ended::wants_to_know(ctx, id)? {
+        ended::was_over(ctx, id, true);
+    }
+    ctx.changes.push((id.clone(), Change::SessionEnded { session }));
+    Ok(())
 }
