@@ -12,10 +12,10 @@ pub(crate) mod relayed_calls;
 pub(crate) mod web_pages;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
-use jeton_core::ids::ClusterId;
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_api::grpc::in_process::ResponseFuture;
 use jeton_server_api::grpc::reflection::REFLECTION;
@@ -36,7 +36,8 @@ const GRPC: &[u8] = b"application/grpc";
 /// Everything that the client port serves.
 #[derive(Clone)]
 pub(crate) struct Port {
-    pub(crate) cluster: ClusterId,
+    /// The id of this cluster, as a header names it.
+    pub(crate) cluster: Arc<str>,
     pub(crate) grpc: GrpcRoutes,
     pub(crate) web: HttpRouter,
 }
@@ -44,7 +45,7 @@ pub(crate) struct Port {
 impl Port {
     /// Fails if a request is meant for another cluster, whose member once had this address.
     pub(crate) fn check_cluster(&self, request: &Request<Body>) -> Result<(), Failure> {
-        let is_own = |named: &[u8]| named.eq_ignore_ascii_case(self.cluster.to_string().as_bytes());
+        let is_own = |named: &[u8]| named.eq_ignore_ascii_case(self.cluster.as_bytes());
         if request.headers().get_all(CLUSTER_HEADER).iter().all(|it| is_own(it.as_bytes())) {
             return Ok(());
         }

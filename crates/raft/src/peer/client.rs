@@ -256,9 +256,9 @@ impl Peers {
 
     /// Measures a round trip to a member. `None`: it gives no answer.
     pub async fn round_trip(&self, to: NodeId, at: &Member, until: Instant) -> Option<Duration> {
-        let (address, sent) = (&self.address(to, &at.peer_addr), Instant::now());
-        let answer = self.votes.ask(self, to, address, until).await;
-        matches!(answer, Ok(HeldVote::Vote(_))).then(|| sent.elapsed())
+        let sent = Instant::now();
+        let answer = tokio::time::timeout_at(until, self.votes.ask(self, to, &at.peer_addr)).await;
+        matches!(answer, Ok(Ok(HeldVote::Vote(_)))).then(|| sent.elapsed())
     }
 
     /// Sends a client's read to the leader. An empty answer: the leader can't answer it.
@@ -305,16 +305,9 @@ impl Peers {
     }
 
     /// Asks a member whether it has no newer vote than this one on disk. `None`: its release can't
-    /// answer that.
-    pub async fn upholds(
-        &self,
-        to: NodeId,
-        at: &Member,
-        vote: &Vote,
-        until: Instant,
-    ) -> CallResult<Option<bool>> {
-        let address = &self.address(to, &at.peer_addr);
-        match self.votes.ask(self, to, address, until).await.map_err(named(to))? {
+    /// answer that. The caller sets the time limit.
+    pub async fn upholds(&self, to: NodeId, at: &Member, vote: &Vote) -> CallResult<Option<bool>> {
+        match self.votes.ask(self, to, &at.peer_addr).await.map_err(named(to))? {
             HeldVote::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
             HeldVote::Unknown => Ok(None),
         }

@@ -29,6 +29,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// this.
 const GRACE: Duration = Duration::from_millis(1);
 
+/// A member that can be asked for its vote.
+struct Voter<'a> {
+    node: NodeId,
+    member: &'a Member,
+    answer_time: Duration,
+}
+
 impl Reads {
     /// The state of this leadership; `None` if this node does not lead.
     pub(super) async fn leading(&self) -> Option<LeaderState> {
@@ -39,19 +46,24 @@ impl Reads {
     }
 
     /// Returns the index at which to read, and the term. `None` if this node doesn't lead, or no
-    /// majority confirms it before the deadline.
+    /// majority confirms it. The caller gives up at `until`.
     pub(super) async fn confirm_leader(&self, until: Instant) -> Option<LeaderState> {
         let leading = self.leading().await?;
-        if self.is_upheld(&leading, until).await? {
+        if self.is_upheld(&leading).await? {
             return Some(leading);
         }
-        // Some members run a release that answers only heartbeats. A heartbeat binds the member
-        // that answers it, so a leader that has lost its majority must send none.
+        // Boxed, because it is large and rare.
+        Box::pin(self.confirm_by_heartbeats(until)).await
+    }
+
+    /// Does the same for members whose release answers only heartbeats. A heartbeat binds the
+    /// member that answers it, so a leader that has lost its majority must send none.
+    async fn confirm_by_heartbeats(&self, until: Instant) -> Option<LeaderState> {
         let leading = self.replica.leading().await?;
         if !self.replica.has_lease(&leading) {
             return None;
         }
-        let led = |answering: &BTreeSet<NodeId>| leading.is_quorum(answering);
+        let led = |answering: &BTreeSet<NodeId>| leading.is_quorum(|node| answering.contains(node));
         let answering = self.replica.followers(&leading, |node| leading.is_voter(node), until, led);
         led(&answering.await).then_some(leading)
     }
@@ -59,42 +71,41 @@ impl Reads {
     /// Whether a majority has no newer vote. `None`: no majority has confirmed that. `Some(false)`:
     /// a member's release can't answer the question.
     ///
-    /// The caller checks the votes of this node and of the leader.
-    pub(super) async fn is_upheld(&self, leading: &LeaderState, until: Instant) -> Option<bool> {
-        let mut upholding = BTreeSet::from([self.replica.id(), leading.vote.leader_id().node_id]);
-        if leading.is_quorum(&upholding)
-            || upholding.len() > 1 && Fault::UncountedVotes.is_planted()
-        {
+    /// The caller checks the votes of this node and of the leader, and sets the time limit.
+    pub(super) async fn is_upheld(&self, leading: &LeaderState) -> Option<bool> {
+        let (own, leader) = (self.replica.id(), leading.vote.leader_id().node_id);
+        let is_known = |node: &NodeId| [own, leader].contains(node);
+        if leading.is_quorum(is_known) || own != leader && Fault::UncountedVotes.is_planted() {
             return Some(true);
         }
-        let (first, mut later) = self.whom_to_ask(leading, upholding.clone());
+        let (others, needed) = self.whom_to_ask(leading, is_known);
+        let (first, mut later) = others.split_at(needed);
         let asked = Instant::now();
-        let slowest = first.iter().map(|(node, _)| self.replica.answer_times().of(*node)).max();
+        let slowest = first.last().map(|voter| voter.answer_time);
         let patience = sleep_until(asked + slowest.unwrap_or_default() * 2 + GRACE);
         tokio::pin!(patience);
-        let mut silent: BTreeSet<NodeId> = first.iter().map(|(node, _)| *node).collect();
-        let ask = |(node, member)| async move {
-            (node, self.ask(&leading.vote, node, member, until).await)
-        };
-        let mut answers: FuturesUnordered<_> = first.into_iter().map(ask).collect();
+        let mut upholding = Vec::new();
+        let ask = |voter| self.ask(&leading.vote, voter);
+        let mut answers: FuturesUnordered<_> = first.iter().map(ask).collect();
         loop {
             let said = tokio::select! {
                 biased;
                 said = answers.next() => said,
                 () = &mut patience, if !later.is_empty() => {
-                    let times = self.replica.answer_times();
-                    silent.iter().for_each(|node| times.silent(*node, asked.elapsed()));
-                    answers.extend(later.drain(..).map(ask));
+                    for voter in first.iter().filter(|voter| !upholding.contains(&voter.node)) {
+                        self.replica.answer_times().silent(voter.node, asked.elapsed());
+                    }
+                    answers.extend(std::mem::take(&mut later).iter().map(ask));
                     continue;
                 }
             };
             match said {
                 Some((node, Some(true))) => {
-                    silent.remove(&node);
-                    upholding.insert(node);
-                    if leading.is_quorum(&upholding) {
+                    if leading.is_quorum(|it| *it == node || is_known(it) || upholding.contains(it))
+                    {
                         return Some(true);
                     }
+                    upholding.push(node);
                     continue;
                 }
                 // The others may be down, and this member's answer is as good as theirs.
@@ -103,42 +114,42 @@ impl Reads {
                 None if later.is_empty() => return None,
                 None => {}
             }
-            answers.extend(later.drain(..).map(ask));
+            answers.extend(std::mem::take(&mut later).iter().map(ask));
         }
     }
 
-    /// The other voters in two groups: as few of the quickest as make a majority with those that
-    /// `would` uphold the leader, and the rest.
-    #[allow(clippy::type_complexity)]
-    fn whom_to_ask(
+    /// The voters whose vote isn't known, the quickest first, and how many of them complete a
+    /// majority.
+    fn whom_to_ask<'a>(
         &self,
-        leading: &LeaderState,
-        mut would: BTreeSet<NodeId>,
-    ) -> (Vec<(NodeId, Member)>, Vec<(NodeId, Member)>) {
+        leading: &'a LeaderState,
+        is_known: impl Fn(&NodeId) -> bool,
+    ) -> (Vec<Voter<'a>>, usize) {
+        let times = self.replica.answer_times();
         let members = leading.membership.membership().nodes();
-        let voters = members.filter(|(node, _)| !would.contains(node) && leading.is_voter(**node));
-        let mut others: Vec<_> = voters.map(|(node, member)| (*node, member.clone())).collect();
-        others.sort_by_key(|(node, _)| self.replica.answer_times().of(*node));
-
-        let needed = others.iter().take_while(|(node, _)| {
-            let lacking = !leading.is_quorum(&would);
-            would.insert(*node);
-            lacking
-        });
-        let needed = needed.count();
-        let later = others.split_off(needed);
-        (others, later)
+        let mut others: Vec<_> = members
+            .filter(|(node, _)| !is_known(node) && leading.is_voter(**node))
+            .map(|(&node, member)| Voter { node, member, answer_time: times.of(node) })
+            .collect();
+        others.sort_by_key(|voter| voter.answer_time);
+        let are_enough = |count: &usize| {
+            leading.is_quorum(|node| {
+                is_known(node) || others[..*count].iter().any(|it| it.node == *node)
+            })
+        };
+        let needed = (1..others.len()).find(are_enough).unwrap_or(others.len());
+        (others, needed)
     }
 
     /// Asks one member until it answers whether it has no newer vote. `None`: its release can't
     /// answer that.
-    async fn ask(&self, vote: &Vote, node: NodeId, member: Member, until: Instant) -> Option<bool> {
+    async fn ask(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, Option<bool>) {
         loop {
             let sent = Instant::now();
-            match self.replica.peers().upholds(node, &member, vote, until).await {
+            match self.replica.peers().upholds(voter.node, voter.member, vote).await {
                 Ok(upholds) => {
-                    self.replica.answer_times().answered(node, sent.elapsed());
-                    return upholds;
+                    self.replica.answer_times().answered(voter.node, sent.elapsed());
+                    return (voter.node, upholds);
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a voter was not asked to confirm the leader")

@@ -4,7 +4,6 @@
 //! One round serves all reads that arrived before it was sent. A round that fails is repeated as
 //! long as a reader waits for it.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -80,11 +79,12 @@ impl Reads {
 
     /// The only voter needs no round, unless its log holds entries that it has not applied.
     fn confirmed_alone(&self) -> Option<ConfirmedRound> {
-        let sent = Instant::now();
-        let leading = self.replica.leading_at_rest()?;
-        if !leading.is_quorum(&BTreeSet::from([self.replica.id()])) {
+        if self.replica.has_other_voters() {
             return None;
         }
+        let (sent, own) = (Instant::now(), self.replica.id());
+        let leading =
+            self.replica.leading_at_rest().filter(|it| it.is_quorum(|node| *node == own))?;
         let index = self.index_of(&leading)?;
         self.confirm(sent);
         Some(ConfirmedRound { index, sent, is_proof: true })
@@ -97,7 +97,8 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
         // A leader's readers all share their rounds.
-        let counter = if self.replica.leads() { Counter::Reader } else { counter };
+        let is_shared = counter == Counter::Reader || self.replica.leads();
+        let counter = if is_shared { Counter::Reader } else { counter };
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock()[counter as usize].push(sender);
         self.more.notify_one();
@@ -189,7 +190,8 @@ impl Reads {
                 let following = self.replica.following(*leader);
                 let can_count = self.uncounted.lock().is_none_or(|at| at.elapsed() > UNCOUNTED_FOR);
                 let counted = following.filter(|_| counter == Counter::Reader && can_count);
-                self.ask_leader(*leader, member, counted, until).await
+                // Boxed, because a leader's round would otherwise copy this large future, too.
+                Box::pin(self.ask_leader(*leader, member, counted, until)).await
             }
             Role::Nobody => None,
         }
@@ -212,7 +214,7 @@ impl Reads {
             let Some(leading) = &counted else { return Ok(()) };
             // In time for a round of the leader's.
             let until = until.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
-            let upheld = tokio::time::timeout_at(until, self.is_upheld(leading, until)).await;
+            let upheld = tokio::time::timeout_at(until, self.is_upheld(leading)).await;
             if upheld != Ok(Some(true)) {
                 *self.uncounted.lock() = Some(Instant::now());
                 return Err(());

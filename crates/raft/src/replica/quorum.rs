@@ -86,14 +86,20 @@ impl LeaderState {
         self.voters().iter().any(|voters| voters.contains(&node))
     }
 
-    /// Whether these nodes are a majority of the voters; while the voters change, a majority of
-    /// both sets.
-    pub(crate) fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        self.voters().iter().all(|voters| is_majority(voters, |node| nodes.contains(node)))
+    /// Whether the nodes that count are a majority of the voters; while the voters change, a
+    /// majority of both sets.
+    pub(crate) fn is_quorum(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
+        self.voters().iter().all(|voters| is_majority(voters, &counts))
     }
 }
 
 impl Replica {
+    /// Whether the applied membership has another voter than this node.
+    pub(crate) fn has_other_voters(&self) -> bool {
+        let membership = self.progress.membership.lock();
+        membership.membership().get_joint_config().iter().flatten().any(|node| *node != self.id())
+    }
+
     /// The state of this leadership, without waking the thread of consensus. `None` unless this
     /// node leads and has applied its whole log. So the membership is the applied one, too.
     pub(crate) fn leading_at_rest(&self) -> Option<LeaderState> {

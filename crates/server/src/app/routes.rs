@@ -70,5 +70,9 @@ pub(super) fn open(
         room,
     };
     let others = endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
-    Port { cluster, grpc, web: HttpRouter::new(api, config.console, others) }
+    Port {
+        cluster: cluster.to_string().into(),
+        grpc,
+        web: HttpRouter::new(api, config.console, others),
+    }
 }

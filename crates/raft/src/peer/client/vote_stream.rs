@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
 
@@ -57,25 +57,26 @@ pub(crate) enum HeldVote {
 }
 
 impl VoteStreams {
-    /// Asks a member for its current vote.
+    /// Asks a member for its current vote, without a time limit. `logged` is its address in the log.
     pub(crate) async fn ask(
         &self,
         peers: &Peers,
         node: NodeId,
-        address: &str,
-        deadline: Instant,
+        logged: &str,
     ) -> Result<HeldVote, PeerCallError> {
-        let Some(questions) = self.line(peers, node, address)? else {
+        let Some(questions) = self.line(peers, node, logged)? else {
             return Ok(HeldVote::Unknown);
         };
         let (asker, answer) = oneshot::channel();
         // If the stream has just broken, waiting for the answer fails.
         let _ = questions.send(asker);
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(vote)) => Ok(HeldVote::Vote(vote)),
-            Ok(Err(_)) if self.is_older(node) => Ok(HeldVote::Unknown),
-            Ok(Err(_)) => Err(PeerCallError::unreachable(address, "the stream to it broke")),
-            Err(_) => Err(PeerCallError::unreachable(address, "no answer in time")),
+        match answer.await {
+            Ok(vote) => Ok(HeldVote::Vote(vote)),
+            Err(_) if self.is_older(node) => Ok(HeldVote::Unknown),
+            Err(_) => Err(PeerCallError::unreachable(
+                &peers.address(node, logged),
+                "the stream to it broke",
+            )),
         }
     }
 
@@ -85,14 +86,15 @@ impl VoteStreams {
         &self,
         peers: &Peers,
         node: NodeId,
-        address: &str,
+        logged: &str,
     ) -> Result<Option<mpsc::UnboundedSender<Asker>>, PeerCallError> {
+        let address = || peers.address(node, logged);
         let mut lines = self.0.lock();
         match lines.get(&node) {
             Some(VoteStream::Open { questions, waiting }) if !questions.is_closed() => {
                 return match waiting.lock().len() < WAITING_MAX {
                     true => Ok(Some(questions.clone())),
-                    false => Err(PeerCallError::unreachable(address, "it does not answer")),
+                    false => Err(PeerCallError::unreachable(&address(), "it does not answer")),
                 };
             }
             Some(VoteStream::Older(found)) if found.elapsed() < OLDER_FOR => return Ok(None),
@@ -102,7 +104,7 @@ impl VoteStreams {
         let waiting = Arc::new(Mutex::new(VecDeque::new()));
         let line = VoteStream::Open { questions: questions.clone(), waiting: Arc::clone(&waiting) };
         lines.insert(node, line);
-        let (peers, address) = (peers.clone(), address.to_owned());
+        let (peers, address) = (peers.clone(), address());
         tokio::spawn(async move {
             let ended = converse(&peers, node, &address, queue, &waiting).await;
             let older = ended.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);

@@ -5,9 +5,9 @@ use super::*;
 #[tokio::test]
 async fn each_question_is_answered_with_the_vote_of_that_moment() {
     let mut served = Served::running(0).await;
-    let (peers, member, deadline) = (peers(), served.member(), Instant::now() + PATIENCE);
-    let own = leader_vote();
-    let upholds = async || peers.upholds(SERVER, &member, &own, deadline).await.unwrap();
+    let (peers, member, own) = (peers(), served.member(), leader_vote());
+    let ask = async || timeout(PATIENCE, peers.upholds(SERVER, &member, &own)).await.unwrap();
+    let upholds = async || ask().await.unwrap();
     assert_eq!(upholds().await, Some(true), "it has no vote");
     for (held, expected) in [
         (Vote::new(2, 9), true),
@@ -20,8 +20,7 @@ async fn each_question_is_answered_with_the_vote_of_that_moment() {
         assert_eq!(said, (Some(expected), Some(expected), Some(expected)), "{held}");
     }
     served.stop().await;
-    let soon = Instant::now() + Duration::from_secs(1);
-    assert!(peers.upholds(SERVER, &member, &own, soon).await.is_err(), "nobody is there");
+    assert!(ask().await.is_err(), "nobody is there");
 }
 
 /// A caller that gives up leaves its place in the queue, so that no other caller gets its answer.
@@ -29,13 +28,13 @@ async fn each_question_is_answered_with_the_vote_of_that_moment() {
 async fn a_question_that_was_given_up_takes_nobody_elses_answer() {
     let served = Served::starting(0).await;
     let (peers, member, own) = (peers(), served.member(), leader_vote());
-    let ask = |deadline| peers.upholds(SERVER, &member, &own, deadline);
+    let ask = |limit| timeout(limit, peers.upholds(SERVER, &member, &own));
     served.server.run(RunningNode::with_raft(served.handler.clone(), served.raft.clone()));
     for turn in 0..50 {
         let newer = turn % 2 == 0;
         *served.handler.vote.lock() = Some(Vote::new(if newer { 4 } else { 2 }, SERVER));
-        drop(timeout(Duration::ZERO, ask(Instant::now() + PATIENCE)).await);
-        let said = ask(Instant::now() + PATIENCE).await.unwrap();
+        drop(ask(Duration::ZERO).await);
+        let said = ask(PATIENCE).await.unwrap().unwrap();
         assert_eq!(said, Some(!newer), "turn {turn}");
     }
 }
