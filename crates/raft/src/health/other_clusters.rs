@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use jeton_core::ids::ClusterId;
 use jeton_core::read;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::HealthMonitor;
 use crate::peer::JoinClient;
@@ -35,6 +35,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 const LISTEN_EVERY: Duration = Duration::from_millis(200);
 /// An older cluster counts until it was missed this many times: one probe may be lost.
 const MISSED_MAX: u32 = 3;
+/// Logins stay refused for this long after the last report: a member that restarts, and a new
+/// leader, report nothing at first.
+const REFUSAL_LASTS: Duration = Duration::from_secs(5);
 /// Timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -64,10 +67,15 @@ impl HealthMonitor {
 
     /// Acts on what another member has found, without waiting for this node's next search.
     async fn listen(&self, calls: &JoinClient) {
-        let mut heard = Vec::new();
+        let (mut heard, mut heard_at) = (Vec::new(), Instant::now());
         loop {
             sleep(LISTEN_EVERY).await;
             let found = self.older_clusters();
+            if !found.is_empty() {
+                heard_at = Instant::now();
+            } else if heard_at.elapsed() > REFUSAL_LASTS {
+                self.writes.refuse_logins(None);
+            }
             if found != heard {
                 self.refuse_for(&found, calls).await;
                 heard = found;
@@ -82,9 +90,11 @@ impl HealthMonitor {
     }
 
     async fn refuse_for(&self, found: &[Trouble], calls: &JoinClient) {
-        self.writes.refuse_logins(found.first().map(|it| it.what.as_str().into()));
-        if !found.is_empty() && self.replica.yielded().to().is_none() {
-            self.yield_with_members(calls).await;
+        if let Some(first) = found.first() {
+            self.writes.refuse_logins(Some(first.what.as_str().into()));
+            if self.replica.yielded().to().is_none() {
+                self.yield_with_members(calls).await;
+            }
         }
         self.replica.yielded().store().await;
     }

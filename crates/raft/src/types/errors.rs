@@ -49,7 +49,7 @@ pub enum ProposeError {
     OlderCluster { why: Arc<str> },
     /// In that state, a logout was applied here, but may be missing in the older cluster.
     #[error(
-        "this logout has reached only one of two clusters: repeat it in the other one, or once \
+        "this change has reached only one of two clusters: repeat it in the other one, or once \
          only one is left; {why}"
     )]
     Unconfirmed { why: Arc<str> },

@@ -28,7 +28,7 @@ impl Writes {
         sink: Arc<dyn ReplySink>,
     ) -> Option<Arc<dyn ReplySink>> {
         let is_login = is_login(&command.operation);
-        let is_affected = is_login || is_logout(command);
+        let is_affected = is_login || may_end_something(command);
         match is_affected.then(|| self.logins_refused.lock().clone()).flatten() {
             None => Some(sink),
             Some(why) if is_login => {
@@ -61,6 +61,8 @@ impl ReplySink for Unconfirmed {
 fn is_login(operation: &Operation) -> bool {
     match operation {
         Operation::CreateFamily(_) | Operation::CreateSession(_) => true,
+        // Nothing tells a login from a logout here: `SET` and `EXPIRE` can be either.
+        Operation::RunKeys(run) => !run.only_deletes(),
         Operation::Transact(transact) => transact
             .parts()
             .any(|part| matches!(part, Part::CreateFamily(_) | Part::CreateSession(_))),
@@ -68,12 +70,15 @@ fn is_login(operation: &Operation) -> bool {
     }
 }
 
-/// Whether a command does nothing but end something.
-fn is_logout(command: &Command) -> bool {
+/// Whether the caller of a command may rely on it to have ended a login or a credential.
+fn may_end_something(command: &Command) -> bool {
     match &command.operation {
-        Operation::DeleteRecord(_) | Operation::DeleteRecords(_) | Operation::EraseSubject(_) => {
-            true
-        }
+        Operation::DeleteRecord(_)
+        | Operation::DeleteRecords(_)
+        | Operation::EraseSubject(_)
+        | Operation::MarkKeyCompromised(_)
+        | Operation::SetIdentity(_)
+        | Operation::SetOauthClient(_) => true,
         Operation::Transact(transact) => transact.parts().all(|part| {
             matches!(
                 part,

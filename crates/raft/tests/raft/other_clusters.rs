@@ -1,6 +1,11 @@
 //! A cluster that has formed beside an older one.
 
-use crate::harness::{Cluster, create_tenant, deadline, done, pause, single};
+use std::time::Duration;
+
+use jeton_raft::{NodeConfig, ProposeError};
+use tokio::time::Instant;
+
+use crate::harness::{Cluster, Family, create_tenant, deadline, done, family, pause, single};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_remembers_an_older_cluster_that_one_of_them_has_met() {
@@ -34,4 +39,33 @@ async fn every_member_remembers_an_older_cluster_that_one_of_them_has_met() {
         assert_eq!(node.why_it_is_a_double(), None);
     }
     double.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_stay_refused_while_the_only_member_that_sees_the_older_cluster_restarts() {
+    let (place, older) = single().await;
+    done(&older, create_tenant(0)).await;
+    let mut younger = Cluster::start(3).await;
+    family(&younger.nodes[0]).await;
+    let looking = |config: &mut NodeConfig, _: &mut _| config.join.push(place.addr.clone());
+    younger.try_restart_adjusted(0, looking).await.unwrap();
+    let until = deadline();
+    for node in &younger.nodes {
+        let log_in = || node.propose(Family::new().create(), deadline());
+        while !matches!(log_in().await, Err(ProposeError::OlderCluster { .. })) {
+            pause(until).await;
+        }
+    }
+
+    younger.try_restart_adjusted(0, looking).await.unwrap();
+    let restarted = Instant::now();
+    while restarted.elapsed() < Duration::from_millis(2_500) {
+        for node in &younger.nodes[1..] {
+            let login = node.propose(Family::new().create(), deadline()).await;
+            assert!(matches!(login, Err(ProposeError::OlderCluster { .. })), "{login:?}");
+        }
+        pause(deadline()).await;
+    }
+    older.shutdown().await;
+    younger.stop().await;
 }

@@ -130,6 +130,10 @@ impl From<Failure> for OAuthError {
             Code::Unavailable if failure.reason == reason::SHUTTING_DOWN => {
                 (StatusCode::SERVICE_UNAVAILABLE, description(&failure))
             }
+            _ if [reason::NOT_POSSIBLE_NOW, reason::OTHER_CLUSTER].contains(&&*failure.reason) => {
+                let words = "this cluster needs its operator: `jeton cluster check` says why";
+                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+            }
             Code::Unavailable if failure.reason == reason::STORAGE_FAILED => {
                 let words = "this node can't use its disk, or its audit log: try another node";
                 (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())

@@ -41,11 +41,38 @@ async fn a_cluster_with_logins_refuses_all_calls_once_an_older_one_has_logins_to
         json("tenant create default", &node.address).await;
     }
     json("token create --subject ann --client web", &real.address).await;
+    json("oauth-client set web --tenant default --public", &real.address).await;
+    json("tenant rotate-key default", &real.address).await;
+    let token = json("token create --subject eve --client web", &real.address).await.0;
     real.kill().await;
     let flags = format!("--bootstrap-expect 0 --join {}", stray.peer);
     let real = Node::start(dirs[1].path(), &flags, "").await;
     real.reports(&["older_cluster"]).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
+    // Meanwhile it confirms nothing that a caller takes for a logout.
+    for command in ["DEL a", "GETDEL a", "EXPIRE a 0", "FLUSHDB", "SET a out"] {
+        let words: Vec<_> =
+            command.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
+        let request = format!("*{}\r\n{}*1\r\n$4\r\nQUIT\r\n", words.len(), words.concat());
+        let reply = real.send(&request).await;
+        assert!(reply.starts_with('-') && reply.contains("an older cluster"), "{command}: {reply}");
+    }
+    let form = format!("client_id=web&token={}", token["token"].as_str().unwrap());
+    let request = format!(
+        "POST /oauth2/revoke HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Length: {}\r\n\
+         Content-Type: application/x-www-form-urlencoded\r\n\r\n{form}",
+        form.len()
+    );
+    let response = real.send(&request).await;
+    assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+    for command in [
+        "access grant web operator",
+        "oauth-client set web --tenant default --public",
+        "tenant compromise-key default 1",
+    ] {
+        let refused = errors(&jeton(command, &real.address).await);
+        assert!(refused.contains("only one of two clusters"), "{command}: {refused}");
+    }
     json("token create --subject bob --client web", &stray.address).await;
     until("it yields", async || real.send(GET).await.starts_with("-CLUSTERDOWN")).await;
     let file = dirs[1].path().join("data/YIELDED");
