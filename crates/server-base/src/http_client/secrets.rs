@@ -7,6 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
 
+use super::proxies::proxy_for;
+
 /// A word of this length in an error is treated as a part of a token.
 const TOKEN_PART_BYTES: usize = 32;
 /// A word of this length is hidden if a secret contains it.
@@ -50,12 +52,20 @@ pub(super) fn basic_credentials(uri: &Uri) -> Option<String> {
     Some(STANDARD.encode(Vec::from_iter(percent_decode_str(&format!("{user}:{password}")))))
 }
 
-/// The parts of a request that may be secrets.
+/// The parts of a request that may be secrets, and the credentials of its proxy.
 pub fn secrets_of<B>(request: &Request<B>) -> Vec<String> {
+    secrets_with(request, |name| std::env::var(name).ok())
+}
+
+/// `variable` reads the environment.
+fn secrets_with<B>(request: &Request<B>, variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let uri = request.uri();
+    let proxy = proxy_for(uri, variable).ok().flatten();
     let headers = request.headers().iter();
     let headers = headers.filter(|(name, value)| *name == AUTHORIZATION || value.is_sensitive());
-    let credentials = headers.filter_map(|(_, value)| value.to_str().ok()?.rsplit(' ').next());
+    let values =
+        headers.map(|(_, value)| value).chain(proxy.as_ref().and_then(|it| it.basic_auth()));
+    let credentials = values.filter_map(|value| value.to_str().ok()?.rsplit(' ').next());
     let credentials: Vec<&str> = credentials.collect();
     let decoded = credentials.iter().filter_map(|it| {
         let basic = String::from_utf8(STANDARD.decode(it).ok()?).ok()?;
@@ -77,12 +87,16 @@ pub fn secrets_of<B>(request: &Request<B>) -> Vec<String> {
 pub fn without_tokens(text: &str, secrets: &[String]) -> String {
     let text = secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"));
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
+    // An escape such as `%20` or `\u003d` joins the word behind it.
+    let pieces = secrets.iter().flat_map(|secret| secret.split(is_separator));
+    let pieces: Vec<_> = pieces.filter(|piece| piece.len() >= SECRET_PART_BYTES).collect();
     let mut shown = String::new();
     for part in text.split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
         // A JSON object in base64 begins with `eyJ`.
         let is_hidden = word.len() >= TOKEN_PART_BYTES
             || word.contains("eyJ")
+            || pieces.iter().any(|piece| word.contains(piece))
             || (word.len() >= SECRET_PART_BYTES && secrets.iter().any(|it| it.contains(word)));
         shown.push_str(if is_hidden { "…" } else { word });
         shown.push_str(&part[word.len()..]);
@@ -105,5 +119,21 @@ mod tests {
         assert_eq!(without_secrets("https://me:pa/ss@rp.example"), "…");
         let request = Request::post("/").header(AUTHORIZATION, "Basic bWU6cEBzcw==").body(());
         assert_eq!(without_tokens("bad me:p@ss", &secrets_of(&request.unwrap())), "bad me:…");
+    }
+
+    #[test]
+    fn a_secret_is_hidden_between_escapes() {
+        let secrets = ["t=query69".to_owned(), "head69/middle+tail69==".to_owned()];
+        let echo = r"%3Ft%3Dquery69 ?t\u003dquery69 Bearer%20head69%2Fmiddle%2Btail69%3D%3D";
+        assert_eq!(without_tokens(echo, &secrets), r"%3Ft%… ?t\… Bearer%…%…%…%3D%3D");
+    }
+
+    #[test]
+    fn the_credentials_of_a_proxy_are_hidden() {
+        let request = Request::post("http://rp.example").body(()).unwrap();
+        let proxy =
+            |name: &str| (name == "HTTP_PROXY").then(|| "http://me:p%40ss@proxy".to_owned());
+        let shown = without_tokens("Basic bWU6cEBzcw== is me:p@ss", &secrets_with(&request, proxy));
+        assert_eq!(shown, "Basic … is me:…");
     }
 }
