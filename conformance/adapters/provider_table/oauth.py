@@ -35,7 +35,7 @@ class Response:
         if self.status >= 500:
             return "server_error"
         if self.status == 200:
-            return "tokens" if "access_token" in self.body else "active"
+            return "tokens" if "access_token" in self.body else "active" if self.body else "ok"
         return str(self.body.get("error", self.status))
 
 

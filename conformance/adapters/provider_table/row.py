@@ -13,7 +13,14 @@ from . import oauth
 from .deployment import Deployment
 from .oauth import Failed, Response
 
-USUAL = {"log_in": "tokens", "exchange": "tokens", "refresh": "tokens", "me": "active"}
+USUAL = {
+    "log_in": "tokens",
+    "exchange": "tokens",
+    "refresh": "tokens",
+    "me": "active",
+    "revoke": "ok",
+}
+COMMANDS = {"log_out": "revoke", "suspend": "suspend", "resume": "resume"}
 
 
 def jeton(node: str, *arguments: str) -> None:
@@ -50,9 +57,9 @@ class Row:
                 await self._turn.acquire()
             case "without_cluster":
                 await self._without_cluster(step["steps"])
-            case "log_out":
+            case verb if verb in COMMANDS:
                 subject = ("--tenant", self._deployment.name, "--subject", step["user"])
-                await asyncio.to_thread(jeton, self._deployment.node, "revoke", *subject)
+                await asyncio.to_thread(jeton, self._deployment.node, COMMANDS[verb], *subject)
             case "authorize":
                 await self._authorize(step)
             case _:
@@ -95,6 +102,9 @@ class Row:
         if step["do"] == "refresh":
             token = self._logins[step["of"]]["refresh_token"]
             form = {"grant_type": "refresh_token", "refresh_token": token}
+        elif step["do"] == "revoke":
+            # The MCP SDK wants the field even from a public client.
+            form = {"token": self._logins[step["of"]][step["token"]], "client_secret": ""}
         else:
             form = {"grant_type": "authorization_code", "code": self._code}
             form["redirect_uri"] = oauth.BACK
@@ -104,7 +114,8 @@ class Row:
             form["client_id"] = self._clients[client]
             if secret := self._deployment.settings.get("secrets", {}).get(client):
                 form["client_secret"] = secret
-        return oauth.post(replica + self._paths["token"], form)
+        path = self._paths["revoke" if step["do"] == "revoke" else "token"]
+        return oauth.post(replica + path, form)
 
     def _problem(self, step: Json, responses: list[Response]) -> str | None:
         """What is wrong with the responses to a step."""

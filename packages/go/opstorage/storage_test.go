@@ -145,10 +145,15 @@ const verifier = "a verifier that has more than forty-three characters"
 // authorize logs a user in, and returns the code.
 func (s server) authorize(t *testing.T, client, subject string) string {
 	t.Helper()
+	return s.authorizeFor(t, client, subject, "openid profile offline_access")
+}
+
+func (s server) authorizeFor(t *testing.T, client, subject, scope string) string {
+	t.Helper()
 	challenge := sha256.Sum256([]byte(verifier))
 	_, _, login := s.call(t, "/authorize", client, url.Values{
 		"client_id": {client}, "redirect_uri": {"https://app.example.com/back"}, "response_type": {"code"},
-		"scope": {"openid profile offline_access"}, "state": {"the state"}, "nonce": {"the nonce"},
+		"scope": {scope}, "state": {"the state"}, "nonce": {"the nonce"},
 		"code_challenge": {base64.RawURLEncoding.EncodeToString(challenge[:])}, "code_challenge_method": {"S256"},
 	})
 	id := login.Query().Get("request")
@@ -390,15 +395,47 @@ func TestSigningKeysOfOlderVersionsStay(t *testing.T) {
 }
 
 func TestAnAccessTokenThatOutlastsTheTenantsIsRevoked(t *testing.T) {
-	it := startAs(t, jetontest.Dev(t), opstorage.Options{Secret: make([]byte, 16), AccessLifetime: 48 * time.Hour})
-	_, tokens := it.exchange(t, "browser", it.authorize(t, "browser", "anna"))
+	endpoint := jetontest.Dev(t)
+	it := startAs(t, endpoint, opstorage.Options{Secret: make([]byte, 16), AccessLifetime: 48 * time.Hour})
+	_, tokens := it.exchange(t, "web", it.authorize(t, "web", "anna"))
 	token := tokens["access_token"].(string)
-	if status, answer, _ := it.call(t, "/revoke", "browser", url.Values{"token": {token}}); status != http.StatusOK {
+	if status, answer, _ := it.call(t, "/revoke", "web", url.Values{"token": {token}}); status != http.StatusOK {
 		t.Errorf("%d: %v", status, answer)
 	}
-	if status, _, _ := it.call(t, "/userinfo", "browser", url.Values{"bearer": {token}}); status != http.StatusForbidden {
+	if status, _, _ := it.call(t, "/userinfo", "web", url.Values{"bearer": {token}}); status != http.StatusForbidden {
 		t.Errorf("it is still accepted: %d", status)
 	}
+	if !isDenied(t, endpoint, token) {
+		t.Error("resource servers still accept it")
+	}
+}
+
+func TestALogoutDeniesAnAccessTokenWithoutAFamily(t *testing.T) {
+	endpoint := jetontest.Dev(t)
+	it := start(t, endpoint)
+	_, ended := it.exchange(t, "web", it.authorizeFor(t, "web", "anna", "openid"))
+	_, other := it.exchange(t, "web", it.authorizeFor(t, "web", "anna", "openid"))
+	it.call(t, "/end_session", "web", url.Values{"id_token_hint": {ended["id_token"].(string)}})
+	if !isDenied(t, endpoint, ended["access_token"]) || isDenied(t, endpoint, other["access_token"]) {
+		t.Error("resource servers must deny the token of this login, and no other")
+	}
+}
+
+// isDenied checks a signed access token by its claims, as a resource server does.
+func isDenied(t *testing.T, endpoint string, token any) bool {
+	t.Helper()
+	client, err := jeton.New(jeton.Config{Endpoints: []string{endpoint}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	claims := claimsOf(t, token)
+	shown := jeton.Claims{ID: claims["jti"].(string), Subject: claims["sub"].(string), Client: claims["client_id"].(string)}
+	denied, err := client.Tenant("default").CheckAccess(t.Context(), []jeton.Claims{shown})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return denied[0] != nil
 }
 
 func TestOnlyTheBrowserThatHasLoggedInCompletesTheLogin(t *testing.T) {

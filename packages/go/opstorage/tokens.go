@@ -1,6 +1,7 @@
 package opstorage
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -41,6 +42,8 @@ func (r *refreshRequest) SetCurrentScopes(scopes []string) { r.Scopes = scopes }
 
 // access is an access token as it is stored.
 type access struct {
+	// ID is stored only if the token has no family.
+	ID               string `json:",omitempty"`
 	Client, Subject  string
 	Scopes, Audience []string
 	ExpiresAt        time.Time
@@ -115,6 +118,8 @@ func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest
 	if source != nil {
 		tx.Then.Consume(*source)
 		record.MadeFrom = &jeton.RecordKey{Kind: source.Kind, Key: source.Key}
+		// A logout must find the token: it has no claim that leads a view to its login.
+		token.ID, record.IndexKeys = id, []jeton.Digest{jeton.Key(grantOf(ctx, request))}
 	}
 	if record, err = s.sealed(record, token); err != nil {
 		return "", time.Time{}, err
@@ -207,15 +212,21 @@ func (s *Storage) SetUserinfoFromRequest(
 	ctx context.Context, info *oidc.UserInfo, request op.IDTokenRequest, scopes []string,
 ) error {
 	info.Subject = request.GetSubject()
-	switch it := request.(type) {
-	case *Request:
-		info.AppendClaims("sid", it.Grant)
-	case *refreshRequest:
-		info.AppendClaims("sid", it.family.Grant)
-	case *op.DeviceAuthorizationState:
-		info.AppendClaims("sid", exchangeOf(ctx).grant)
+	if grant := grantOf(ctx, request); grant != "" {
+		info.AppendClaims("sid", grant)
 	}
 	return s.directory.SetUserinfo(ctx, info, info.Subject, scopes)
+}
+
+// grantOf returns the name of the login that a request belongs to, if any.
+func grantOf(ctx context.Context, request any) string {
+	switch it := request.(type) {
+	case *Request:
+		return it.Grant
+	case *refreshRequest:
+		return it.family.Grant
+	}
+	return exchangeOf(ctx).grant
 }
 
 // GetPrivateClaimsFromScopes implements [op.Storage]. [Storage.GetPrivateClaimsFromRequest] does the work.
@@ -261,20 +272,43 @@ func (s *Storage) RevokeToken(ctx context.Context, token, _, client string) *oid
 
 func (s *Storage) revokeAccess(ctx context.Context, id, client string) error {
 	token, err := s.access(ctx, id)
-	if err != nil {
+	if errors.Is(err, jeton.ErrNotFound) { // A suspension hides it only for a while.
+		gone, err := s.tenant.DeleteRecord(ctx, accessKind, jeton.Key(id), jeton.RecordCondition{})
+		if !gone.Existed {
+			return err
+		}
+		token.Client = client
+	} else if err != nil {
 		return err
 	}
 	if token.Client != client {
 		return jeton.ErrClientMismatch
 	}
-	// For those that check the token in memory. The tenant refuses tokens that last longer than its own: nothing but the record
-	// ends those.
-	_, err = s.tenant.RevokeAccessToken(ctx, id, client, token.ExpiresAt)
-	if err != nil && !errors.Is(err, jeton.ErrInvalidRequest) {
-		return err
+	return s.endAccess(ctx, id, token)
+}
+
+// endAccess ends an access token, also for those that check it in memory.
+func (s *Storage) endAccess(ctx context.Context, id string, token access) error {
+	_, err := s.tenant.RevokeAccessToken(ctx, id, token.Client, token.ExpiresAt)
+	if errors.Is(err, jeton.ErrInvalidRequest) { // It outlasts the tenant's access_ttl_max, so it is denied for that long.
+		_, err = s.tenant.RevokeAccessToken(ctx, id, token.Client, time.Time{})
 	}
-	_, err = s.tenant.DeleteRecord(ctx, accessKind, jeton.Key(id), jeton.RecordCondition{})
+	if err == nil {
+		_, err = s.tenant.DeleteRecord(ctx, accessKind, jeton.Key(id), jeton.RecordCondition{})
+	}
 	return err
+}
+
+// endLogin ends all that was made from a grant.
+func (s *Storage) endLogin(ctx context.Context, grant string) (err error) {
+	for record, unread := range s.tenant.FindRecords(ctx, accessKind, jeton.Key(grant)) {
+		var token access
+		if err = cmp.Or(unread, s.open(record, &token)); err == nil {
+			err = s.endAccess(ctx, token.ID, token)
+		}
+	}
+	_, unrevoked := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(grant), jeton.Because("logout"))
+	return cmp.Or(unrevoked, err)
 }
 
 // TerminateSession implements [op.Storage]: it ends all logins of a user at a client.
@@ -286,8 +320,7 @@ func (s *Storage) TerminateSession(ctx context.Context, subject, client string) 
 // TerminateSessionFromRequest implements [op.CanTerminateSessionFromRequest]: it ends the login that the ID token belongs to.
 func (s *Storage) TerminateSessionFromRequest(ctx context.Context, request *op.EndSessionRequest) (string, error) {
 	if claims := request.IDTokenHintClaims; claims != nil && claims.SessionID != "" {
-		_, err := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(claims.SessionID), jeton.Because("logout"))
-		return request.RedirectURI, failed(ctx, err)
+		return request.RedirectURI, failed(ctx, s.endLogin(ctx, claims.SessionID))
 	}
 	if request.UserID == "" || request.ClientID == "" {
 		return request.RedirectURI, nil // It is unknown whose login to end.

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from jeton.errors import SealError
-from jeton.model import Record, Refusal, RefusalCode, Refused, is_list
+from jeton.model import Cause, Family, Record, Refusal, RefusalCode, Refused, is_list
 from jeton.tokens import Secret, long_enough
 
 if TYPE_CHECKING:
@@ -61,3 +61,9 @@ def found(answer: T | Refusal) -> T | None:
     if answer.code in _GONE:
         return None
     raise Refused(answer)
+
+
+def has_ended(family: Family) -> bool:
+    """Whether it has ended for good. A suspended family must still be found, to be revoked."""
+    by = None if family.dead is None else family.dead.revoked
+    return not family.is_active and (by is None or by.cause != Cause.SUSPENSION)

@@ -365,9 +365,12 @@ class JetonProvider(
     ) -> RefreshToken | None:
         """A refresh token that is about to be exchanged, old ones too: that finds out reuse."""
         family = await self._tenant.get_family(refresh_token)
-        if isinstance(family, Refusal) or family.dead is not None:
+        if isinstance(family, Refusal):
+            # The revocation endpoint asks this, too, for an access token that a suspension hides.
+            if await self._read(_ACCESS, refresh_token) is None:
+                unwrap(await self._tenant.delete_record(_ACCESS, refresh_token))
             return None
-        if family.client != client.client_id:
+        if documents.has_ended(family) or family.client != client.client_id:
             return None
         kept = json.loads(family.payload or b"{}")
         return RefreshToken(

@@ -62,6 +62,8 @@ const SOURCES = new Set([
   "BackchannelAuthenticationRequest",
   "PreAuthorizedCode",
 ]);
+/** Models that the revocation endpoint ends. */
+const TOKENS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
 /** Models that stay when a grant is revoked, though they may name it. */
 const OUTLIVE = new Set(["Grant", "Interaction", "Session"]);
 /** Refusals that mean that a record doesn't exist, or has ended. */
@@ -143,6 +145,10 @@ export class JetonAdapter {
     const exchange = model === "RefreshToken" ? exchangeOf(id) : undefined;
     const { found, payload } = await this.#orMoved(stored, read, (it) => it.find(id), id);
     if (found === undefined || payload === undefined) {
+      // A suspension hides a token only for a while.
+      if (TOKENS.has(model) && requests.getStore()?.context.oidc?.route === "revocation") {
+        await this.#records.delete(id);
+      }
       return payload;
     }
     const { accountId, loginTs } = payload;

@@ -18,8 +18,7 @@ class RevocationEndpoint(rfc7009.RevocationEndpoint):
 
     def query_token(self, token_string: str, token_type_hint: str | None) -> Token | None:
         """The token that is meant, old refresh tokens too."""
-        found = self.store.query_token(token_string, token_type_hint)
-        return found or self.store.presented(token_string)
+        return self.store._to_revoke(token_string, token_type_hint)
 
     def revoke_token(self, token: Token, request: Any) -> None:
         """Ends a token, and its family unless an access token alone is meant."""

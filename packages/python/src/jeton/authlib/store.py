@@ -222,7 +222,7 @@ class Store:
     def presented(self, text: str) -> Token | None:
         """A refresh token that is about to be exchanged, old ones too: that finds out reuse."""
         family = self._tenant.get_family(text)
-        if isinstance(family, Refusal) or family.dead is not None:
+        if isinstance(family, Refusal) or documents.has_ended(family):
             return None
         return self._of_family(text, family)
 
@@ -247,6 +247,12 @@ class Store:
             unwrap(self._tenant.revoke_family(token.family))
         if not token.is_refresh:
             unwrap(self._tenant.delete_record(_ACCESS, token.text))
+
+    def _to_revoke(self, text: str, hint: str | None) -> Token | None:
+        """Finds a token, or ends it at once: a suspension hides access tokens only for a while."""
+        if not (found := self.query_token(text, hint) or self.presented(text)):
+            unwrap(self._tenant.delete_record(_ACCESS, text))
+        return found
 
     # Codes.
 

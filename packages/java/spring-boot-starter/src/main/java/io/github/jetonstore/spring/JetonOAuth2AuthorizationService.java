@@ -33,6 +33,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.stream.Stream;
+import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.security.oauth2.core.OAuth2AccessToken;
 import org.springframework.security.oauth2.core.OAuth2AuthenticationException;
 import org.springframework.security.oauth2.core.OAuth2Error;
@@ -46,8 +47,11 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.security.oauth2.server.authorization.OAuth2TokenType;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClientRepository;
+import org.springframework.security.oauth2.server.authorization.context.AuthorizationServerContextHolder;
 import org.springframework.util.Assert;
 import org.springframework.util.StringUtils;
+import org.springframework.web.context.request.RequestContextHolder;
+import org.springframework.web.context.request.ServletRequestAttributes;
 
 /**
  * Stores the authorizations of a Spring authorization server in Jeton.
@@ -180,12 +184,22 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     OAuth2Authorization.Token<OAuth2AccessToken> access = authorization.getAccessToken();
     if (access != null) {
-      if (access.isInvalidated()) {
-        deny(access, client);
-      }
       String value = access.getToken().getTokenValue();
       RecordKey accessKey = new RecordKey(ACCESS_KIND, digest(value, isOld));
-      NewRecord record = record(accessKey, written, roots, end(access.getToken()));
+      OAuth2Authorization stored = null;
+      if (access.isInvalidated()) {
+        deny(access, client);
+      } else if (rotation == null && read.hasAccessToken) {
+        // Only the token's own record says that it was revoked, and must go on saying so.
+        stored = find(ACCESS_KIND, value, By.ACCESS_TOKEN);
+      }
+      boolean wasRevoked = stored != null && stored.getAccessToken().isInvalidated();
+      byte[] text = wasRevoked ? format.write(ReadMark.without(stored)) : written;
+      NewRecord record = record(accessKey, text, roots, end(access.getToken()));
+      // The record of an older version may move to the key of a new secret.
+      if (stored != null && !isOld) {
+        record.ifVersion(ReadMark.of(stored).version);
+      }
       steps.then(Step.putRecord(record.indexKey(key.digest()).madeFrom(key)));
     }
     TransactionResult done = tenant.transact(steps);
@@ -205,23 +219,25 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       read.version = performed.answer(put);
     }
     read.refreshToken = refreshToken;
+    read.hasAccessToken = access != null;
     return Optional.empty();
   }
 
   /** Revokes an access token also for resource servers, which know it only by its claims. */
   private void deny(OAuth2Authorization.Token<OAuth2AccessToken> access, String client) {
-    Instant end = access.getToken().getExpiresAt();
+    Instant end = Objects.requireNonNullElse(access.getToken().getExpiresAt(), Instant.EPOCH);
     Object id = access.getClaims() == null ? null : access.getClaims().get("jti");
-    if (id == null || end == null) {
+    if (id == null) {
       return;
     }
     try {
       tenant.access().revoke(id.toString(), client, end).orElseThrow();
     } catch (JetonException e) {
-      // It lasts longer than the tenant's access tokens may. Introspection still reports it.
       if (!e.reason().equals("INVALID_REQUEST")) {
         throw e;
       }
+      // It outlasts the tenant's access_ttl_max, so it is denied for that long.
+      tenant.access().revoke(id.toString(), client, Instant.EPOCH).orElseThrow();
     }
   }
 
@@ -236,6 +252,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     steps.then(Step.deleteRecord(key));
     if (authorization.getRefreshToken() != null) {
       steps.then(Step.revokeFamily(family, "removed"));
+    } else if (authorization.getAccessToken() != null) {
+      // Its OAuth client may have been deleted first.
+      Optional.ofNullable(clients.findById(authorization.getRegisteredClientId()))
+          .ifPresent(client -> deny(authorization.getAccessToken(), client.getClientId()));
     }
     tenant.transact(steps).orElseThrow();
   }
@@ -252,7 +272,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (tokenType == null) {
       return Optional.ofNullable(find(ACCESS_KIND, token, By.ACCESS_TOKEN))
           .or(() -> Optional.ofNullable(findByRefreshToken(token)))
-          .orElseGet(() -> findByOther(token, null));
+          .or(() -> Optional.ofNullable(findByOther(token, null)))
+          .orElseGet(() -> endIfRevoking(token));
     }
     return switch (tokenType.getValue()) {
       case OAuth2ParameterNames.ACCESS_TOKEN -> find(ACCESS_KIND, token, By.ACCESS_TOKEN);
@@ -322,6 +343,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     String presented = refreshToken == null ? known : refreshToken;
     Digest family = by == By.ACCESS_TOKEN ? record.indexKeys().get(0) : record.key().digest();
     ReadMark mark = new ReadMark(by, answer.position(), record.version(), presented, hex(family));
+    mark.hasAccessToken = authorization.getAccessToken() != null;
     return mark.addTo(result).build();
   }
 
@@ -330,6 +352,25 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return answer.isRefusedWith(Code.NOT_FOUND, Code.REVOKED, Code.EXPIRED, Code.SUSPENDED)
         ? Optional.empty()
         : Optional.of(answer.orElseThrow());
+  }
+
+  /**
+   * Ends a token that the revocation endpoint didn't find: a suspension hides it only for a while.
+   */
+  private OAuth2Authorization endIfRevoking(String token) {
+    var server = AuthorizationServerContextHolder.getContext();
+    if (server != null
+        && RequestContextHolder.getRequestAttributes() instanceof ServletRequestAttributes web
+        && web.getRequest()
+            .getRequestURI()
+            .endsWith(server.getAuthorizationServerSettings().getTokenRevocationEndpoint())) {
+      keys(ACCESS_KIND, token, null).forEach(key -> tenant.records().delete(key).orElseThrow());
+      // The cluster refuses that for the token of another OAuth client.
+      tenant
+          .tokens()
+          .revoke(token, SecurityContextHolder.getContext().getAuthentication().getName());
+    }
+    return null;
   }
 
   private NewFamily family(OAuth2Authorization authorization, String client) {

@@ -34,6 +34,9 @@ final class ReadMark implements Serializable {
   /** The refresh token that was presented, or else the newest one. Null: there was none. */
   String refreshToken;
 
+  /** Whether it was stored with an access token. */
+  boolean hasAccessToken;
+
   /** The id of its family, which is also the key of its record. */
   final String family;
 

@@ -4,7 +4,10 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.github.jetonstore.Access;
+import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.DevNode;
 import io.github.jetonstore.JetonClient;
 import io.github.jetonstore.NewFamily;
@@ -199,6 +202,52 @@ class AuthorizationServiceTest {
       }
       assertNull(service.findById(login.getId()));
       assertNull(service.findByToken(access, null));
+    }
+  }
+
+  /** An authorization with only an access token, whose value is also its id. */
+  private OAuth2Authorization withAccessToken(String value, Instant end) {
+    OAuth2AccessToken token =
+        new OAuth2AccessToken(OAuth2AccessToken.TokenType.BEARER, value, now, end);
+    Map<String, Object> claims = new HashMap<>(Map.of("jti", value));
+    return authorization()
+        .token(token, it -> it.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims))
+        .build();
+  }
+
+  private static void revoke(String access) {
+    OAuth2Authorization read = service.findByToken(access, null);
+    service.save(
+        OAuth2Authorization.from(read).invalidate(read.getAccessToken().getToken()).build());
+  }
+
+  @Test
+  void noSaveBringsBackARevokedAccessToken() {
+    String access = random();
+    OAuth2Authorization login = withAccessToken(access, later);
+    service.save(login);
+    List<OAuth2Authorization> late =
+        List.of(service.findById(login.getId()), service.findByToken(access, null), login);
+    revoke(access);
+    for (OAuth2Authorization read : late) {
+      service.save(read);
+      assertTrue(service.findByToken(access, null).getAccessToken().isInvalidated());
+    }
+  }
+
+  @Test
+  void resourceServersDenyWhatWasRemovedOrLastsTooLong() {
+    String removed = random();
+    service.save(withAccessToken(removed, later));
+    service.remove(service.findByToken(removed, null));
+    String lasting = random();
+    service.save(withAccessToken(lasting, now.plus(2, ChronoUnit.DAYS)));
+    revoke(lasting);
+    for (String id : List.of(removed, lasting, "another")) {
+      AccessClaims claims =
+          AccessClaims.of("bob", "web").withId(id).withIssuedAt(now.plusSeconds(60));
+      Access access = tenant.access().check(claims).orElseThrow();
+      assertEquals(id.equals("another"), access instanceof Access.Active, id);
     }
   }
 
