@@ -10,8 +10,8 @@ import (
 )
 
 // Claims are those of an access token. The store doesn't keep access tokens, and decides from their claims. A missing claim
-// matches nothing: always give Subject and Client, and Position or Family for an exact answer. docs/reference/access.md says
-// what to put into access tokens.
+// matches nothing: give all that the token has. A [View] needs each, and is exact only with Position. docs/reference/access.md
+// says what to put into access tokens.
 type Claims struct {
 	ID       string    // `jti`; needs Client.
 	Subject  string    // `sub`

@@ -23,7 +23,8 @@ impl Tenant {
     /// Another client's token with the same `jti` stays valid. The token is denied until five
     /// seconds after `expires_at`, its `exp` claim. Without `expires_at`, it is denied until the
     /// tenant's `access_ttl_max` has passed. An expired token is no error: the result is `Unknown`.
-    /// A [strict](Tenant::strict) tenant rejects an expiry before 2001, which has the wrong unit.
+    /// An expiry before 2001 has the wrong unit: it counts as none, or is rejected if
+    /// [strict](Tenant::strict).
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `expires_at` is further ahead than `access_ttl_max`, and the
@@ -41,6 +42,7 @@ impl Tenant {
             let problem = "is before 2001: give milliseconds".to_owned();
             self.fail_if_strict(Error::violation("expires_at", problem), &LOGGED)?;
         }
+        let expires_at = expires_at.filter(|end| *end >= TIME_MIN);
         let revoke = RevokeAccessToken { jti, client, expires_at };
         revoked(self.change(self.header(None)?, &revoke, deadline).await?)
     }

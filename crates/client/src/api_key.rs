@@ -1,6 +1,5 @@
 //! API keys, which identify a client that has no certificate.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use base64::Engine as _;
@@ -80,11 +79,7 @@ pub(crate) fn hash(text: &str) -> KeyHash {
     KeyHash(Sha256::digest(text.as_bytes()).into())
 }
 
-impl fmt::Debug for ApiKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ApiKey(…)")
-    }
-}
+crate::debug::debug_shows!(ApiKey: nothing);
 
 /// Where the client's key comes from.
 #[derive(Debug, Clone, Default)]

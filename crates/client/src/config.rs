@@ -103,16 +103,6 @@ impl Config {
         }
     }
 
-    /// Sets the pauses between attempts. They are random, below `first` for the first one; each
-    /// attempt doubles that bound, up to `max`. If the cluster names a pause, the client waits at
-    /// least that long. Defaults: 10 ms and 200 ms.
-    #[must_use]
-    pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
-        self.backoff_first = first;
-        self.backoff_max = max;
-        self
-    }
-
     /// Checks the configuration, and turns every endpoint into a URI.
     pub(crate) fn checked(mut self) -> Result<Self, Error> {
         let mut violations = Vec::new();
@@ -215,26 +205,19 @@ setters!(self: Config {
     /// Sends the API key in this file. The client reads the file for each connection, so a new key
     /// applies from the next connection on.
     pub fn api_key_file(file: impl Into<PathBuf>) => self.key = KeySource::File(file.into());
+    /// Sets the pauses between attempts. They are random, below `first` for the first one; each
+    /// attempt doubles that bound, up to `max`. If the cluster names a pause, the client waits at
+    /// least that long. Defaults: 10 ms and 200 ms.
+    pub fn backoff(first: Duration, max: Duration) => {
+        self.backoff_first = first;
+        self.backoff_max = max;
+    };
 });
 
-impl std::fmt::Debug for Config {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Config")
-            .field("endpoints", &self.endpoints)
-            .field("connect_timeout", &self.connect_timeout)
-            .field("attempt_timeout", &self.attempt_timeout)
-            .field("keep_alive", &self.keep_alive)
-            .field("backoff_first", &self.backoff_first)
-            .field("backoff_max", &self.backoff_max)
-            .field("unary", &self.unary)
-            .field("prefer_leader", &self.prefer_leader)
-            .field("reach", &self.reach)
-            .field("hint_lifetime", &self.hint_lifetime)
-            .field("tls", &self.tls)
-            .field("key", &self.key)
-            .finish_non_exhaustive()
-    }
-}
+crate::debug::debug_shows!(Config:
+    endpoints, connect_timeout, attempt_timeout, keep_alive, backoff_first, backoff_max,
+    unary, prefer_leader, reach, hint_lifetime, tls, key
+);
 
 /// Turns `host:port`, `http://host:port` or `https://host:port` into a URI with one scheme: the
 /// configuration decides whether the channel uses TLS.

@@ -44,11 +44,7 @@ impl SeededEntropy {
     }
 }
 
-impl std::fmt::Debug for SeededEntropy {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SeededEntropy(…)")
-    }
-}
+crate::debug::debug_shows!(SeededEntropy: nothing);
 
 impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), EntropyError> {

@@ -54,11 +54,7 @@ impl RecordSecret {
     }
 }
 
-impl std::fmt::Debug for RecordSecret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RecordSecret(…)")
-    }
-}
+crate::debug::debug_shows!(RecordSecret: nothing);
 
 /// Why a value could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

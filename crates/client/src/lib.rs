@@ -41,6 +41,7 @@
 mod answer;
 mod builder;
 mod clock;
+mod debug;
 mod entropy;
 mod error;
 mod id;

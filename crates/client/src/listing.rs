@@ -57,14 +57,6 @@ impl Families {
     pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
         Self::new().grant(grant)
     }
-
-    /// Only families whose attribute has exactly this value. Can be used up to 16 times.
-    #[must_use]
-    pub fn attribute(mut self, name: &str, value: &str) -> Self {
-        self.query.attributes.push((name.into(), value.into()));
-        self.query.attributes.sort();
-        self
-    }
 }
 
 setters!(self: Families {
@@ -97,6 +89,11 @@ setters!(self: Families {
 
     /// Sets how fresh the answer must be. Default: linearizable.
     pub fn consistency(consistency: Consistency) => self.consistency = consistency;
+    /// Only families whose attribute has exactly this value. Can be used up to 16 times.
+    pub fn attribute(name: &str, value: &str) => {
+        self.query.attributes.push((name.into(), value.into()));
+        self.query.attributes.sort();
+    };
 });
 
 /// A page of families, in the order of their creation.

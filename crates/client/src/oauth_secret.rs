@@ -1,7 +1,5 @@
 //! Secrets of OAuth clients.
 
-use std::fmt;
-
 use jeton_core::identity::KeyHash;
 use zeroize::Zeroizing;
 
@@ -38,8 +36,4 @@ impl OauthSecret {
     }
 }
 
-impl fmt::Debug for OauthSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("OauthSecret(…)")
-    }
-}
+crate::debug::debug_shows!(OauthSecret: nothing);

@@ -118,11 +118,7 @@ impl PartialEq for OpaqueToken {
 
 impl Eq for OpaqueToken {}
 
-impl std::fmt::Debug for OpaqueToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("OpaqueToken(…)")
-    }
-}
+crate::debug::debug_shows!(OpaqueToken: nothing);
 
 /// The digest by which the cluster finds an opaque token: the first 16 bytes of the SHA-256 of its
 /// text. Use it to import a token of which another store kept only the hash. It can't be printed.

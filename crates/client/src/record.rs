@@ -66,11 +66,7 @@ impl Pepper {
     }
 }
 
-impl std::fmt::Debug for Pepper {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Pepper(…)")
-    }
-}
+crate::debug::debug_shows!(Pepper: nothing);
 
 /// A record to put. It replaces an existing record under the same key, unless
 /// [`NewRecord::create_only`] or [`NewRecord::at_version`] is set.
@@ -102,16 +98,6 @@ impl NewRecord {
             created: None,
         };
         Self { checks, put, request: None }
-    }
-
-    /// Names the record that this one is made from, for example a code; it may be consumed already.
-    /// Revocations since that record was made apply to the new one, too. The new record takes over
-    /// the other's grant unless it names one itself.
-    #[must_use]
-    pub fn made_from(mut self, kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
-        let kind = self.checks.id("made_from.kind", kind);
-        self.put.made_from = kind.map(|kind| RecordKey { kind, key });
-        self
     }
 
     pub(crate) fn checked(mut self) -> Result<PutRecord, Error> {
@@ -187,6 +173,13 @@ setters!(self: NewRecord {
     /// Names the position that was read when the user's credentials were checked. Revocations since
     /// then apply to the record.
     pub fn authenticated_at(position: Position) => self.put.authenticated_at = Some(position);
+    /// Names the record that this one is made from, for example a code; it may be consumed already.
+    /// Revocations since that record was made apply to the new one, too. The new record takes over
+    /// the other's grant unless it names one itself.
+    pub fn made_from(kind: impl IntoId<RecordKind>, key: KeyDigest) => {
+        let kind = self.checks.id("made_from.kind", kind);
+        self.put.made_from = kind.map(|kind| RecordKey { kind, key });
+    };
 });
 
 request_id!(NewRecord, "change");

@@ -88,42 +88,6 @@ impl Cut {
         Self::new()
     }
 
-    /// Only what has this value of the attribute `region`. The value must not be empty, since an
-    /// empty one would mean any region in the request.
-    #[must_use]
-    pub fn region(mut self, region: &str) -> Self {
-        if region.is_empty() {
-            self.checks.0.push(Violation::new("region", "is empty: name one, or leave it out"));
-        }
-        self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
-        self
-    }
-
-    /// Only what was last seen at one of these addresses: `10.0.0.0/8`, `2001:db8::/32`, or a
-    /// single address.
-    #[must_use]
-    pub fn ip(mut self, range: &str) -> Self {
-        match range.parse::<IpRange>() {
-            Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
-            Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
-        }
-        self
-    }
-
-    /// Only what also has this attribute. At most 16.
-    #[must_use]
-    pub fn attribute(mut self, name: &str, value: &str) -> Self {
-        let attributes = &mut self.revoke.matching.attributes;
-        match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
-            Ok(at) => {
-                self.replaced.0 |= *attributes[at].1 != *value;
-                attributes[at].1 = value.into();
-            }
-            Err(at) => attributes.insert(at, (name.into(), value.into())),
-        }
-        self
-    }
-
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
         static LOGGED: Once = Once::new();
         self.checks.done()?;
@@ -178,6 +142,33 @@ setters!(self: Cut {
 
     /// Sets the reason, which events and refusals contain; at most 256 bytes.
     pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
+    /// Only what has this value of the attribute `region`. The value must not be empty, since an
+    /// empty one would mean any region in the request.
+    pub fn region(region: &str) => {
+        if region.is_empty() {
+            self.checks.0.push(Violation::new("region", "is empty: name one, or leave it out"));
+        }
+        self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
+    };
+    /// Only what was last seen at one of these addresses: `10.0.0.0/8`, `2001:db8::/32`, or a
+    /// single address.
+    pub fn ip(range: &str) => {
+        match range.parse::<IpRange>() {
+            Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
+            Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
+        }
+    };
+    /// Only what also has this attribute. At most 16.
+    pub fn attribute(name: &str, value: &str) => {
+        let attributes = &mut self.revoke.matching.attributes;
+        match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
+            Ok(at) => {
+                self.replaced.0 |= *attributes[at].1 != *value;
+                attributes[at].1 = value.into();
+            }
+            Err(at) => attributes.insert(at, (name.into(), value.into())),
+        }
+    };
 });
 
 request_id!(Cut, "cut");

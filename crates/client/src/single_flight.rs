@@ -41,16 +41,7 @@ pub struct SingleFlight {
     after: Fence,
 }
 
-impl std::fmt::Debug for SingleFlight {
-    /// Leaves out the secret.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SingleFlight")
-            .field("lease", &self.lease)
-            .field("result_ttl", &self.result_ttl)
-            .field("after", &self.after)
-            .finish_non_exhaustive()
-    }
-}
+crate::debug::debug_shows!(SingleFlight: lease, result_ttl, after);
 
 impl SingleFlight {
     /// A flight under this lock. `secret` must be known to exactly those callers that may have the
@@ -96,15 +87,7 @@ pub struct Landed {
     pub shared: bool,
 }
 
-impl std::fmt::Debug for Landed {
-    /// Leaves out the result.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Landed")
-            .field("fence", &self.fence)
-            .field("shared", &self.shared)
-            .finish_non_exhaustive()
-    }
-}
+crate::debug::debug_shows!(Landed: fence, shared);
 
 /// Why a single flight has no result.
 #[derive(Debug, thiserror::Error)]

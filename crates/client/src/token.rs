@@ -71,11 +71,7 @@ impl FromStr for RefreshToken {
     }
 }
 
-impl std::fmt::Debug for RefreshToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RefreshToken(…)")
-    }
-}
+crate::debug::debug_shows!(RefreshToken: nothing);
 
 /// An issued token and its properties.
 #[derive(Debug, Clone, PartialEq, Eq)]

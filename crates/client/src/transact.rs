@@ -106,7 +106,6 @@ impl When {
 
 /// A transaction that is being built. See [`Tenant::transact`].
 #[derive(Debug, Clone)]
-#[must_use = "nothing happens before it is sent"]
 pub struct Transaction {
     tenant: Tenant,
     compare: Vec<When>,
@@ -153,40 +152,28 @@ pub enum StoppedBy {
 impl Tenant {
     /// Starts a transaction: several operations that take effect at one position, or not at all.
     /// Add conditions and steps, then call [`Transaction::send`].
+    #[must_use = "nothing happens before it is sent"]
     pub fn transact(&self) -> Transaction {
         let (compare, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
         Transaction { tenant: self.clone(), compare, then, otherwise, request: None }
     }
 }
 
-impl Transaction {
+crate::builder::setters!(self: Transaction {
     /// Adds a condition, at most 32. The cluster checks all conditions in order before it changes
     /// anything.
-    pub fn when(mut self, condition: When) -> Self {
-        self.compare.push(condition);
-        self
-    }
-
+    pub fn when(condition: When) => self.compare.push(condition);
     /// Adds a step that runs if all conditions hold, at most 32.
-    pub fn then(mut self, step: Step) -> Self {
-        self.then.push(step);
-        self
-    }
-
+    pub fn then(step: Step) => self.then.push(step);
     /// Adds a step that runs if a condition does not hold, at most 32.
-    pub fn otherwise(mut self, step: Step) -> Self {
-        self.otherwise.push(step);
-        self
-    }
-
+    pub fn otherwise(step: Step) => self.otherwise.push(step);
     /// Sets the request id of the transaction. By default the client draws one and keeps it for its
     /// own retries. Every call mints its tokens anew: if the transaction issues a token, a later
     /// call is another transaction, even under the same id.
-    pub fn request_id(mut self, id: RequestId) -> Self {
-        self.request = Some(id);
-        self
-    }
+    pub fn request_id(id: RequestId) => self.request = Some(id);
+});
 
+impl Transaction {
     /// Sends the transaction and returns its result.
     ///
     /// # Errors

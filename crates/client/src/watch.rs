@@ -342,8 +342,4 @@ impl OpenStream {
     }
 }
 
-impl std::fmt::Debug for Watcher {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watcher").field("place", &self.place).finish_non_exhaustive()
-    }
-}
+crate::debug::debug_shows!(Watcher: place);

@@ -191,9 +191,10 @@ async def of_revocations(tenant: Any, asked: Question) -> Json | None:
         case "revoke_token":
             did = await tenant.revoke_token(**pick("token", "client"))
         case "revoke_access":
-            did = await tenant.revoke_access_token(**pick("jti", "client"))
+            did = await tenant.revoke_access_token(**pick("jti", "client", "expires_at"))
         case "revoke_where":
-            did = await tenant.revoke_where(**pick("subject", "client", "device", "request_id"))
+            criteria = pick("subject", "client", "device", "created_before", "request_id")
+            did = await tenant.revoke_where(**criteria)
         case "log_out":
             did = await tenant.log_out(**pick("subject"))
         case "reauthenticate":

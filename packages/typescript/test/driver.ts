@@ -69,6 +69,7 @@ const FIELDS: Record<string, readonly [string, (value: unknown) => unknown]> = {
   authenticated_at: ["authenticatedAt", position],
   issued_at_ms: ["issuedAt", date],
   expires_at_ms: ["expiresAt", date],
+  created_before_ms: ["createdBefore", date],
   expires_in: ["expiresAt", (it) => (it === null ? it : date(Date.now() + Number(it) * 1_000))],
 };
 
@@ -216,13 +217,15 @@ const OF_REVOCATIONS: Record<string, Verb> = {
   log_out: (tenant, { subject }, call) => done(tenant.logOut(subject, call)),
   reauthenticate: ({ revocations }, { subject }, call) =>
     done(revocations.requireReauthentication(subject, call), "revoked"),
-  revoke_where: ({ revocations }, asked, call) =>
-    done(revocations.revoke({ where: pick(asked, "subject", "client", "device") }, call)),
+  revoke_where({ revocations }, asked, call) {
+    const names = ["subject", "client", "device", "created_before_ms"];
+    return done(revocations.revoke({ where: pick(asked, ...names) }, call));
+  },
   revoke: ({ families }, { family }, call) => done(families.revoke(family, call), "revoked"),
   revoke_token: ({ tokens }, { token, client }, call) =>
     done(tokens.revoke(token, client, call), "revoked"),
   revoke_access: ({ access }, asked, call) =>
-    done(access.revoke(pick(asked, "jti", "client"), call), "revoked"),
+    done(access.revoke(pick(asked, "jti", "client", "expires_at_ms"), call), "revoked"),
   suspend: ({ revocations }, { subject }, call) => done(revocations.suspend({ subject }, call)),
   resume: ({ revocations }, { subject }, call) => done(revocations.resume({ subject }, call)),
   get_revocation: ({ revocations }, { position }, call) =>

@@ -197,6 +197,7 @@ async fn revoke(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<
                 subject = text("subject"),
                 client = text("client"),
                 device = text("device"),
+                created_before = time("created_before_ms"),
                 request_id = request_id("request_id")
             );
             tenant.revoke_where(cut, time).await?
@@ -204,7 +205,8 @@ async fn revoke(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<
         "revoke" => tenant.revoke_family(asked.family("family")?, None, time).await?.position,
         "revoke_token" => tenant.revoke_token(&asked.token()?, client, time).await?.position,
         "revoke_access" => {
-            tenant.revoke_access_token(asked.text("jti")?, client, None, time).await?.position
+            let end = asked.given("expires_at_ms", Question::time)?;
+            tenant.revoke_access_token(asked.text("jti")?, client, end, time).await?.position
         }
         _ => return Err(NoResult::Unsupported),
     };

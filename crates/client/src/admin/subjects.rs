@@ -7,6 +7,7 @@ use jeton_wire::pb::v1;
 use super::Admin;
 use crate::client::Deadline;
 use crate::error::Error;
+use crate::transport::retry::Repeat;
 
 /// A row about a subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +88,7 @@ impl Admin {
             let (tenant, subject) = (tenant.to_owned(), subject.to_owned());
             let asked = v1::EraseSubjectRequest { tenant, subject, page_token };
             // Repeating a step does no harm.
-            let step = self.read(deadline, asked).await?;
+            let step = self.call(Repeat::Named, deadline, asked).await?;
             rows += step.erased;
             page_token = step.next_page_token;
             if page_token.is_empty() {

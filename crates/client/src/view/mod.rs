@@ -71,6 +71,7 @@ impl Default for ViewOptions {
 
 /// Whether an access token may be used, as far as the view knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
 pub enum Verdict {
     /// No revocation in force applies to the token. The caller must check its signature and expiry.
     Active,
@@ -189,7 +190,6 @@ async fn keep(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u
 impl RevocationView {
     /// Checks in memory whether an access token may be used: no I/O, no blocking lock, no
     /// allocation. A token that is known to be revoked is denied, however old the view is.
-    #[must_use]
     pub fn check(&self, claims: &Claims<'_>) -> Verdict {
         // The age is read before the marks, and compared with a clock that is read after them. So a
         // task that was paused in between finds the view stale, even if the view has caught up

@@ -177,7 +177,7 @@ func ofRevocations(ctx context.Context, tenant *jeton.Tenant, asked question) (r
 		it, err := tenant.RevokeToken(ctx, asked.Token, client)
 		return revoked(it.Position, err)
 	case "revoke_access":
-		it, err := tenant.RevokeAccessToken(ctx, asked.JTI, client, time.Time{})
+		it, err := tenant.RevokeAccessToken(ctx, asked.JTI, client, time.UnixMilli(asked.ExpiresAt))
 		return revoked(it.Position, err)
 	case "suspend":
 		_, err := tenant.Suspend(ctx, jeton.Subject(subject), "")
@@ -220,6 +220,9 @@ func criteria(asked question) (all []jeton.Criterion) {
 	}
 	if asked.Device.isNamed {
 		all = append(all, jeton.WhereDevice(asked.Device.text))
+	}
+	if asked.CreatedBefore != nil {
+		all = append(all, jeton.CreatedBefore(time.UnixMilli(*asked.CreatedBefore)))
 	}
 	return all
 }

@@ -25,6 +25,7 @@ type question struct {
 	Attributes                       map[string]string
 	JTI, Event, Details              string
 	RequestID                        string `json:"request_id"`
+	CreatedBefore                    *int64 `json:"created_before_ms"`
 	Claims                           claims
 
 	record

@@ -515,7 +515,7 @@ class Suspension:
 class Claims:
     """The claims of an access token. A missing one matches nothing.
 
-    Name subject and client always, and position, family or session for an exact answer. Family and
+    Give all that the token has: a view needs each, and is exact only with the position. Family and
     position may be text, as in the token. Raises `InvalidRequest` for what could match nothing.
     """
 

@@ -17,8 +17,8 @@ import { Operations } from "./operations.js";
 import { decided, readAt, type ChangeOptions, type ReadAt, type ReadOptions } from "./step.js";
 
 /**
- * The claims of an access token. Missing ones match no revocation: always give subject and client, and for an exact
- * answer position, family or session.
+ * The claims of an access token. Missing ones match no revocation: give all that the token has. A view needs each,
+ * and is exact only with the position.
  */
 export interface AccessClaims {
   /** `jti`. It is compared together with the client, which must be given, too. */

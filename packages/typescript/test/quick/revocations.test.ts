@@ -3,7 +3,7 @@ import { test } from "node:test";
 
 import { TrackAccessTokenResponse } from "../../src/generated/jeton/v1/access.js";
 import { RevokeWhereResponse } from "../../src/generated/jeton/v1/revocation.js";
-import { connect } from "../../src/index.js";
+import { Client, connect } from "../../src/index.js";
 import { FakeNode } from "../support/fake-node.js";
 
 test("a revocation counts records and Redis keys", async (t) => {
@@ -47,4 +47,20 @@ test("a tracked token keeps the claims that are getters", async (t) => {
   }
   await client.tenant("acme").access.track(new Claims());
   assert.equal(subject, "alice");
+});
+
+test("a misspelt criterion is an error, even as a getter", async (t) => {
+  const client = new Client({ endpoints: ["127.0.0.1:1"] });
+  t.after(() => {
+    client.close();
+  });
+  class Where {
+    readonly client = "web";
+    readonly #user = "alice";
+    get subjectId(): string {
+      return this.#user;
+    }
+  }
+  const revoked = client.tenant("acme").revocations.revoke({ where: new Where() });
+  await assert.rejects(revoked, /where\.subjectId/u);
 });

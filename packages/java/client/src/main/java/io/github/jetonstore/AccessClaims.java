@@ -11,7 +11,7 @@ import java.util.stream.Stream;
 
 /**
  * Claims of an access token whose signature and expiry you have checked. A missing claim matches
- * nothing: always give subject and client, and position, family or session for an exact answer.
+ * nothing: give all that the token has. A view needs each, and is exact only with the position.
  *
  * @param id {@code jti}. Empty: none
  * @param subject {@code sub}. Empty: none

@@ -21,7 +21,9 @@ public final class RevokeWhere extends Request<RevokeWhere> {
    */
   @Deprecated
   public static RevokeWhere wholeTenant() {
-    return Revocations.wholeTenant();
+    RevokeWhere all = Revocations.wholeTenant();
+    all.mistake = "RevokeWhere.wholeTenant discards the criteria: use Revocations.wholeTenant";
+    return all;
   }
 
   /** A user. */

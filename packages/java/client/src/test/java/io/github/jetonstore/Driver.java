@@ -197,12 +197,16 @@ final class Driver {
       case "log_out" -> with("revoked", "position", tenant.logOut(subject));
       case "revoke" -> done("revoked", tenant.families().revoke(asked.text("family")));
       case "revoke_token" -> done("revoked", tenant.tokens().revoke(asked.text("token"), client));
-      case "revoke_access" -> done("revoked", access.revoke(asked.text("jti"), client, soon));
+      case "revoke_access" -> {
+        Instant end = asked.names("expires_at_ms") ? asked.json().instant("expires_at_ms") : soon;
+        yield done("revoked", access.revoke(asked.text("jti"), client, end));
+      }
       case "revoke_where" -> {
         RevokeWhere where = new RevokeWhere();
         asked.withText("subject", where::subject);
         asked.withText("client", where::client);
         asked.withText("device", where::device);
+        asked.withNumber("created_before_ms", ms -> where.createdBefore(Instant.ofEpochMilli(ms)));
         yield done("revoked", revocations.revoke(where));
       }
       case "reauthenticate" -> done("revoked", revocations.requireReauthentication(subject, ""));

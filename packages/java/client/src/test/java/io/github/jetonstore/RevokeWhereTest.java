@@ -34,6 +34,16 @@ class RevokeWhereTest {
     assertEquals(List.of(), factories);
   }
 
+  @Test
+  @SuppressWarnings({"deprecation", "static"})
+  void aStrictTenantRejectsAChainThatHasLostItsCriteria() {
+    try (JetonClient client = JetonClient.builder("127.0.0.1:1").build()) {
+      RevokeWhere all = new RevokeWhere().subject("alice").wholeTenant();
+      Revocations revocations = client.tenant("acme").strict().revocations();
+      assertThrows(IllegalArgumentException.class, () -> revocations.revoke(all));
+    }
+  }
+
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
   void recordsAndRedisKeysAreCounted(boolean exact) throws Exception {
