@@ -321,6 +321,8 @@ def test_a_transaction_is_all_or_nothing(face: Face, nodes: Cluster) -> None:
         assert isinstance(late, jeton.Stopped) and not late
         assert isinstance(late.answer, jeton.Refusal) and late.step == 1
         assert late.answer.code is RefusalCode.ALREADY
+        with pytest.raises(jeton.Refused):
+            unwrap(late)
         assert unwrap(await acme.get_record("consent", alice)).value == b"read"
 
         other = await acme.transact(

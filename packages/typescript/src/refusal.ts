@@ -118,11 +118,12 @@ export class RefusedError extends JetonError {
 /**
  * The answer, for callers that expect no refusal.
  *
- * @throws RefusedError if it is one.
+ * @throws RefusedError if it is one, or a transaction that a refusal has stopped.
  */
 export function accepted<T extends { readonly outcome: string }>(answer: T): Exclude<T, Refused> {
-  if (isRefused(answer)) {
-    throw new RefusedError(answer.refusal);
+  const last = answer.outcome === "stopped" && "answer" in answer ? (answer.answer as T) : answer;
+  if (isRefused(last)) {
+    throw new RefusedError(last.refusal);
   }
   return answer as Exclude<T, Refused>;
 }

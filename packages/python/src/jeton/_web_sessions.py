@@ -21,10 +21,10 @@ from typing import Any
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, shortened
-from jeton.model import Refusal, RefusalCode, Refused, Roots, Seconds, unwrap
+from jeton.model import Refusal, RefusalCode, Roots, Seconds, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import OpaqueToken, Secret
-from jeton.transactions import Stopped, When
+from jeton.transactions import When
 
 _KIND = "web/session"
 _REPLACED = "web/replaced"
@@ -138,8 +138,6 @@ class Sessions:
             step.put_record(_REPLACED, id, b"", lifetime=_IN_PROGRESS, roots=Roots(subject=user)),
             when=[When.record_exists(_KIND, id)],
         )
-        if isinstance(done, Stopped):
-            raise Refused(done.answer)
         if unwrap(done).unmet is None:
             return True
         return documents.found(await self._tenant.get_record(_REPLACED, id)) is not None

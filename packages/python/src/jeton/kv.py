@@ -43,10 +43,10 @@ from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
 from jeton._fastmcp import noting_failures, patience
 from jeton.errors import Overloaded, SealError, invalid
-from jeton.model import Record, Refused, listed, unwrap
+from jeton.model import Record, listed, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import Pepper, Secret, digest
-from jeton.transactions import Step, Stopped, When
+from jeton.transactions import Step, When
 
 _KIND = "kv"
 VALUE_BYTES_MAX = 256 * 1024
@@ -238,8 +238,6 @@ class JetonStore(AsyncKeyValue):
 
     async def _together(self, *steps: Step, when: Sequence[When] = ()) -> tuple[Any, ...]:
         done = await self._tenant.transact(*steps, when=when, timeout=patience.get())
-        if isinstance(done, Stopped):
-            raise Refused(done.answer)
         return unwrap(done).answers
 
     async def delete_many(self, keys: Sequence[str], *, collection: str | None = None) -> int:

@@ -216,6 +216,20 @@ def _reused(it: m.Reused) -> Reused:
     return Reused(it.class_, age, it.generation_gap, it.same_device, it.same_ip, it.revoked)
 
 
+@dataclass(frozen=True, slots=True)
+class Stopped:
+    """An operation was refused, and none took effect. It is false."""
+
+    position: int
+    step: int
+    """Its place among those that were to be done."""
+    answer: Refusal | Superseded
+    unmet: int | None
+
+    def __bool__(self) -> bool:
+        return False
+
+
 class Refused(Error):
     """The exception that `unwrap` makes of a refusal."""
 
@@ -227,11 +241,13 @@ class Refused(Error):
         super().__init__(message)
 
 
-def unwrap(answer: T | Refusal | Superseded) -> T:
+def unwrap(answer: T | Refusal | Superseded | Stopped) -> T:
     """An answer that is no "no".
 
-    Raises `Refused` if it is one.
+    Raises `Refused` if it is one, or a transaction that has stopped.
     """
+    if isinstance(answer, Stopped):
+        raise Refused(answer.answer)
     if isinstance(answer, (Refusal, Superseded)):
         raise Refused(answer)
     return answer

@@ -16,6 +16,7 @@ from jeton._wire.codec import Message, Operation, Q, R
 from jeton.errors import ProtocolError, invalid
 from jeton.locks import Lease
 from jeton.model import Refusal, Seconds, Superseded, family_id, listed
+from jeton.model import Stopped as Stopped
 from jeton.tokens import OpaqueToken
 
 if TYPE_CHECKING:
@@ -72,20 +73,6 @@ class Transacted:
     """What each of them answered, in order. None is a refusal."""
     unmet: int | None
     """The first condition that did not hold, so that `otherwise` was done."""
-
-
-@dataclass(frozen=True, slots=True)
-class Stopped:
-    """An operation was refused, and none took effect. It is false."""
-
-    position: int
-    step: int
-    """Its place among those that were to be done."""
-    answer: Refusal | Superseded
-    unmet: int | None
-
-    def __bool__(self) -> bool:
-        return False
 
 
 @dataclass(slots=True)

@@ -58,7 +58,7 @@ from jeton.errors import DeadlineExceeded, Error, invalid
 from jeton.locks import Lease, acquire, give_back
 from jeton.model import Record, Refusal, RefusalCode, Refused, Roots, Seconds, instant, ms, unwrap
 from jeton.tokens import Pepper, Secret
-from jeton.transactions import Step, Stopped
+from jeton.transactions import Step
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -287,8 +287,7 @@ class Vault:
             step = self._tenant.step
             removals = (step.delete_record(_KIND, it._digest(name)) for it in self._older)
             changed = change(step, _KIND, self._digest(name))
-            done = await self._tenant.transact(changed, *removals, timeout=timeout)
-            unwrap(done.answer if isinstance(done, Stopped) else done)
+            unwrap(await self._tenant.transact(changed, *removals, timeout=timeout))
         self._memory.unsaved.pop(name, None)
 
     async def _mark(self, timeout: float | None = None) -> None:

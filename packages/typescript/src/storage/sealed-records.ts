@@ -171,7 +171,10 @@ export class SealedRecords {
           step.putRecord({ ...record, lifetimeMs: ENDED_MS }),
           step.consume(record),
         ];
-        accepted(await this.#tenant.transact({ steps }));
+        // While the whole tenant is suspended, nothing can be put, but it can still be deleted.
+        if ((await this.#tenant.transact({ steps })).outcome !== "done") {
+          await this.delete(key);
+        }
       } else {
         acceptedOr(answer, "ALREADY");
       }
@@ -183,8 +186,7 @@ export class SealedRecords {
     // In one step: another process may move it from one place to the other.
     const places = this.#secrets.peppers.map((pepper) => pepper.digest(key));
     const steps = places.map((place) => step.deleteRecord(this.kind, place));
-    const done = await this.#tenant.transact({ steps });
-    accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
+    accepted(await this.#tenant.transact({ steps }));
   }
 
   /** The record that {@link SealedRecords.put} puts: for transactions. */

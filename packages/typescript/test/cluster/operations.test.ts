@@ -230,6 +230,7 @@ test("a text that is no token stops its transaction", async () => {
   const done = await (await tenant("no-text")).transact({ steps: [step.touch("no token")] });
   assert.ok(done.outcome === "stopped" && done.answer.outcome === "refused");
   assert.equal(done.answer.refusal.code, "NOT_FOUND");
+  assert.throws(() => accepted(done), { name: "RefusedError" });
 });
 
 test("a member that JSON can't hold costs no refresh token", async () => {

@@ -446,13 +446,15 @@ test("a logout during a suspension ends the session", async () => {
   const users: Adapter = { getUser: () => alice };
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const expires = new Date(Date.now() + 600_000);
-  for (const sessionToken of ["logs out", "stays"]) {
+  await adapter.createSession?.({ sessionToken: "stays", userId: alice.id, expires });
+  for (const what of [{ subject: alice.id }, "whole tenant"] as const) {
+    const sessionToken = JSON.stringify(what);
     await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
+    await tenant(1).revocations.suspend(what);
+    await adapter.deleteSession?.(sessionToken);
+    await tenant(1).revocations.resume(what);
+    assert.equal(await adapter.getSessionAndUser?.(sessionToken), null, sessionToken);
   }
-  await tenant(1).revocations.suspend({ subject: alice.id });
-  await adapter.deleteSession?.("logs out");
-  await tenant(1).revocations.resume({ subject: alice.id });
-  assert.equal(await adapter.getSessionAndUser?.("logs out"), null);
   assert.equal((await adapter.getSessionAndUser?.("stays"))?.user, alice);
 });
 
