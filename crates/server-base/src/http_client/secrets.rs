@@ -13,6 +13,8 @@ use super::proxies::proxy_for;
 const TOKEN_PART_BYTES: usize = 32;
 /// A word of this length is hidden if a secret contains it.
 const SECRET_PART_BYTES: usize = 6;
+/// A text is withheld if it has so many letters and digits of a secret in a row, in any form.
+const SKELETON_BYTES: usize = 12;
 
 /// The scheme, host and port of an address.
 pub fn origin(uri: &Uri) -> String {
@@ -87,21 +89,43 @@ fn secrets_with<B>(request: &Request<B>, variable: impl Fn(&str) -> Option<Strin
 pub fn without_tokens(text: &str, secrets: &[String]) -> String {
     let text = secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"));
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
-    // An escape such as `%20` or `\u003d` joins the word behind it.
-    let pieces = secrets.iter().flat_map(|secret| secret.split(is_separator));
-    let pieces: Vec<_> = pieces.filter(|piece| piece.len() >= SECRET_PART_BYTES).collect();
     let mut shown = String::new();
     for part in text.split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
         // A JSON object in base64 begins with `eyJ`.
         let is_hidden = word.len() >= TOKEN_PART_BYTES
             || word.contains("eyJ")
-            || pieces.iter().any(|piece| word.contains(piece))
             || (word.len() >= SECRET_PART_BYTES && secrets.iter().any(|it| it.contains(word)));
         shown.push_str(if is_hidden { "…" } else { word });
         shown.push_str(&part[word.len()..]);
     }
-    shown
+    let rest = skeleton(&shown);
+    let is_repeated = |secret: &String| {
+        let secret = skeleton(secret);
+        let mut parts =
+            secret.as_bytes().windows(secret.len().clamp(SECRET_PART_BYTES, SKELETON_BYTES));
+        parts.any(|part| rest.as_bytes().windows(part.len()).any(|it| it == part))
+    };
+    if secrets.iter().any(is_repeated) { "(the text repeats a secret)".to_owned() } else { shown }
+}
+
+/// The letters and digits of a text in lower case, without the escapes of URLs, JSON and HTML.
+fn skeleton(text: &str) -> String {
+    let (mut kept, mut rest) = (String::new(), text);
+    while let Some(first) = rest.chars().next() {
+        let is_hex = |range| {
+            rest.get(range).is_some_and(|it: &str| it.bytes().all(|it| it.is_ascii_hexdigit()))
+        };
+        let bytes = match first {
+            '%' if is_hex(1..3) => 3,
+            '\\' if rest[1..].starts_with('u') && is_hex(2..6) => 6,
+            '&' => rest.bytes().take(8).position(|it| it == b';').unwrap_or(1),
+            _ => first.len_utf8(),
+        };
+        kept.extend(first.is_ascii_alphanumeric().then(|| first.to_ascii_lowercase()));
+        rest = &rest[bytes..];
+    }
+    kept
 }
 
 #[cfg(test)]
@@ -122,10 +146,21 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_hidden_between_escapes() {
-        let secrets = ["t=query69".to_owned(), "head69/middle+tail69==".to_owned()];
-        let echo = r"%3Ft%3Dquery69 ?t\u003dquery69 Bearer%20head69%2Fmiddle%2Btail69%3D%3D";
-        assert_eq!(without_tokens(echo, &secrets), r"%3Ft%… ?t\… Bearer%…%…%…%3D%3D");
+    fn a_text_is_withheld_if_it_repeats_a_secret_in_another_form() {
+        let secrets = ["t=Query69", "Ab3/xY9+Qw2/Lm8+Tt5=", "Gh5&pL2!wé8", "Signature=0123abcd"];
+        let secrets = secrets.map(str::to_owned);
+        for echo in [
+            "%3Ft%3DQuery69",
+            r"?t\u003dQuery69",
+            "bad t=query69",
+            "Bearer%20Ab3%2FxY9%2BQw2%2FLm8%2",
+            r"Ab3\/xY9\u002BQw2\/Lm8\u002BTt5=",
+            "Gh5&amp;pL2&#33;w&#xe9;8",
+        ] {
+            assert_eq!(without_tokens(echo, &secrets), "(the text repeats a secret)", "{echo}");
+        }
+        let harmless = r"SignatureDoesNotMatch: 100%é \ué &é";
+        assert_eq!(without_tokens(harmless, &secrets), harmless);
     }
 
     #[test]
