@@ -119,11 +119,15 @@ export class RefusedError extends JetonError {
  * The answer, for callers that expect no refusal.
  *
  * @throws RefusedError if it is one, or a transaction that a refusal has stopped.
+ * @throws JetonError `SUPERSEDED` for a transaction that a superseded refresh has stopped.
  */
 export function accepted<T extends { readonly outcome: string }>(answer: T): Exclude<T, Refused> {
-  const last = answer.outcome === "stopped" && "answer" in answer ? (answer.answer as T) : answer;
-  if (isRefused(last)) {
-    throw new RefusedError(last.refusal);
+  if (answer.outcome === "stopped" && "answer" in answer) {
+    accepted(answer.answer as T);
+    throw new JetonError("SUPERSEDED", "the transaction has stopped: a sibling has a newer token");
+  }
+  if (isRefused(answer)) {
+    throw new RefusedError(answer.refusal);
   }
   return answer as Exclude<T, Refused>;
 }

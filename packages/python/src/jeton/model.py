@@ -246,10 +246,8 @@ def unwrap(answer: T | Refusal | Superseded | Stopped) -> T:
 
     Raises `Refused` if it is one, or a transaction that has stopped.
     """
-    if isinstance(answer, Stopped):
-        raise Refused(answer.answer)
-    if isinstance(answer, (Refusal, Superseded)):
-        raise Refused(answer)
+    if isinstance(answer, (Refusal, Superseded, Stopped)):
+        raise Refused(answer.answer if isinstance(answer, Stopped) else answer)
     return answer
 
 

@@ -33,7 +33,7 @@ from jeton._refreshes import GRACE, Answer
 from jeton._transport.blocking import BlockingRuntime, run
 from jeton.client import Options
 from jeton.flight import Landed
-from jeton.model import Refusal, Roots, Seconds
+from jeton.model import Access, Claims, Refusal, Roots, Seconds
 from jeton.transactions import Step, Steps, Stopped, Transacted
 from jeton.vault import MARGIN, Grant
 from jeton.view import OnStale
@@ -158,6 +158,10 @@ class Watcher(_Face[watching.Watcher], Iterator[Snapshot | Event]):
 class RevocationView(_Face[view.RevocationView]):
     """What is revoked in a tenant, in memory. See `Tenant.view`."""
 
+    def check(self, claims: Claims) -> Access:
+        """Whether an access token may be used. Its signature and expiry are yours."""
+        return self._it.check(claims)
+
     @property
     def staleness(self) -> float | None:
         """How many seconds ago it certainly knew everything. None: it never did yet."""
@@ -175,7 +179,6 @@ class RevocationView(_Face[view.RevocationView]):
     def __bool__(self) -> bool:
         return True
 
-    check = _same(view.RevocationView.check)
     check_or_ask = _blocking(view.RevocationView.check_or_ask)
     fresh = _blocking(view.RevocationView.fresh)
     close = _same(view.RevocationView.close)

@@ -184,8 +184,7 @@ export class SealedRecords {
   /** Removes a value. That it was taken is still known. */
   async delete(key: string): Promise<void> {
     // In one step: another process may move it from one place to the other.
-    const places = this.#secrets.peppers.map((pepper) => pepper.digest(key));
-    const steps = places.map((place) => step.deleteRecord(this.kind, place));
+    const steps = this.#secrets.peppers.map((it) => step.deleteRecord(this.kind, it.digest(key)));
     accepted(await this.#tenant.transact({ steps }));
   }
 
