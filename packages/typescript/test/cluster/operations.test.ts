@@ -480,8 +480,8 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   assert(rotated.outcome === "done");
   assert.equal(rotated.answers[0].token.generation, 1n);
   await tokens.refresh(rotated.answers[0].token, { client: "web" });
-  const late = await acme.transact({ steps: [step.refresh(family.token, { client: "web" })] });
-  assert.throws(() => accepted(late), { reason: "SUPERSEDED" });
+  const behind = await acme.transact({ steps: [step.refresh(family.token, { client: "web" })] });
+  assert.throws(() => accepted(behind), { reason: "SUPERSEDED" });
 
   const acquired = accepted(await locks.acquire("plan"));
   assert(acquired.outcome === "granted");
