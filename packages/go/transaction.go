@@ -2,6 +2,7 @@ package jeton
 
 import (
 	"context"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -25,7 +26,7 @@ type Transaction struct {
 
 // If adds conditions. They are checked in order before anything changes: at most 32.
 func (t *Transaction) If(conditions ...Condition) {
-	t.conditions = append(t.conditions, conditions...)
+	t.conditions = append(slices.Clip(t.conditions), conditions...)
 }
 
 // Condition must hold for a transaction. It can't be about records of kinds that count misses.
@@ -67,7 +68,8 @@ type branchStep func(t *Tenant) (proto.Message, func(proto.Message) error, error
 
 func add[A any](b *Branch, it step[A]) *A {
 	result := new(A)
-	b.steps = append(b.steps, func(t *Tenant) (proto.Message, func(proto.Message) error, error) {
+	// Clipped, so that copies of a transaction don't overwrite each other's steps.
+	b.steps = append(slices.Clip(b.steps), func(t *Tenant) (proto.Message, func(proto.Message) error, error) {
 		request, read, err := it(t)
 		return request, func(response proto.Message) (err error) {
 			if !responds(response, request) || refusalIn(response) != nil {

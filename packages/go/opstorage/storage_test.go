@@ -410,28 +410,56 @@ func TestAnAccessTokenThatOutlastsTheTenantsIsRevoked(t *testing.T) {
 	}
 }
 
-func TestALogoutDeniesAnAccessTokenWithoutAFamily(t *testing.T) {
+func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 	endpoint := jetontest.Dev(t)
 	it := start(t, endpoint)
-	_, ended := it.exchange(t, "web", it.authorizeFor(t, "web", "anna", "openid"))
-	_, other := it.exchange(t, "web", it.authorizeFor(t, "web", "anna", "openid"))
+	logIn := func() (string, map[string]any) {
+		code := it.authorizeFor(t, "web", "anna", "openid")
+		_, tokens := it.exchange(t, "web", code)
+		return code, tokens
+	}
+	code, replayed := logIn()
+	_, ended := logIn()
+	_, revoked := logIn()
+	_, kept := logIn()
+	time.Sleep(5500 * time.Millisecond) // The grace of a code.
+	if status, _ := it.exchange(t, "web", code); status != http.StatusBadRequest {
+		t.Errorf("the replay got %d", status)
+	}
+
+	tenant := tenantAt(t, endpoint)
+	if _, err := tenant.Suspend(t.Context(), jeton.Subject("anna"), ""); err != nil {
+		t.Fatal(err)
+	}
 	it.call(t, "/end_session", "web", url.Values{"id_token_hint": {ended["id_token"].(string)}})
-	if !isDenied(t, endpoint, ended["access_token"]) || isDenied(t, endpoint, other["access_token"]) {
-		t.Error("resource servers must deny the token of this login, and no other")
+	it.call(t, "/revoke", "web", url.Values{"token": {revoked["access_token"].(string)}})
+	if _, err := tenant.Resume(t.Context(), jeton.Subject("anna")); err != nil {
+		t.Fatal(err)
+	}
+	for name, tokens := range map[string]map[string]any{"replayed": replayed, "ended": ended, "revoked": revoked, "kept": kept} {
+		if isDenied(t, endpoint, tokens["access_token"]) != (name != "kept") {
+			t.Errorf("the token that was %s is judged wrongly", name)
+		}
 	}
 }
 
-// isDenied checks a signed access token by its claims, as a resource server does.
-func isDenied(t *testing.T, endpoint string, token any) bool {
+func tenantAt(t *testing.T, endpoint string) *jeton.Tenant {
 	t.Helper()
 	client, err := jeton.New(jeton.Config{Endpoints: []string{endpoint}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer client.Close()
+	t.Cleanup(func() { client.Close() })
+	return client.Tenant("default")
+}
+
+// isDenied checks a signed access token by its claims, as a resource server does.
+func isDenied(t *testing.T, endpoint string, token any) bool {
+	t.Helper()
 	claims := claimsOf(t, token)
 	shown := jeton.Claims{ID: claims["jti"].(string), Subject: claims["sub"].(string), Client: claims["client_id"].(string)}
-	denied, err := client.Tenant("default").CheckAccess(t.Context(), []jeton.Claims{shown})
+	shown.Session, _ = claims["sid"].(string)
+	denied, err := tenantAt(t, endpoint).CheckAccess(t.Context(), []jeton.Claims{shown})
 	if err != nil {
 		t.Fatal(err)
 	}

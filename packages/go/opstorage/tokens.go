@@ -42,8 +42,6 @@ func (r *refreshRequest) SetCurrentScopes(scopes []string) { r.Scopes = scopes }
 
 // access is an access token as it is stored.
 type access struct {
-	// ID is stored only if the token has no family.
-	ID               string `json:",omitempty"`
 	Client, Subject  string
 	Scopes, Audience []string
 	ExpiresAt        time.Time
@@ -118,14 +116,15 @@ func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest
 	if source != nil {
 		tx.Then.Consume(*source)
 		record.MadeFrom = &jeton.RecordKey{Kind: source.Kind, Key: source.Key}
-		// A logout must find the token: it has no claim that leads a view to its login.
-		token.ID, record.IndexKeys = id, []jeton.Digest{jeton.Key(grantOf(ctx, request))}
 	}
 	if record, err = s.sealed(record, token); err != nil {
 		return "", time.Time{}, err
 	}
 	tx.Then.PutRecord(record)
 	done, err := s.tenant.Transact(ctx, &tx)
+	if source != nil && source.RevokeOnReplay && errors.Is(err, jeton.ErrAlready) {
+		err = cmp.Or(s.endLogin(ctx, grantOf(ctx, request), "its code was replayed"), err)
+	}
 	exchangeOf(ctx).issued.Position = done.Position
 	return id, token.ExpiresAt, failed(ctx, err)
 }
@@ -236,11 +235,13 @@ func (s *Storage) GetPrivateClaimsFromScopes(context.Context, string, string, []
 
 // GetPrivateClaimsFromRequest implements [op.CanGetPrivateClaimsFromRequest]. With these claims, resource servers can check
 // access tokens in memory: see [jeton.View].
-func (s *Storage) GetPrivateClaimsFromRequest(ctx context.Context, _ op.TokenRequest, _ []string) (map[string]any, error) {
+func (s *Storage) GetPrivateClaimsFromRequest(ctx context.Context, request op.TokenRequest, _ []string) (map[string]any, error) {
 	issued := exchangeOf(ctx).issued
 	claims := map[string]any{"jpos": strconv.FormatUint(issued.Position, 10)}
 	if issued.Family != (jeton.FamilyID{}) {
 		claims["jeton_family"] = issued.Family.String()
+	} else if grant := grantOf(ctx, request); grant != "" {
+		claims["sid"] = grant
 	}
 	return claims, nil
 }
@@ -254,12 +255,12 @@ func (s *Storage) GetRefreshTokenInfo(_ context.Context, _, token string) (subje
 }
 
 // RevokeToken implements [op.Storage]. A refresh token ends its whole login, an access token only itself.
-func (s *Storage) RevokeToken(ctx context.Context, token, _, client string) *oidc.Error {
+func (s *Storage) RevokeToken(ctx context.Context, token, subject, client string) *oidc.Error {
 	var err error
 	if _, ok := jeton.Token(token).Family(); ok {
 		_, err = s.tenant.RevokeToken(ctx, jeton.Token(token), client)
 	} else {
-		err = s.revokeAccess(ctx, token, client)
+		err = s.revokeAccess(ctx, token, subject, client)
 	}
 	switch {
 	case err == nil || errors.Is(err, jeton.ErrNotFound):
@@ -270,28 +271,22 @@ func (s *Storage) RevokeToken(ctx context.Context, token, _, client string) *oid
 	return oidc.DefaultToServerError(failed(ctx, err), "the token could not be revoked")
 }
 
-func (s *Storage) revokeAccess(ctx context.Context, id, client string) error {
+// revokeAccess ends an access token, also for those that check it in memory.
+func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) error {
 	token, err := s.access(ctx, id)
-	if errors.Is(err, jeton.ErrNotFound) { // A suspension hides it only for a while.
-		gone, err := s.tenant.DeleteRecord(ctx, accessKind, jeton.Key(id), jeton.RecordCondition{})
-		if !gone.Existed {
-			return err
-		}
-		token.Client = client
-	} else if err != nil {
+	// The provider names a subject if it could read the token. A suspension may hide its record, but only for a while.
+	if errors.Is(err, jeton.ErrNotFound) && subject != "" && len(id) == len(rand.Text()) {
+		token, err = access{Client: client}, nil
+	}
+	if err != nil {
 		return err
 	}
 	if token.Client != client {
 		return jeton.ErrClientMismatch
 	}
-	return s.endAccess(ctx, id, token)
-}
-
-// endAccess ends an access token, also for those that check it in memory.
-func (s *Storage) endAccess(ctx context.Context, id string, token access) error {
-	_, err := s.tenant.RevokeAccessToken(ctx, id, token.Client, token.ExpiresAt)
+	_, err = s.tenant.RevokeAccessToken(ctx, id, client, token.ExpiresAt)
 	if errors.Is(err, jeton.ErrInvalidRequest) { // It outlasts the tenant's access_ttl_max, so it is denied for that long.
-		_, err = s.tenant.RevokeAccessToken(ctx, id, token.Client, time.Time{})
+		_, err = s.tenant.RevokeAccessToken(ctx, id, client, time.Time{})
 	}
 	if err == nil {
 		_, err = s.tenant.DeleteRecord(ctx, accessKind, jeton.Key(id), jeton.RecordCondition{})
@@ -299,16 +294,13 @@ func (s *Storage) endAccess(ctx context.Context, id string, token access) error 
 	return err
 }
 
-// endLogin ends all that was made from a grant.
-func (s *Storage) endLogin(ctx context.Context, grant string) (err error) {
-	for record, unread := range s.tenant.FindRecords(ctx, accessKind, jeton.Key(grant)) {
-		var token access
-		if err = cmp.Or(unread, s.open(record, &token)); err == nil {
-			err = s.endAccess(ctx, token.ID, token)
-		}
+// endLogin ends all that was made from a grant. Views know no grants, so a token without a family names it as its session.
+func (s *Storage) endLogin(ctx context.Context, grant, why string) error {
+	_, err := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(grant), jeton.Because(why))
+	if err == nil {
+		_, err = s.tenant.RevokeWhere(ctx, jeton.WhereSession(grant), jeton.Because(why))
 	}
-	_, unrevoked := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(grant), jeton.Because("logout"))
-	return cmp.Or(unrevoked, err)
+	return err
 }
 
 // TerminateSession implements [op.Storage]: it ends all logins of a user at a client.
@@ -320,7 +312,7 @@ func (s *Storage) TerminateSession(ctx context.Context, subject, client string) 
 // TerminateSessionFromRequest implements [op.CanTerminateSessionFromRequest]: it ends the login that the ID token belongs to.
 func (s *Storage) TerminateSessionFromRequest(ctx context.Context, request *op.EndSessionRequest) (string, error) {
 	if claims := request.IDTokenHintClaims; claims != nil && claims.SessionID != "" {
-		return request.RedirectURI, failed(ctx, s.endLogin(ctx, claims.SessionID))
+		return request.RedirectURI, failed(ctx, s.endLogin(ctx, claims.SessionID, "logout"))
 	}
 	if request.UserID == "" || request.ClientID == "" {
 		return request.RedirectURI, nil // It is unknown whose login to end.
