@@ -112,7 +112,8 @@ type vaultEntry struct {
 	// roots are those of the record.
 	roots Roots
 	// version and created are the record's, if it was read. One that was created later has the same versions.
-	version, created uint64
+	// missedAt is the position at which there was no record. A revocation since then also ends what is stored in its place.
+	version, created, missedAt uint64
 	// knownAt is when it was remembered, by monotonic().
 	knownAt time.Duration
 }
@@ -430,7 +431,7 @@ func (v *Vault) keep(key Digest, old, answer vaultEntry) (vaultEntry, error) {
 		// Its refresh token is the only one left.
 		answer.expire(old.AccessToken)
 	}
-	answer.RefreshToken = cmp.Or(answer.RefreshToken, old.RefreshToken)
+	answer.RefreshToken, answer.missedAt = cmp.Or(answer.RefreshToken, old.RefreshToken), old.missedAt
 	if old.AccessToken != "" {
 		answer.roots, answer.version, answer.created = old.roots, old.version, old.created
 	}
@@ -477,10 +478,9 @@ func (v *Vault) readNewest(ctx context.Context, key Digest) (vaultEntry, error) 
 // read returns the stored grant. It is empty if there is none.
 func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err error) {
 	record, err := v.tenant.GetRecord(ctx, vaultKind, key)
-	if errors.Is(err, ErrNotFound) {
-		return entry, nil
-	}
-	if err != nil {
+	if miss, ok := errors.AsType[*Refusal](err); ok && miss.Code == ErrNotFound {
+		return vaultEntry{missedAt: miss.Position}, nil
+	} else if err != nil {
 		return entry, err
 	}
 	text, err := v.tenant.Open(vaultKind, key, record.Value, v.records)
@@ -502,7 +502,7 @@ func (v *Vault) sealed(key Digest, entry vaultEntry) (NewRecord, error) {
 	value, err := v.tenant.Seal(vaultKind, key, text, v.records)
 	record := NewRecord{Kind: vaultKind, Key: key, Value: value, Roots: entry.roots}
 	if entry.roots != (Roots{}) {
-		record.Lifetime = rootedLifetime
+		record.Lifetime, record.AuthenticatedAt = rootedLifetime, entry.missedAt
 	}
 	return record, err
 }

@@ -339,6 +339,9 @@ def test_a_transaction_is_all_or_nothing(face: Face, nodes: Cluster) -> None:
         assert unwrap(await acme.get_record("consent", alice)).value == b"kept"
         with pytest.raises(jeton.InvalidRequest, match=r"then\[0\] get_record can't be part"):
             await acme.transact(step.get_record("consent", alice))
+        with pytest.raises(jeton.InvalidRequest, match="make steps with"):
+            await acme.transact(acme.delete_record("consent", alice))
+        assert await acme.get_record("consent", alice)
 
     run_story(face, nodes, story)
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Generator, Sequence
 from dataclasses import dataclass
+from inspect import getcoroutinelocals
 from typing import TYPE_CHECKING, Any
 
-from jeton._operations.asker import Key, given, key_digest
+from jeton._operations.asker import Asker, Key, given, key_digest
 from jeton._operations.families import Families
 from jeton._operations.records import Records
 from jeton._operations.revocations import Revocations
@@ -115,6 +116,10 @@ class _Branch:
         self._steps = list(steps)
         self.operations: list[m.TransactOperation] = []
         for place, step in enumerate(steps):
+            # A call of the tenant itself would take effect as soon as it is started.
+            owner = getcoroutinelocals(step).get("self")
+            if isinstance(owner, Asker) and not isinstance(owner, Steps):
+                raise invalid(f"{field}[{place}]", "is a call: make steps with `tenant.step`")
             try:
                 question = step.send(None)
             except StopIteration:

@@ -1,0 +1,35 @@
+package jeton_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	jeton "github.com/jeton-store/jeton/packages/go"
+	"github.com/jeton-store/jeton/packages/go/jetontest"
+)
+
+func TestAFirstGrantEndsWithARevocationDuringItsRefresh(t *testing.T) {
+	client := must[*jeton.Client](t)(jeton.New(jeton.Config{Endpoints: []string{jetontest.Dev(t)}}))
+	defer client.Close()
+	tenant := client.Tenant("default")
+	vault := must[*jeton.Vault](t)(tenant.Vault([]byte("a key of 128 random bits")))
+	for name, meanwhile := range map[string]jeton.Criterion{
+		"subject": jeton.WhereSubject("subject"), "grant": jeton.WhereGrant("grant"), "kept": jeton.WhereSubject("another"),
+	} {
+		for _, isEnded := range []bool{name != "kept", false} { // A later login is stored again.
+			_, err := vault.Get(t.Context(), name, func(ctx context.Context, _ *jeton.Grant) (_ *jeton.Grant, err error) {
+				if isEnded || name == "kept" {
+					_, err = tenant.RevokeWhere(ctx, meanwhile)
+				}
+				return &jeton.Grant{AccessToken: "a", Roots: jeton.Roots{Subject: name, Grant: name}}, err
+			})
+			if (err != nil) != isEnded {
+				t.Errorf("%s: %v", name, err)
+			}
+			if isEnded {
+				time.Sleep(2100 * time.Millisecond) // Until then, all callers get that failure.
+			}
+		}
+	}
+}
