@@ -206,6 +206,7 @@ transcripts! {
     a_token_is_exchanged: "a token is exchanged.txt",
     an_exchanged_token_is_revoked_by_name: "an exchanged token is revoked by name.txt",
     a_session_ends_after_its_device: "a session ends after its device.txt",
+    a_record_is_suspended_with_its_session: "a record is suspended with its session.txt",
     a_record_is_changed: "a record is changed.txt",
     a_consumed_code_is_still_shown: "a consumed code is still shown.txt",
     keys_hold_strings: "keys hold strings.txt",

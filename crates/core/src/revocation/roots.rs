@@ -19,6 +19,7 @@
 //! A tenant's row contains the kinds of revocations that were ever made in it. Only those are
 //! looked up, in memory.
 
+use crate::context::level::Level;
 use crate::ids::{ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, UnixMs};
 use crate::reply::{Refusal, RevocationCause, RevokedBy};
 use crate::revocation::{self, suspension};
@@ -81,6 +82,13 @@ pub(crate) fn dead_by(
     if let Some(session) = roots.session {
         let ended = session::ended(rows, session, roots.created)?;
         dead = first(dead, ended);
+        // A record may name a session without its subject.
+        if roots.subject.is_none()
+            && let Some(by) = session::dead_by(rows, session)?.filter(|by| !by.is_for_ever())
+            && Level::in_force(rows.tables)? >= Level::OF_BUDGETS
+        {
+            dead = first(dead, Some(by));
+        }
     }
     if let Some(family) = roots.family {
         dead = first(dead, family_dead(rows, family, roots.created)?);
@@ -88,8 +96,7 @@ pub(crate) fn dead_by(
     Ok(first(dead, suspended_by(rows, roots)?))
 }
 
-/// Returns the first suspension of these roots. A session is only suspended through its subject or
-/// tenant, and everything that is bound to it has the same ones.
+/// Returns the first suspension of the subject, client or tenant that these roots name.
 pub(crate) fn suspended_by(
     rows: TenantRows<'_, impl ReadTables>,
     roots: &Roots<'_>,
