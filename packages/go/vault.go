@@ -452,7 +452,12 @@ func (r *refreshed) save(ctx context.Context) (vaultEntry, error) {
 	record, err := v.sealed(key, entry)
 	if err == nil {
 		record.IfAbsent, record.IfVersion, record.IfCreated = entry.version == 0, entry.version, entry.created
-		_, err = v.tenant.PutRecord(ctx, record)
+		var put StoredVersion
+		if put, err = v.tenant.PutRecord(ctx, record); err == nil && record.AuthenticatedAt != 0 {
+			// The position has served its purpose. If it stayed, RequireReauthentication would end the entry.
+			record.AuthenticatedAt, record.IfAbsent, record.IfVersion, record.IfCreated = 0, false, put.Version, put.Position
+			_, err = v.tenant.PutRecord(ctx, record)
+		}
 	}
 	switch {
 	case err == nil:

@@ -2,6 +2,7 @@ package jeton_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -31,5 +32,9 @@ func TestAFirstGrantEndsWithARevocationDuringItsRefresh(t *testing.T) {
 				time.Sleep(2100 * time.Millisecond) // Until then, all callers get that failure.
 			}
 		}
+		must[uint64](t)(tenant.RequireReauthentication(t.Context(), name, ""))
+		must[*jeton.Grant](t)(vault.Get(t.Context(), name, func(context.Context, *jeton.Grant) (*jeton.Grant, error) {
+			return nil, errors.New("the entry has ended, although it is no login")
+		}))
 	}
 }

@@ -276,12 +276,10 @@ func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) 
 	token, err := s.access(ctx, id)
 	// The provider names a subject if it could read the token. A suspension may hide its record, but only for a while.
 	if errors.Is(err, jeton.ErrNotFound) && subject != "" && len(id) == len(rand.Text()) {
-		token, err = access{Client: client}, nil
-	}
-	if err != nil {
+		token = access{}
+	} else if err != nil {
 		return err
-	}
-	if token.Client != client {
+	} else if token.Client != client {
 		return jeton.ErrClientMismatch
 	}
 	_, err = s.tenant.RevokeAccessToken(ctx, id, client, token.ExpiresAt)

@@ -103,8 +103,7 @@ export function usable<T>(given: T, shape: keyof typeof SHAPES, path = ""): T {
   }
   const known = SHAPES[shape];
   // An unknown criterion widens a revocation, even as a getter. Other classes may have further getters.
-  const named = shape === "criteria" ? Object.keys(fieldsOf(given)) : Object.keys(given);
-  const violations = named
+  const violations = Object.keys(shape === "criteria" ? fieldsOf(given) : given)
     .filter((name) => !known.includes(name))
     .map((name) => ({ field: path + name, problem: `is unknown: there are ${known.join(", ")}` }));
   // By name, as the library reads them: a field may be inherited, or a getter of a class.

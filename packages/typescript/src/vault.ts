@@ -386,7 +386,7 @@ export class Vault {
     left: () => CallOptions,
   ): Promise<Entry> {
     const key = this.#key(name);
-    let { fence: after, roots } = entry ?? { fence: 0n };
+    let after = entry?.fence ?? 0n;
     for (;;) {
       let cause: unknown;
       const flight = {
@@ -395,7 +395,7 @@ export class Vault {
         resultTtlMs: this.#failureMs,
         after,
       };
-      const { result, fence, shared } = await this.#locks.singleFlight(
+      const { result, fence } = await this.#locks.singleFlight(
         this.#lock(key),
         flight,
         async (lease) => {
@@ -408,7 +408,6 @@ export class Vault {
           if (kept.entry === undefined) {
             await this.#doubtSecret(left).catch(() => undefined);
           }
-          roots = kept.entry?.roots;
           if (kept.entry !== undefined && this.#isGood(kept.entry, not)) {
             return textOf(kept.entry);
           }
@@ -439,8 +438,8 @@ export class Vault {
         const message = `the upstream token was not refreshed: ${landed}`;
         throw new JetonError("REFRESH_FAILED", message, { retriable: true, cause });
       }
-      // A shared result may have ended since, with one of its roots: only the stored entry counts.
-      const newest = shared ? (await this.#read(key, left())).entry : { ...landed, roots };
+      // A result names no roots, and may have ended since: only the stored entry counts.
+      const newest = (await this.#read(key, left())).entry;
       // What was refreshed just now is as good as it gets.
       if (newest !== undefined && (newest.fence === fence || this.#isGood(newest, not))) {
         return newest;

@@ -247,6 +247,20 @@ test("a member that JSON can't hold costs no refresh token", async () => {
   );
 });
 
+test("an entry that returns during a refresh still ends with its user", async () => {
+  const acme = await tenant("returns");
+  const [vault, user] = [acme.vault({ secret: Buffer.alloc(16) }), { subject: "alice" }];
+  await vault.put("n", { accessToken: "stored" }, { roots: user });
+  await acme.revocations.suspend(user);
+  await vault.get("n", async () => {
+    await acme.revocations.resume(user);
+    return { accessToken: "new" };
+  });
+  await acme.logOut(user.subject);
+  const again = vault.get("n", () => Promise.reject(new Error("connect again")));
+  await assert.rejects(again, { reason: "REFRESH_FAILED" });
+});
+
 test("opaque tokens rotate, are replayed, and adopted", async () => {
   const { tokens } = await tenant("opaque");
   const [first, second, third] = [opaque(), opaque(), opaque()];

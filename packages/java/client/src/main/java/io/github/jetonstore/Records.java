@@ -39,8 +39,11 @@ public final class Records {
   }
 
   private Answer<StoredRecord> get(JsonObject request) {
-    return scope.read(
-        "RecordService/GetRecord", request, json -> StoredRecord.of(Step.outcome(json, "record")));
+    return scope.read("RecordService/GetRecord", request, Records::found);
+  }
+
+  private static StoredRecord found(JsonObject response) {
+    return StoredRecord.of(Step.outcome(response, "record"));
   }
 
   /**
@@ -70,10 +73,7 @@ public final class Records {
 
   private Answer<StoredRecord> lookUp(JsonObject request, Digest guesser) {
     request.put("guesser", guesser.expose());
-    return scope.change(
-        "RecordService/LookUpRecord",
-        request,
-        json -> StoredRecord.of(Step.outcome(json, "record")));
+    return scope.change("RecordService/LookUpRecord", request, Records::found);
   }
 
   /** Deletes a record. Returns whether there was one. The store remembers if it was consumed. */

@@ -124,7 +124,11 @@ public final class Vault {
       CompletableFuture<VaultEntry> asked =
           asking.compute(id, (it, old) -> old == null || old.isDone() ? start.get() : old);
       asked.whenComplete((made, error) -> asking.remove(id, asked));
-      return asked.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS).tokens();
+      VaultEntry made = asked.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);
+      // A caller that has seen no entry can't tell whether the shared one ended before its call.
+      boolean mayBeOld = entry.fence() == 0 && !made.roots().equals(Roots.NONE);
+      boolean isOld = mayBeOld && load(key, scope).fence() != made.fence();
+      return isOld ? get(name, refresh, refusedAccessToken) : made.tokens();
     } catch (JetonException e) {
       throw withUnsaved(key, e);
     } catch (TimeoutException e) {
