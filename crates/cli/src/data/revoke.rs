@@ -13,6 +13,9 @@ use crate::input::parse::family_id;
 use crate::output::exit::Exit;
 use crate::output::{Format, Printout, duration, time};
 
+/// The flag accepts every unit, so an earlier expiry is no mistake, as the client would assume.
+const LONG_EXPIRED: UnixMs = UnixMs(1_000_000_000_000);
+
 const EXAMPLES: &str = "\
 Examples:
   jeton revoke --tenant acme --subject alice              log alice out everywhere
@@ -128,7 +131,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     let (mut printout, position, note) = if let Some(family) = args.what.family {
         outcome(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
-        outcome(tenant.revoke_access_token(jti, client, args.expires_at, timeout).await?)
+        let expires_at = args.expires_at.map(|at| at.max(LONG_EXPIRED));
+        outcome(tenant.revoke_access_token(jti, client, expires_at, timeout).await?)
     } else if args.dry_run {
         let found = tenant.count_all_matching(&cut(&args), timeout).await?;
         format

@@ -57,7 +57,7 @@ pub(crate) enum HeldVote {
 }
 
 impl VoteStreams {
-    /// Asks a member for its current vote, without a time limit. `logged` is its address in the log.
+    /// Asks a member for its vote, without a time limit. `logged` is its address in the log.
     pub(crate) async fn ask(
         &self,
         peers: &Peers,
