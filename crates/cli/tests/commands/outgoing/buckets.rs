@@ -98,7 +98,8 @@ async fn a_failed_backup_is_a_warning_and_the_loss_of_all_is_critical() {
 async fn an_older_backup_under_the_newest_name_is_replaced() {
     let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
     let node = backing_up(dir.path(), &url, 0, KEY).await;
-    until("there are two backups", async || storage.lock().objects.len() > 1).await;
+    // Names have whole seconds, so the first content may be as recent as the second name claims.
+    until("there are three backups", async || storage.lock().objects.len() > 2).await;
     node.kill().await;
     let oldest = storage.lock().objects.values().next().unwrap().clone();
     *storage.lock().objects.values_mut().next_back().unwrap() = oldest;
@@ -106,7 +107,7 @@ async fn an_older_backup_under_the_newest_name_is_replaced() {
     let hourly = flags(&url, 0).replace("every-s 1", "every-s 3600");
     let uploads = storage.lock().count("PUT ");
     Node::start(dir.path(), &hourly, KEY).await.shows_metric(TRIED).await;
-    assert!(log(dir.path()).contains("the content of another backup"));
+    assert!(log(dir.path()).contains("the content of another backup"), "{}", log(dir.path()));
     assert_eq!(storage.lock().count("PUT "), uploads + 1);
 }
 
