@@ -1,0 +1,1 @@
+"""The browsers, applications and administrators that call Keycloak."""

@@ -1,0 +1,1 @@
+"""The programs that the stories run against."""

@@ -1,0 +1,74 @@
+"""Everything that one run starts, from its first server to the cleanup."""
+
+import os
+import secrets
+import shutil
+import tempfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+from lib.ports import free_ports
+from lib.sandbox import Sandbox
+
+from . import builds
+from .deployment import Deployment
+from .mocks import BackChannel, Mock, Smtp
+from .nodes import Nodes
+from .postgres import Postgres
+
+
+class Stage:
+    def __init__(self, cleanup: ExitStack, binary: Path, jar: Path | None) -> None:
+        temporary = Path(tempfile.gettempdir())
+        # PostgreSQL refuses to run as root.
+        owner = "nobody" if os.getuid() == 0 else None
+        self.postgres = Postgres(cleanup.enter_context(Sandbox(temporary, owner)))
+        self.sandbox = cleanup.enter_context(Sandbox(temporary))
+        self.back_channel, self.mail = Mock(BackChannel), Mock(Smtp)
+        self.shared: dict[str, Deployment] = {}
+        self._reserved: set[int] = set()
+        self._reserving = threading.Lock()
+        with ThreadPoolExecutor() as pool:
+            build = pool.submit(lambda: builds.installation("jeton", jar or builds.current_jar()))
+            self.stock = builds.installation("stock")
+            self._dump = builds.cached("database", self._initialize_database) / "dump.sql"
+            self.extended = build.result()
+        self.nodes = Nodes(self.sandbox, binary)
+
+    def deployment(self, name: str, size: int = 1) -> Deployment:
+        """Returns a deployment with a new database and a new tenant. No server runs yet."""
+        self.postgres.create(name, self._dump)
+        self.nodes.jeton("tenant", "create", name)
+        return Deployment(self, name, size)
+
+    def share(self, side: str, size: int) -> None:
+        """Starts the servers that the stories of one side share: "stock" or "jeton"."""
+        deployment = self.shared[side] = self.deployment(side, size)
+        if side == "stock":
+            deployment.start(self.stock)
+        else:
+            deployment.start(self.extended, deployment.secret_file(secrets.token_hex()))
+
+    def reserve_ports(self, count: int) -> list[int]:
+        """A deployment's ports look free while its servers start, so none is given out twice."""
+        with self._reserving:
+            free = free_ports(count + len(self._reserved))
+            ports = [port for port in free if port not in self._reserved][:count]
+            self._reserved.update(ports)
+        return ports
+
+    def save_logs(self) -> Path:
+        folder = builds.CACHE / "logs"
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        for log in self.sandbox.path.glob("*.log"):
+            shutil.copy(log, folder)
+        return folder
+
+    def _initialize_database(self, folder: Path) -> None:
+        """Keycloak takes much longer to create its tables than PostgreSQL takes to load them."""
+        self.postgres.create("initial", None)
+        with Deployment(self, "initial", 1).running(self.stock):
+            self.postgres.dump("initial", folder / "dump.sql")

@@ -1,0 +1,1 @@
+"""The stories. The runner finds every module below this folder."""

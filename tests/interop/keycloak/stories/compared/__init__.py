@@ -1,0 +1,1 @@
+"""Stories that run on Keycloak alone and with Jeton."""

@@ -1,0 +1,1 @@
+"""Stories that start and stop Keycloak servers of their own."""

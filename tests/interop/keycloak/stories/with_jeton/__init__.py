@@ -1,0 +1,1 @@
+"""Stories about what only the extension does."""

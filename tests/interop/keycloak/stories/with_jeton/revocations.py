@@ -1,0 +1,132 @@
+"""An operator ends or suspends Keycloak's logins with Jeton's command line."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from actors.app import OFFLINE
+from actors.realm import Realm
+from actors.response import OK, REFUSED
+from actors.timing import next_second
+
+from runner.story import expect, story
+
+
+def revoke(site, *arguments):
+    """Returns the numbers of the sessions and of the families that matched."""
+    matched = site.deployment.jeton("revoke", *arguments)["matched"]
+    return matched["sessions"], matched["families"]
+
+
+def yields_tokens(app, redirect):
+    return redirect.has_code and app.redeem(redirect).outcome == OK
+
+
+@story(quick=True)
+def revoke_a_subject(site):
+    realm = Realm(site)
+    browser, shop, ada = realm.browser(), realm.shop, f"--subject={realm.user_id()}"
+    logins, ben = [shop.log_in(browser), shop.log_in()], shop.log_in_directly("ben")
+    realm.wiki.log_in(browser)
+    yield expect("dry run", revoke(site, ada, "--dry-run"), (2, 3))
+    logins.append(shop.log_in(scope=OFFLINE))
+    redirect = shop.authorize()
+    revoke(site, ada)
+    yield expect("sessions", (realm.sessions(), realm.offline_count(shop)), ([], 0))
+    yield expect("active access tokens", sum(map(shop.is_active, logins)), 0)
+    yield expect("refreshes", [shop.refresh(it).outcome for it in logins], [REFUSED] * 3)
+    yield expect("earlier code", shop.redeem(redirect).outcome, REFUSED)
+    yield expect("signed in", shop.recognizes(browser), False)
+    yield expect("another user", shop.refresh(ben).outcome, OK)
+    yield expect("new login", shop.refresh(shop.log_in(browser)).outcome, OK)
+    yield expect("counts of a second revocation", revoke(site, ada), (1, 1))
+
+
+@story()
+def revoke_a_session(site):
+    realm = Realm(site)
+    browser, shop, wiki = realm.browser(), realm.shop, realm.wiki
+    at_shop, at_wiki, elsewhere = shop.log_in(browser), wiki.log_in(browser), shop.log_in()
+    yield expect("counts", revoke(site, f"--session={at_shop.sid}"), (1, 2))
+    yield expect("shop", shop.refresh(at_shop).outcome, REFUSED)
+    yield expect("wiki", wiki.refresh(at_wiki).outcome, REFUSED)
+    yield expect("signed in", shop.recognizes(browser), False)
+    yield expect("another device", shop.refresh(elsewhere).outcome, OK)
+    yield expect("new login", shop.refresh(shop.log_in(browser)).outcome, OK)
+
+
+@story()
+def revoke_a_client(site):
+    realm = Realm(site)
+    # The revocation reaches all realms, so no other story may have a client with this name.
+    browser, app = realm.browser(), realm.add_app(f"app-of-{realm.name}")
+    shop = realm.shop.log_in(browser)
+    logins = [app.log_in(browser), app.log_in(realm.browser("ben"), scope=OFFLINE)]
+    yield expect("counts", revoke(site, f"--client={app.name}"), (0, 2))
+    yield expect("sessions", realm.sessions(), [["shop"]])
+    yield expect("active access tokens", sum(map(app.is_active, logins)), 0)
+    yield expect("refreshes", [app.refresh(it).outcome for it in logins], [REFUSED] * 2)
+    yield expect("another client", realm.shop.refresh(shop).outcome, OK)
+    next_second()
+    yield expect("new login", app.refresh(app.log_in(browser)).outcome, OK)
+    yield expect("old token after the new login", app.refresh(logins[0]).outcome, REFUSED)
+
+
+@story()
+def revoke_while_offline_tokens_are_issued(site):
+    realm = Realm(site)
+    shop, ada = realm.shop, f"--subject={realm.user_id()}"
+    redirects = [shop.authorize(scope=OFFLINE) for _ in range(32)]
+    with ThreadPoolExecutor(8) as pool:
+        responses = pool.map(shop.redeem, redirects)
+        issued = [next(responses).succeeded()]
+        revoke(site, ada)
+        issued += [it for it in responses if it.outcome == OK]
+    yield expect("refreshes", {shop.refresh(it).outcome for it in issued}, {REFUSED})
+    yield expect("offline sessions", realm.offline_count(shop), 0)
+
+
+@story()
+def revoke_at_the_consent_page(site):
+    realm = Realm(site)
+    for proof in ("password", "cookie"):
+        browser, app = realm.browser(), realm.add_app(f"by-{proof}", consentRequired=True)
+        if proof == "cookie":
+            realm.shop.log_in(browser)
+        page = app.authorize(browser, scope=OFFLINE)
+        revoke(site, f"--subject={realm.user_id()}")
+        yield expect(f"{proof}: gets tokens", yields_tokens(app, browser.consent(page)), False)
+        yield expect(f"{proof}: signed in", realm.shop.recognizes(browser), False)
+        page = app.authorize(browser, prompt="consent")
+        yield expect(f"{proof}: logs in again", yields_tokens(app, browser.consent(page)), True)
+
+
+@story()
+def suspend_and_resume(site):
+    realm, jeton = Realm(site, revokeRefreshToken=True), site.deployment.jeton
+    browser, shop, ada = realm.browser(), realm.shop, f"--subject={realm.user_id()}"
+    logins = [shop.log_in(browser), shop.log_in(scope=OFFLINE)]
+    jeton("suspend", ada)
+    yield expect("refreshes", [shop.refresh(it).outcome for it in logins], [REFUSED] * 2)
+    yield expect("active access tokens", sum(map(shop.is_active, logins)), 0)
+    yield expect(
+        "her browser gets tokens", yields_tokens(shop, shop.authorize(browser.copy())), False
+    )
+    yield expect("a new browser gets tokens", yields_tokens(shop, shop.authorize()), False)
+    yield expect("her password gets tokens", shop.log_in_directly().outcome == OK, False)
+    yield expect("another user", shop.log_in_directly("ben").outcome, OK)
+    jeton("resume", ada)
+    yield expect("refreshes afterwards", [shop.refresh(it).outcome for it in logins], [OK] * 2)
+    yield expect("signed in afterwards", shop.recognizes(browser), True)
+
+
+@story()
+def sign_out_during_a_suspension(site):
+    realm, jeton = Realm(site), site.deployment.jeton
+    browser, shop, ada = realm.browser(), realm.shop, realm.user_id()
+    tokens = shop.log_in(browser)
+    jeton("suspend", f"--subject={ada}")
+    realm.sign_out()
+    jeton("resume", f"--subject={ada}")
+    yield expect("sessions in Jeton", jeton("session", "list", ada)["sessions"], [])
+    yield expect("sessions in Keycloak", realm.sessions(), [])
+    yield expect("refresh", shop.refresh(tokens).outcome, REFUSED)
+    yield expect("signed in", shop.recognizes(browser), False)
