@@ -48,6 +48,13 @@ public final class JetonClient implements AutoCloseable {
     return new Tenant(new Scope(caller, name, false, timeout, null, null));
   }
 
+  /** The level that is in force in the cluster: the features that all its members have. */
+  public long level() {
+    byte[] empty = {'{', '}'};
+    var status = new Caller.Call(Nodes.STATUS, true, timeout.toMillis(), 0, age -> empty);
+    return caller.call(status).number("level");
+  }
+
   /**
    * Waits until its vaults have stored the refreshes that they have begun, and then ends all calls
    * and watches. Locks that it still holds end by themselves.

@@ -33,7 +33,7 @@ final class Nodes {
 
   private static final long LOOK_EVERY_MS = 1_000;
   private static final long LOOK_MS = 3_000;
-  private static final String STATUS = "/admin/v1/ClusterService/GetStatus";
+  static final String STATUS = "/admin/v1/ClusterService/GetStatus";
 
   final Transport transport;
   private final List<URI> endpoints;

@@ -1,5 +1,6 @@
 package io.github.jetonstore.keycloak;
 
+import java.util.Objects;
 import java.util.stream.Stream;
 import org.keycloak.common.util.SecretGenerator;
 import org.keycloak.models.KeycloakSession;
@@ -12,7 +13,7 @@ import org.keycloak.sessions.RootAuthenticationSessionModel;
 
 /** Logins that have begun. One that begins and ends within a request is never stored. */
 public final class AuthenticationSessions implements AuthenticationSessionProvider {
-  private static final Kind<RootAuthenticationData> KIND =
+  static final Kind<RootAuthenticationData> ROOTS =
       new Kind<>("keycloak:login", RootAuthenticationData.class);
 
   private final KeycloakSession session;
@@ -35,7 +36,9 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
   @Override
   public RootAuthenticationSessionModel createRootAuthenticationSession(RealmModel realm) {
     String id = SecretGenerator.SECURE_ID_GENERATOR.get();
-    return create(realm, id, Document.Origin.NEW);
+    store.beginLogin();
+    return new RootAuthenticationSession(
+        session, realm, store.place(ROOTS, realm, id).createUnique(data(realm, id)));
   }
 
   @Override
@@ -44,41 +47,41 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
     if (id == null) {
       return createRootAuthenticationSession(realm);
     }
-    Document<RootAuthenticationData> known = store.find(KIND, id);
-    if (known != null && !known.value().realm.equals(realm.getId())) {
-      throw new ModelException("another realm has a login with this id");
-    }
     RootAuthenticationSessionModel active = getRootAuthenticationSession(realm, id);
-    return active == null ? create(realm, id, Document.Origin.CREATED) : active;
+    return active == null
+        ? new RootAuthenticationSession(
+            session, realm, store.place(ROOTS, realm, id).create(data(realm, id)))
+        : active;
   }
 
-  private RootAuthenticationSession create(RealmModel realm, String id, Document.Origin origin) {
+  static RootAuthenticationData data(RealmModel realm, String id) {
     RootAuthenticationData data = new RootAuthenticationData();
     data.realm = realm.getId();
     data.id = id;
     data.timestamp = Entity.now();
-    return new RootAuthenticationSession(session, realm, store.create(KIND, id, data, origin));
+    return data;
   }
 
   @Override
   public RootAuthenticationSessionModel getRootAuthenticationSession(RealmModel realm, String id) {
-    Document<RootAuthenticationData> found = id == null ? null : store.find(KIND, id);
-    if (found == null || !found.value().realm.equals(realm.getId())) {
+    Document<RootAuthenticationData> found = id == null ? null : store.find(ROOTS, realm, id);
+    if (found == null) {
       return null;
     }
-    if (found.value().end(realm) < Entity.now()) {
-      found.remove();
-      return null;
-    }
-    return new RootAuthenticationSession(session, realm, found);
+    found.removeIf(data -> data.end(realm) < Entity.now());
+    return found.value() == null ? null : new RootAuthenticationSession(session, realm, found);
   }
 
   /** Keycloak 26.8 calls it, and ends the logins of disabled users. */
   public Stream<RootAuthenticationSessionModel> getRootAuthenticationSessionsByAuthenticatedUser(
       RealmModel realm, UserModel user) {
-    return store.findAll(KIND, UserSessionData.ofUser(realm.getId(), user.getId())).stream()
-        .filter(found -> found.value().end(realm) >= Entity.now())
-        .map(found -> new RootAuthenticationSession(session, realm, found));
+    return store
+        .findAll(TabData.KIND, realm, UserSessionData.ofUser(realm.getId(), user.getId()))
+        .stream()
+        .map(tab -> tab.last().root)
+        .distinct()
+        .map(id -> getRootAuthenticationSession(realm, id))
+        .filter(Objects::nonNull);
   }
 
   @Override
@@ -87,15 +90,18 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
     if (!authenticationSession.getRealm().getId().equals(realm.getId())) {
       throw new ModelException("this login belongs to another realm");
     }
-    Document<RootAuthenticationData> found = store.find(KIND, authenticationSession.getId());
+    Document<RootAuthenticationData> found =
+        store.find(ROOTS, realm, authenticationSession.getId());
     if (found != null) {
+      new RootAuthenticationSession(session, realm, found).removeTabs();
       found.remove();
     }
   }
 
   @Override
   public void onRealmRemoved(RealmModel realm) {
-    store.removeAll(KIND, Entity.ofRealm(realm.getId()));
+    store.removeAll(ROOTS, Entity.ofRealm(realm.getId()));
+    store.removeAll(TabData.KIND, Entity.ofRealm(realm.getId()));
   }
 
   @Override

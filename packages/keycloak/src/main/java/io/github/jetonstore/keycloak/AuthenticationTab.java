@@ -1,6 +1,7 @@
 package io.github.jetonstore.keycloak;
 
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -9,46 +10,37 @@ import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.RealmModel;
 import org.keycloak.models.UserModel;
 import org.keycloak.sessions.AuthenticationSessionModel;
+import org.keycloak.sessions.CommonClientSessionModel.ExecutionStatus;
 
 /** A tab of a browser that is logging in, as Keycloak sees it. */
 final class AuthenticationTab implements AuthenticationSessionModel {
   private final KeycloakSession session;
   private final RootAuthenticationSession parent;
   private final ClientModel client;
-  private final String id;
-  private RootAuthenticationData.Tab last;
+  private final Document<TabData> document;
 
   AuthenticationTab(
-      KeycloakSession session, RootAuthenticationSession parent, ClientModel client, String id) {
+      KeycloakSession session,
+      RootAuthenticationSession parent,
+      ClientModel client,
+      Document<TabData> document) {
     this.session = session;
     this.parent = parent;
     this.client = client;
-    this.id = id;
-    this.last = new RootAuthenticationData.Tab();
+    this.document = document;
   }
 
   /** What it has, or had before it was removed. */
-  private RootAuthenticationData.Tab data() {
-    last = parent.document().last().tabs.getOrDefault(id, last);
-    return last;
+  private TabData data() {
+    return document.last();
   }
 
-  private void change(Consumer<RootAuthenticationData.Tab> change) {
-    data();
-    parent
-        .document()
-        .change(
-            root -> {
-              RootAuthenticationData.Tab tab = root.tabs.get(id);
-              if (tab != null) {
-                change.accept(tab);
-              }
-            });
+  private void change(Consumer<TabData> change) {
+    document.change(change);
   }
 
   /** Sets a note, or removes it. */
-  private void note(
-      Function<RootAuthenticationData.Tab, Map<String, String>> notes, String name, String value) {
+  private void note(Function<TabData, Map<String, String>> notes, String name, String value) {
     if (name != null) {
       change(tab -> Notes.set(notes.apply(tab), name, value));
     }
@@ -56,7 +48,7 @@ final class AuthenticationTab implements AuthenticationSessionModel {
 
   @Override
   public String getTabId() {
-    return id;
+    return data().id;
   }
 
   @Override
@@ -113,7 +105,17 @@ final class AuthenticationTab implements AuthenticationSessionModel {
   @Override
   public void setAuthenticatedUser(UserModel user) {
     String userId = user == null ? null : user.getId();
-    change(tab -> tab.user = userId);
+    if (Objects.equals(userId, data().user)) {
+      return;
+    }
+    // A service account usually gets its tokens without any call to the cluster.
+    boolean isPerson = user != null && user.getServiceAccountClientLink() == null;
+    long origin = isPerson ? JetonProviderFactory.store(session).origin() : 0;
+    change(
+        tab -> {
+          tab.user = userId;
+          tab.origin = origin;
+        });
   }
 
   @Override

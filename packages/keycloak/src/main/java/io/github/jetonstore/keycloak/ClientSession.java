@@ -13,15 +13,16 @@ import org.keycloak.models.UserSessionModel;
 @SuppressWarnings("removal") // Keycloak still demands and uses them
 final class ClientSession implements AuthenticatedClientSessionModel {
   private final UserSessionModel userSession;
+  private final Login login;
   private final Document<UserSessionData> document;
   private final ClientModel client;
   private UserSessionData.Client last = new UserSessionData.Client();
 
-  /** {@code document}: where it is stored, which may be another session than the user's. */
-  ClientSession(
-      UserSessionModel userSession, Document<UserSessionData> document, ClientModel client) {
+  /** {@code login}: where it is stored, which may be another session than the user's. */
+  ClientSession(UserSessionModel userSession, Login login, ClientModel client) {
     this.userSession = userSession;
-    this.document = document;
+    this.login = login;
+    this.document = login.document();
     this.client = client;
   }
 
@@ -43,26 +44,28 @@ final class ClientSession implements AuthenticatedClientSessionModel {
         });
   }
 
-  /** Begins anew, also if the user's session has begun anew, and has no clients any more. */
-  ClientSession restart() {
-    data();
-    String id = client.getId();
-    UserSessionData.Client data = new UserSessionData.Client();
-    data.timestamp = Entity.now();
-    data.notes.put(STARTED_AT_NOTE, String.valueOf(data.timestamp));
-    data.notes.put(USER_SESSION_STARTED_AT_NOTE, String.valueOf(userSession.getStarted()));
-    if (userSession.isRememberMe()) {
-      data.notes.put(USER_SESSION_REMEMBER_ME_NOTE, "true");
-    }
-    byte[] copy = Json.write(data);
-    document.change(
-        session -> session.clients.put(id, Json.read(copy, UserSessionData.Client.class)));
+  /** Begins now, with this content. */
+  ClientSession begin(UserSessionData.Client content) {
+    login.outwaitEndedTokens();
+    login.attach(client, content.begin(userSession, login.requestOrigin()));
     return this;
+  }
+
+  /** {@code reason}: what {@code jeton why} shows. */
+  void end(String reason) {
+    data();
+    login.detach(client.getId(), reason);
+  }
+
+  /** Whether Keycloak's own notes may have shown that a token of that time is spent. */
+  boolean hasForgotten(String reuseId, long issuedAt) {
+    return issuedAt <= data().forgottenAt && getRefreshToken(reuseId) == null;
   }
 
   @Override
   public void restartClientSession() {
-    restart();
+    end("timed out");
+    begin(new UserSessionData.Client());
   }
 
   @Override
@@ -88,9 +91,7 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   @Override
   public void detachFromUserSession() {
-    data();
-    String id = client.getId();
-    document.change(session -> session.clients.remove(id));
+    end("a token or consent was revoked, or a code was presented again");
   }
 
   @Override
@@ -142,7 +143,9 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   @Override
   public void setNote(String name, String value) {
-    change(data -> Notes.set(data.notes, name, value));
+    if (!name.endsWith(RefreshTokens.UNTRACKED)) {
+      change(data -> Notes.set(data.notes, name, value));
+    }
   }
 
   @Override

@@ -2,62 +2,76 @@ package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.RecordKey;
-import io.github.jetonstore.Roots;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
-import java.util.Optional;
 import java.util.function.Consumer;
+import java.util.function.Predicate;
+import java.util.function.Supplier;
 import java.util.function.UnaryOperator;
+import org.keycloak.models.ModelDuplicateException;
 import org.keycloak.models.RealmModel;
-import org.keycloak.models.RealmProvider;
 
 /**
  * One entity as a request reads and changes it. Changes are remembered as operations, so that they
  * can be made again on what another request has stored meanwhile.
  */
 final class Document<T extends Entity> {
-  /** Where it comes from. */
-  enum Origin {
-    /** It was read. */
-    FOUND,
-    /** It is created. If another request was first, both change the same one. */
-    CREATED,
-    /** It is created under a new random id. */
-    NEW,
-    /** It is created in place of whatever there is. */
-    REPLACING,
-    /** It ends with the request. */
-    TRANSIENT,
-    /** It was read among many others, and can't be changed. */
-    READ_ONLY
+  /** Writes more than the entity's own record, in the same transaction. */
+  interface Companion<T> {
+    /**
+     * Returns all steps. Either value may be null, and {@code after} may still be changed before
+     * {@code record} is called. Only steps that can't be refused may come after the first 32.
+     */
+    List<Step<?>> steps(T before, T after, Supplier<Step<?>> record);
+
+    /** The cluster has refused this step, which may be another document's. */
+    void refused(Step<?> step);
   }
 
-  /**
-   * How long the store keeps it after its end: realm settings may be changed to a later one until
-   * then.
-   */
-  private static final long SLACK_S = 24 * 60 * 60;
+  private static final long LIFETIME_MAX_S = SealedRecords.LIFETIME_MAX.toSeconds();
 
-  private static final long LIFETIME_MAX_S = 400 * 24 * 60 * 60;
-
+  private final SealedRecords records;
   private final RecordKey key;
   private final Kind<T> kind;
-  private final Origin origin;
-  private final UnaryOperator<T> start;
-  private final List<Consumer<T>> changes = new ArrayList<>();
+  private final RealmModel realm;
+  private final List<UnaryOperator<T>> changes = new ArrayList<>();
+  private Companion<T> companion;
   private boolean isRemoved;
+  private boolean isUnique;
+  private boolean isForced;
+  private boolean isReadOnly;
   private StoredRecord stored;
+  private T before;
   private T value;
   private T last;
 
-  /** {@code start}: makes the first value from the stored one, which may be null. */
-  Document(RecordKey key, Kind<T> kind, Origin origin, UnaryOperator<T> start) {
+  /** {@code stored}: null if there is no record, or if it was not read. */
+  Document(
+      SealedRecords records, RecordKey key, Kind<T> kind, RealmModel realm, StoredRecord stored) {
+    this.records = records;
     this.key = key;
     this.kind = kind;
-    this.origin = origin;
-    this.start = start;
+    this.realm = realm;
+    begin(stored);
+  }
+
+  private void begin(StoredRecord stored) {
+    this.stored = stored;
+    before = stored == null ? null : records.open(stored, kind.type());
+    value = copy(before);
+    changes.forEach(this::apply);
+  }
+
+  private void apply(UnaryOperator<T> change) {
+    last();
+    value = change.apply(value);
+  }
+
+  private T copy(T original) {
+    return original == null ? null : Json.read(Json.write(original), kind.type());
   }
 
   RecordKey key() {
@@ -68,7 +82,7 @@ final class Document<T extends Entity> {
     return kind;
   }
 
-  /** Null: it was removed, by this request or another one. */
+  /** Null: there is none, or it was removed, by this request or another one. */
   T value() {
     return value;
   }
@@ -79,79 +93,135 @@ final class Document<T extends Entity> {
     return last;
   }
 
-  /** Begins with what is stored now, and makes all changes again. Null: nothing is stored. */
-  void begin(StoredRecord stored, SealedRecords records) {
-    this.stored = stored;
-    value = start.apply(stored == null ? null : records.open(stored, kind.type()));
-    if (value != null) {
-      changes.forEach(change -> change.accept(value));
-    }
+  /** The position with which the cluster compares revocations. 0: it isn't stored yet. */
+  long origin() {
+    return stored == null ? 0 : stored.originPosition();
+  }
+
+  void accompany(Companion<T> companion) {
+    this.companion = companion;
+  }
+
+  /** Creates it. If another request was first, both change the same one. */
+  Document<T> create(T first) {
+    isRemoved = false;
+    replace(
+        existing -> {
+          if (existing != null && !existing.replaces(first)) {
+            throw new ModelDuplicateException("another login of this browser was faster");
+          }
+          return existing == null ? copy(first) : existing;
+        });
+    return this;
+  }
+
+  /** Creates it under a random id, which no other request knows. */
+  Document<T> createUnique(T first) {
+    isUnique = true;
+    return create(first);
   }
 
   /** Changes it. The operation may run several times, each time on another object. */
   void change(Consumer<T> change) {
-    if (origin == Origin.READ_ONLY) {
-      throw new UnsupportedOperationException("sessions from a listing can't be changed");
-    }
-    if (value != null) {
-      change.accept(value);
-      changes.add(change);
-    }
+    replace(
+        existing -> {
+          if (existing != null) {
+            change.accept(existing);
+          }
+          return existing;
+        });
   }
 
+  /** Removes it, unless another request has changed it so that it doesn't match any more. */
+  void removeIf(Predicate<T> matches) {
+    replace(existing -> existing == null || matches.test(existing) ? null : existing);
+  }
+
+  /** Removes it, whatever other requests do. */
   void remove() {
-    last();
-    value = null;
+    replace(existing -> null);
     isRemoved = true;
   }
 
-  /** It was removed in the store, together with others. */
+  private void replace(UnaryOperator<T> change) {
+    if (isReadOnly) {
+      throw new UnsupportedOperationException("sessions from a listing can't be changed");
+    }
+    apply(change);
+    changes.add(change);
+  }
+
+  /** Stores it even if it is unchanged. */
+  void force() {
+    isForced = true;
+  }
+
+  /** Makes further changes fail, because they would not be stored. */
+  void freeze() {
+    isReadOnly = true;
+  }
+
+  /** It was removed in the cluster, together with others. */
   void forget() {
     last();
-    value = null;
-    isRemoved = false;
+    changes.clear();
+    begin(null);
+  }
+
+  boolean isUnique() {
+    return isUnique;
   }
 
   /** Whether there is anything to store. */
   boolean isChanged() {
-    if (origin == Origin.TRANSIENT || origin == Origin.READ_ONLY) {
-      return false;
+    if (value == null) {
+      return stored != null || isRemoved && !isUnique;
     }
-    if (isRemoved) {
-      return origin != Origin.NEW;
-    }
-    return value != null && (origin != Origin.FOUND || !changes.isEmpty());
+    return isForced || !changes.isEmpty() && !Arrays.equals(Json.write(before), Json.write(value));
   }
 
-  /** Reads it again, because another request has changed something. */
-  void refresh(SealedRecords records) {
-    if (!isRemoved && origin != Origin.REPLACING) {
-      begin(records.get(key).orElse(null), records);
+  /** Reads it again after a conflict, and makes all changes again. */
+  void refresh(Step<?> refused) {
+    if (companion != null) {
+      companion.refused(refused);
+    }
+    if (!isRemoved && !isUnique) {
+      begin(records.get(key).orElse(null));
     }
   }
 
-  /** What stores it. Empty: its realm is gone. */
-  Optional<Step<?>> step(SealedRecords records, RealmProvider realms) {
-    if (isRemoved) {
-      return Optional.of(Step.deleteRecord(key));
+  /** Reads it again. Returns whether another request has changed it. */
+  boolean reload() {
+    StoredRecord now = stored == null ? null : records.get(key).orElse(null);
+    boolean isNewer = now != null && now.version() != stored.version();
+    if (isNewer) {
+      begin(now);
     }
-    RealmModel realm = realms.getRealm(value.realm);
-    if (realm == null) {
-      return Optional.empty();
+    return isNewer;
+  }
+
+  /** What stores it. */
+  List<Step<?>> steps() {
+    if (!isChanged()) {
+      return List.of();
     }
-    long left = value.end(realm) - Entity.now() + SLACK_S;
-    NewRecord record =
-        records
-            .create(key, value, Math.max(1, Math.min(left, LIFETIME_MAX_S)))
-            .roots(Roots.NONE.withSubject(value.subject()));
-    value.indexKeys().forEach(text -> record.indexKey(records.key(kind.name(), text).digest()));
-    if (origin != Origin.REPLACING) {
-      if (stored == null) {
-        record.ifAbsent();
-      } else {
-        record.ifVersion(stored.version()).ifCreated(stored.createdPosition());
-      }
+    T after = copy(value);
+    return companion == null
+        ? List.of(step(after))
+        : companion.steps(before, after, () -> step(after));
+  }
+
+  private Step<?> step(T after) {
+    if (after == null) {
+      return isRemoved ? Step.deleteRecord(key) : Step.deleteRecord(stored);
     }
-    return Optional.of(Step.putRecord(record));
+    long left = after.end(realm) - Entity.now() + Entity.SLACK_S;
+    NewRecord record = records.create(key, after, Math.max(1, Math.min(left, LIFETIME_MAX_S)));
+    after.bind(record);
+    after.indexKeys().forEach(text -> record.indexKey(records.key(kind.name(), text).digest()));
+    return Step.putRecord(
+        stored == null
+            ? record.ifAbsent()
+            : record.ifVersion(stored.version()).ifCreated(stored.createdPosition()));
   }
 }

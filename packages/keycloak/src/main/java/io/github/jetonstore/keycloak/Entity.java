@@ -1,6 +1,7 @@
 package io.github.jetonstore.keycloak;
 
 import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
+import io.github.jetonstore.NewRecord;
 import java.util.List;
 import org.keycloak.common.util.Time;
 import org.keycloak.models.RealmModel;
@@ -8,6 +9,9 @@ import org.keycloak.models.RealmModel;
 /** Something that requests read and change. Its public fields are what is stored, as JSON. */
 @JsonIgnoreProperties(ignoreUnknown = true)
 abstract class Entity {
+  /** How long the cluster keeps it after its end, because the clocks of servers differ. */
+  static final long SLACK_S = 60;
+
   public String realm;
 
   /** What else it is found by. */
@@ -15,10 +19,8 @@ abstract class Entity {
     return List.of(ofRealm(realm));
   }
 
-  /** The user whose revocation in Jeton ends it. Empty: nobody. */
-  String subject() {
-    return "";
-  }
+  /** Names what its record ends with. */
+  void bind(NewRecord record) {}
 
   /** Whether a request that wanted to create {@code other} can use this one instead. */
   boolean replaces(Entity other) {

@@ -1,30 +1,28 @@
 package io.github.jetonstore.keycloak;
 
-import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.Answer;
-import io.github.jetonstore.NewRecord;
+import io.github.jetonstore.Page;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
-import io.github.jetonstore.Roots;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
+import io.github.jetonstore.Tenant;
 import io.github.jetonstore.Transaction;
 import io.github.jetonstore.TransactionResult;
-import java.time.Duration;
-import java.time.Instant;
 import java.util.ArrayList;
 import java.util.EnumSet;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.locks.Lock;
-import java.util.function.UnaryOperator;
+import java.util.function.Function;
 import java.util.stream.Stream;
 import org.keycloak.models.AbstractKeycloakTransaction;
-import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.ModelException;
+import org.keycloak.models.RealmModel;
 import org.keycloak.provider.Provider;
 
 /**
@@ -41,19 +39,16 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
       EnumSet.of(
           Refusal.Code.VERSION_MISMATCH, Refusal.Code.ALREADY_EXISTS, Refusal.Code.NOT_FOUND);
 
-  private final KeycloakSession session;
   private final SealedRecords records;
-  private final boolean importsSessions;
   private final Map<RecordKey, Document<?>> documents = new LinkedHashMap<>();
-  private final Set<Document<?>> copies = new HashSet<>();
 
-  /** The position of this request's first read. 0: there was none. */
-  private long firstRead;
+  // Positions. 0: there is none yet.
+  private long origin;
+  private long newestRead;
+  private long approval;
 
-  JetonStore(KeycloakSession session, SealedRecords records, boolean importsSessions) {
-    this.session = session;
+  JetonStore(SealedRecords records) {
     this.records = records;
-    this.importsSessions = importsSessions;
   }
 
   /** What is stored at once, without waiting for the request's end. */
@@ -61,188 +56,195 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     return records;
   }
 
-  /** Whether sessions in Keycloak's database continue. */
-  boolean importsSessions() {
-    return importsSessions;
+  /** The position of this request's first read. Later revocations end the logins that it makes. */
+  long origin() {
+    if (origin == 0) {
+      note(records.tenant().position());
+    }
+    return origin;
   }
 
-  /** Whether a revocation has ended what a user had at that time. */
-  boolean isRevoked(String user, Instant at) {
-    AccessClaims claims = AccessClaims.of(user, "").withIssuedAt(at);
-    return !noted(records.tenant().access().check(claims)).orElseThrow().isActive();
+  /** The request has read a one-time record, which may be a user's approval of a login (CIBA). */
+  void noteApproval(StoredRecord record) {
+    approval = record.originPosition();
+  }
+
+  /** The request begins a login. If that rests on an approval, it is as old as the approval. */
+  void beginLogin() {
+    if (approval > 0) {
+      origin = Math.min(origin(), approval);
+    }
+  }
+
+  /** For reads that follow from earlier ones. A node answers them without asking the others. */
+  Tenant following() {
+    origin();
+    return records.tenant().readingFrom(newestRead);
   }
 
   private <T> Answer<T> noted(Answer<T> read) {
-    firstRead = firstRead == 0 ? read.position() : firstRead;
+    note(read.position());
     return read;
   }
 
-  /** An entity, or null. */
-  <T extends Entity> Document<T> find(Kind<T> kind, String id) {
+  private void note(long position) {
+    origin = origin == 0 ? position : origin;
+    newestRead = Math.max(newestRead, position);
+  }
+
+  /** An entity of this realm, or null. */
+  <T extends Entity> Document<T> find(Kind<T> kind, RealmModel realm, String id) {
+    return find(records.tenant(), kind, realm, id);
+  }
+
+  /** The same for one that is stored together with what this request has read before. */
+  <T extends Entity> Document<T> follow(Kind<T> kind, RealmModel realm, String id) {
+    return find(newestRead == 0 ? records.tenant() : following(), kind, realm, id);
+  }
+
+  private <T extends Entity> Document<T> find(
+      Tenant tenant, Kind<T> kind, RealmModel realm, String id) {
     RecordKey key = records.key(kind.name(), id);
-    Document<T> document = known(kind, key);
-    if (document == null) {
-      StoredRecord stored = SealedRecords.found(noted(records.all().get(key))).orElse(null);
-      if (stored == null) {
-        return null;
-      }
-      document = found(kind, stored);
+    if (!documents.containsKey(key)) {
+      SealedRecords.found(noted(tenant.records().get(key)))
+          .map(stored -> new Document<>(records, key, kind, realm, stored))
+          .filter(document -> belongs(document, realm))
+          .ifPresent(document -> documents.put(key, document));
     }
-    return document.value() == null ? null : document;
+    return known(kind, realm, id);
   }
 
-  /** All entities with an index key, of which one user has few. */
-  <T extends Entity> List<Document<T>> findAll(Kind<T> kind, String index) {
-    records
-        .all()
-        .find(records.key(kind.name(), index))
-        .filter(stored -> !documents.containsKey(stored.key()))
-        .forEach(stored -> found(kind, stored));
-    return known(kind, index).toList();
+  /** An entity that this request has read or created, or null. */
+  <T extends Entity> Document<T> known(Kind<T> kind, RealmModel realm, String id) {
+    Document<T> document = cast(kind, documents.get(records.key(kind.name(), id)));
+    return document != null && belongs(document, realm) ? document : null;
   }
 
-  /** The same for any number, which are read page by page, and can't be changed. */
-  <T extends Entity> Stream<Document<T>> stream(Kind<T> kind, String index) {
-    return records
-        .all()
-        .find(records.key(kind.name(), index))
-        .map(stored -> read(kind, stored, Document.Origin.READ_ONLY));
+  private static boolean belongs(Document<?> document, RealmModel realm) {
+    return document.value() != null && document.value().realm.equals(realm.getId());
   }
 
-  /** Creates an entity. {@code origin}: {@code CREATED}, {@code NEW} or {@code TRANSIENT}. */
-  <T extends Entity> Document<T> create(Kind<T> kind, String id, T value, Document.Origin origin) {
-    RecordKey key = records.key(kind.name(), id);
-    boolean replaces = documents.containsKey(key) && origin == Document.Origin.CREATED;
-    // Changes are made to a copy, so that they can be made again.
-    byte[] copy = Json.write(value);
-    UnaryOperator<T> start =
-        existing -> {
-          if (existing == null || replaces) {
-            return Json.read(copy, kind.type());
-          }
-          if (!existing.replaces(value)) {
-            throw new ModelException("another login of this browser was faster: try again");
-          }
-          return existing;
-        };
-    Document<T> document =
-        new Document<>(key, kind, replaces ? Document.Origin.REPLACING : origin, start);
-    document.begin(null, records);
-    documents.put(key, document);
-    return document;
+  /** All entities with an index key, of which one user or browser has few. */
+  <T extends Entity> List<Document<T>> findAll(Kind<T> kind, RealmModel realm, String index) {
+    stream(kind, realm, index).forEach(found -> documents.putIfAbsent(found.key(), found));
+    return indexed(kind, index).toList();
   }
 
-  /** Creates an entity from one that was read. The request fails if its user was revoked since. */
-  <T extends Entity> Document<T> copy(Kind<T> kind, String id, T value) {
-    Document<T> document = create(kind, id, value, Document.Origin.CREATED);
-    if (firstRead > 0) {
-      copies.add(document);
-    }
-    return document;
+  /** The same for any number, which are read page by page. Their changes are not stored. */
+  <T extends Entity> Stream<Document<T>> stream(Kind<T> kind, RealmModel realm, String index) {
+    RecordKey key = records.key(kind.name(), index);
+    Function<String, Page<StoredRecord>> read =
+        next -> noted(records.all().page(key, next)).orElseThrow();
+    return Stream.iterate(
+            read.apply(""),
+            Objects::nonNull,
+            page -> page.next().isEmpty() ? null : read.apply(page.next()))
+        .flatMap(page -> page.items().stream())
+        .map(stored -> new Document<>(records, stored.key(), kind, realm, stored));
   }
 
-  /**
-   * A step that the cluster refuses if the copy's user was revoked since the first read. On the
-   * copy itself, that position would let a later RequireReauthentication end it.
-   */
-  private Stream<Step<?>> guard(Document<?> document) {
-    if (!copies.contains(document) || document.value() == null) {
-      return Stream.empty();
-    }
-    NewRecord guard =
-        new NewRecord(new RecordKey("keycloak:guard", document.key().digest()))
-            .roots(Roots.NONE.withSubject(document.value().subject()))
-            .lifetime(Duration.ofMillis(1))
-            .authenticatedAt(firstRead);
-    return Stream.of(Step.putRecord(guard));
+  /** One of any number of entities, if it exists. Its changes are not stored. */
+  <T extends Entity> Optional<Document<T>> peek(Kind<T> kind, RealmModel realm, String id) {
+    return SealedRecords.found(noted(following().records().get(records.key(kind.name(), id))))
+        .map(stored -> new Document<>(records, stored.key(), kind, realm, stored));
+  }
+
+  /** The place for an entity that the request creates. It isn't read. */
+  <T extends Entity> Document<T> place(Kind<T> kind, RealmModel realm, String id) {
+    return cast(
+        kind,
+        documents.computeIfAbsent(
+            records.key(kind.name(), id), key -> new Document<>(records, key, kind, realm, null)));
   }
 
   /** Removes all entities with an index key at once, however many there are. */
   void removeAll(Kind<?> kind, String index) {
-    records.all().deleteAll(records.key(kind.name(), index)).orElseThrow();
-    known(kind, index).forEach(Document::forget);
+    RecordKey key = records.key(kind.name(), index);
+    records.write(tenant -> tenant.records().deleteAll(key)).orElseThrow();
+    indexed(kind, index).forEach(Document::forget);
   }
 
-  private <T extends Entity> Document<T> found(Kind<T> kind, StoredRecord stored) {
-    Document<T> document = read(kind, stored, Document.Origin.FOUND);
-    documents.put(stored.key(), document);
-    return document;
-  }
-
-  private <T extends Entity> Document<T> read(
-      Kind<T> kind, StoredRecord stored, Document.Origin origin) {
-    Document<T> document = new Document<>(stored.key(), kind, origin, UnaryOperator.identity());
-    document.begin(stored, records);
-    return document;
-  }
-
-  @SuppressWarnings("unchecked") // keys contain the kind's name, and kinds have one type
-  private <T extends Entity> Document<T> known(Kind<T> kind, RecordKey key) {
-    return (Document<T>) documents.get(key);
-  }
-
-  @SuppressWarnings("unchecked") // as above
-  private <T extends Entity> Stream<Document<T>> known(Kind<T> kind, String index) {
+  private <T extends Entity> Stream<Document<T>> indexed(Kind<T> kind, String index) {
     return List.copyOf(documents.values()).stream()
         .filter(document -> document.kind().equals(kind) && document.value() != null)
         .filter(document -> document.value().indexKeys().contains(index))
-        .map(document -> (Document<T>) document);
+        .map(document -> cast(kind, document));
+  }
+
+  @SuppressWarnings("unchecked") // keys contain the kind's name, and kinds have one type
+  private static <T extends Entity> Document<T> cast(Kind<T> kind, Document<?> document) {
+    return (Document<T>) document;
   }
 
   @Override
   protected void commitImpl() {
+    flush();
+  }
+
+  /** Stores all changes: in one transaction if they fit. */
+  void flush() {
     List<Document<?>> changed = new ArrayList<>(documents.values());
     changed.removeIf(document -> !document.isChanged());
-    // A copy takes two steps.
-    int size = copies.isEmpty() ? STEPS_MAX : STEPS_MAX / 2;
-    for (int from = 0; from < changed.size(); from += size) {
-      store(changed.subList(from, Math.min(from + size, changed.size())));
+    while (!changed.isEmpty()) {
+      Conflict conflict = storeSome(changed);
+      if (conflict != null) {
+        resolve(changed, conflict);
+      }
     }
   }
 
-  private void store(List<Document<?>> changed) {
-    if (attempt(changed) == null) {
-      return;
-    }
-    // Requests of this server take turns then, or most of them would meet again.
+  /** Documents that could not be stored because another request was faster. */
+  private record Conflict(List<Document<?>> documents, Step<?> refused) {}
+
+  private void resolve(List<Document<?>> changed, Conflict first) {
+    // Requests of this server take turns, or most of them would meet again.
     Lock turn = records.turn(changed.get(0).key());
     turn.lock();
     try {
-      Refusal conflict = null;
-      for (int attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
-        changed.forEach(document -> document.refresh(records));
-        conflict = attempt(changed);
-        if (conflict == null) {
-          return;
+      Conflict conflict = first;
+      for (int attempt = 0; conflict != null; attempt++) {
+        if (attempt == ATTEMPTS_MAX) {
+          throw new ModelException("other servers change the same sessions all the time");
         }
+        for (Document<?> document : conflict.documents()) {
+          document.refresh(conflict.refused());
+        }
+        conflict = storeSome(changed);
       }
-      throw new ModelException("other servers change the same sessions all the time: " + conflict);
     } finally {
       turn.unlock();
     }
   }
 
-  /** Stores all, or nothing. Returns the conflict with another request, if there is one. */
-  private Refusal attempt(List<Document<?>> changed) {
-    Step<?>[] steps =
-        changed.stream()
-            .filter(Document::isChanged)
-            .flatMap(
-                document ->
-                    Stream.concat(
-                        guard(document), document.step(records, session.realms()).stream()))
-            .toArray(Step<?>[]::new);
-    if (steps.length == 0) {
-      return null;
+  /** Stores the first documents and takes them from the list, or returns their conflict. */
+  private Conflict storeSome(List<Document<?>> changed) {
+    List<Step<?>> steps = new ArrayList<>();
+    int count = 0;
+    for (; count < changed.size(); count++) {
+      List<Step<?>> its = changed.get(count).steps();
+      if (count > 0 && steps.size() + its.size() > STEPS_MAX) {
+        break;
+      }
+      steps.addAll(its);
     }
-    TransactionResult result = records.tenant().transact(new Transaction().then(steps));
-    if (!(result instanceof TransactionResult.Stopped stopped)) {
-      return null;
+    List<Document<?>> part = changed.subList(0, count);
+    // Nothing is lost with a new login page, and in an outage those would hold all threads.
+    boolean isRepeated = !part.stream().allMatch(Document::isUnique);
+    for (int from = 0; from < steps.size(); from += STEPS_MAX) {
+      Transaction transaction = new Transaction();
+      steps.stream().skip(from).limit(STEPS_MAX).forEach(transaction::then);
+      TransactionResult result =
+          isRepeated
+              ? records.write(tenant -> tenant.transact(transaction))
+              : records.tenant().transact(transaction);
+      if (result instanceof TransactionResult.Stopped stopped
+          && CONFLICTS.contains(stopped.refusal().code())) {
+        return new Conflict(List.copyOf(part), stopped.step());
+      }
+      result.orElseThrow();
     }
-    if (!CONFLICTS.contains(stopped.refusal().code())) {
-      stopped.orElseThrow();
-    }
-    return stopped.refusal();
+    part.clear();
+    return null;
   }
 
   @Override

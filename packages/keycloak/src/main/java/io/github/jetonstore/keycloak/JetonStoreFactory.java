@@ -1,27 +1,73 @@
 package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.JetonClient;
-import io.github.jetonstore.Pepper;
-import io.github.jetonstore.Tls;
-import java.nio.file.Path;
+import io.github.jetonstore.Tenant;
 import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.locks.LockSupport;
+import org.jboss.logging.Logger;
 import org.keycloak.Config;
 import org.keycloak.common.Profile;
 import org.keycloak.common.Version;
+import org.keycloak.common.util.Environment;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.KeycloakSessionFactory;
+import org.keycloak.models.utils.PostMigrationEvent;
 import org.keycloak.provider.ProviderFactory;
 
-/** The connection to the cluster, one for the whole server, and its settings. */
+/** The connection to the cluster and the work in the background, once for the whole server. */
 public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
-  private static final String SETTINGS = "spi-jeton--store--";
-
   /** What its tests have run with. Keycloak changes these interfaces in most minor releases. */
   private static final String TESTED = "26.7.";
 
+  private static final Logger LOG = Logger.getLogger(JetonStoreFactory.class);
+  private static final Duration SECOND = Duration.ofSeconds(1);
+
+  /** So long the start waits for sessions to move, which is enough for most installations. */
+  private static final long START_DELAY_MAX_S = 30;
+
+  private static volatile JetonStoreFactory running;
+
+  private final ExecutorService background =
+      Executors.newCachedThreadPool(
+          task -> {
+            Thread thread = new Thread(task, "jeton");
+            thread.setDaemon(true);
+            return thread;
+          });
+
+  private final AtomicBoolean isChecked = new AtomicBoolean();
+  private Settings settings;
   private JetonClient client;
   private SealedRecords records;
-  private boolean importsSessions;
+  private StoreCheck check;
+  private Migration migration;
+
+  /** The factory of this server. Null: the server has not started yet. */
+  static JetonStoreFactory running() {
+    return running;
+  }
+
+  Settings settings() {
+    return settings;
+  }
+
+  StoreCheck check() {
+    return check;
+  }
+
+  Migration migration() {
+    return migration;
+  }
+
+  Executor background() {
+    return background;
+  }
 
   @Override
   public String getId() {
@@ -30,14 +76,14 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
 
   @Override
   public void init(Config.Scope config) {
-    if (!Version.VERSION.startsWith(TESTED) && !config.getBoolean("anyRelease", false)) {
+    if (!Version.VERSION.startsWith(TESTED) && !Settings.flag(config, "any-release", false)) {
       throw new IllegalStateException(
           "jeton-keycloak was tested with Keycloak "
               + TESTED
               + "x, not with "
               + Version.VERSION
               + ": use the jar for this release, or try it with "
-              + SETTINGS
+              + Settings.PREFIX
               + "any-release=true");
     }
     if (Profile.isFeatureEnabled(Profile.Feature.TRANSIENT_USERS)) {
@@ -45,48 +91,90 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
           "jeton-keycloak can't store sessions of transient users: disable the feature"
               + " transient-users");
     }
-    String secret = config.get("secret");
-    if (secret == null) {
-      throw new IllegalStateException(
-          "jeton-keycloak needs a secret to seal sessions with: set "
-              + SETTINGS
-              + "secret to the output of \"openssl rand -base64 32\", the same on all servers");
-    }
-    client = connect(config);
-    records = new SealedRecords(client.tenant(config.get("tenant", "default")), Pepper.of(secret));
-    importsSessions = config.getBoolean("importSessions", true);
-  }
-
-  private static JetonClient connect(Config.Scope config) {
-    JetonClient.Builder builder =
-        JetonClient.builder(config.get("endpoints", "127.0.0.1:7401"))
-            .timeout(Duration.ofMillis(config.getLong("timeoutMs", 5_000L)));
-    if (config.get("ca") != null) {
-      Tls tls = Tls.trusting(Path.of(config.get("ca")));
-      builder.tls(
-          config.get("certificate") == null
-              ? tls
-              : tls.withCertificate(
-                  Path.of(config.get("certificate")), Path.of(config.get("certificateKey", ""))));
-    }
-    if (config.get("apiKeyFile") != null) {
-      builder.apiKeyFile(Path.of(config.get("apiKeyFile")));
-    }
-    return builder.build();
+    settings = Settings.of(config);
+    client = Settings.connect(config);
+    Tenant tenant = client.tenant(settings.tenant()).strict();
+    Keyring keyring = new Keyring(tenant.records(), settings.secrets());
+    records = new SealedRecords(tenant, keyring);
+    check = new StoreCheck(client, tenant, settings, keyring);
+    migration = new Migration(records, settings.importsSessions());
+    running = this;
   }
 
   @Override
-  public void postInit(KeycloakSessionFactory factory) {}
+  public void postInit(KeycloakSessionFactory keycloak) {
+    keycloak.register(
+        event -> {
+          if (event instanceof PostMigrationEvent && !Environment.isNonServerMode()) {
+            start(keycloak);
+          }
+        });
+  }
+
+  private void start(KeycloakSessionFactory keycloak) {
+    checkOnce(keycloak);
+    CompletableFuture<Void> swept = new CompletableFuture<>();
+    TimeoutSweep timeouts = new TimeoutSweep(keycloak, records);
+    Runnable sweep =
+        () -> {
+          migration.sweep(keycloak);
+          timeouts.run();
+          swept.complete(null);
+        };
+    RevocationWatcher watcher =
+        new RevocationWatcher(
+            keycloak, records, new BackchannelLogouts(keycloak, records, background));
+    repeat("The check of Jeton", SECOND, () -> check.run(keycloak));
+    repeat("The sweep of sessions", TimeoutSweep.EVERY, whileReady(sweep));
+    repeat("The watch of revocations", SECOND, whileReady(watcher::watch));
+    if (check.problem() == null) {
+      swept.completeOnTimeout(null, START_DELAY_MAX_S, TimeUnit.SECONDS).join();
+    }
+  }
+
+  /** A cluster that is away doesn't stop the start: the server gets ready when it returns. */
+  private void checkOnce(KeycloakSessionFactory keycloak) {
+    if (!isChecked.get() && !isChecked.getAndSet(true) && !check.run(keycloak)) {
+      throw new IllegalStateException("jeton-keycloak can't use Jeton: " + check.problem());
+    }
+  }
+
+  private Runnable whileReady(Runnable task) {
+    return () -> {
+      if (check.problem() == null) {
+        task.run();
+      }
+    };
+  }
+
+  /** Runs a task again and again, until the server stops. */
+  private void repeat(String name, Duration pause, Runnable task) {
+    background.execute(
+        () -> {
+          while (!background.isShutdown()) {
+            try {
+              task.run();
+            } catch (RuntimeException e) {
+              Logger.Level level = background.isShutdown() ? Logger.Level.DEBUG : Logger.Level.WARN;
+              LOG.logf(level, "%s has failed, and will be repeated: %s", name, e);
+            }
+            LockSupport.parkNanos(pause.toNanos());
+          }
+        });
+  }
 
   @Override
   public JetonStore create(KeycloakSession session) {
-    JetonStore store = new JetonStore(session, records, importsSessions);
+    // An import that replaces a realm removes its sessions before the server starts.
+    checkOnce(session.getKeycloakSessionFactory());
+    JetonStore store = new JetonStore(records);
     session.getTransactionManager().enlistPrepare(store);
     return store;
   }
 
   @Override
   public void close() {
+    background.shutdownNow();
     if (client != null) {
       client.close();
     }

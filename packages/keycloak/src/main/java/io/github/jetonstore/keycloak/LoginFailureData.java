@@ -17,7 +17,8 @@ final class LoginFailureData extends Entity {
     if (realm.isPermanentLockout()) {
       return Long.MAX_VALUE / 2;
     }
-    return now()
+    // A lockout that has begun outlasts a change of the settings.
+    return Math.max(now(), notBefore)
         + (long) Math.max(realm.getMaxDeltaTimeSeconds(), realm.getMaxFailureWaitSeconds());
   }
 

@@ -10,7 +10,7 @@ import org.keycloak.models.UserModel;
 
 /** Counts failed attempts to log in. None is lost, however many come at once. */
 public final class LoginFailures implements UserLoginFailureProvider {
-  private static final Kind<LoginFailureData> KIND =
+  static final Kind<LoginFailureData> KIND =
       new Kind<>("keycloak:failures", LoginFailureData.class);
 
   private final JetonStore store;
@@ -47,7 +47,7 @@ public final class LoginFailures implements UserLoginFailureProvider {
 
   @Override
   public UserLoginFailureModel getUserLoginFailure(RealmModel realm, String userId) {
-    Document<LoginFailureData> document = store.find(KIND, id(realm, userId));
+    Document<LoginFailureData> document = store.find(KIND, realm, id(realm, userId));
     return document == null ? null : new LoginFailure(id(realm, userId), document);
   }
 
@@ -61,12 +61,12 @@ public final class LoginFailures implements UserLoginFailureProvider {
     data.realm = realm.getId();
     data.user = userId;
     String id = id(realm, userId);
-    return new LoginFailure(id, store.create(KIND, id, data, Document.Origin.CREATED));
+    return new LoginFailure(id, store.place(KIND, realm, id).create(data));
   }
 
   @Override
   public void removeUserLoginFailure(RealmModel realm, String userId) {
-    Document<LoginFailureData> document = store.find(KIND, id(realm, userId));
+    Document<LoginFailureData> document = store.find(KIND, realm, id(realm, userId));
     if (document != null) {
       document.remove();
     }

@@ -1,17 +1,25 @@
 package io.github.jetonstore.keycloak;
 
+import org.keycloak.connections.jpa.JpaConnectionProvider;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.RevokedTokenProvider;
 import org.keycloak.models.RevokedTokenProviderFactory;
+import org.keycloak.models.session.RevokedTokenPersisterProvider;
 
-/** The ids of tokens that were revoked before their end. */
+/**
+ * The ids of revoked access tokens and used links. They are in the cluster and in Keycloak's
+ * database, and either one is enough. So none returns when the extension is installed or removed,
+ * when the cluster is restored, or when the database fails over.
+ */
 public final class RevokedTokens implements RevokedTokenProvider {
   private static final String KIND = "keycloak:revoked";
 
+  private final KeycloakSession session;
   private final SealedRecords records;
 
-  private RevokedTokens(SealedRecords records) {
-    this.records = records;
+  private RevokedTokens(KeycloakSession session) {
+    this.session = session;
+    this.records = JetonProviderFactory.store(session).records();
   }
 
   /** Makes the provider. */
@@ -19,19 +27,34 @@ public final class RevokedTokens implements RevokedTokenProvider {
       implements RevokedTokenProviderFactory<RevokedTokens> {
     @Override
     public RevokedTokens create(KeycloakSession session) {
-      return new RevokedTokens(store(session).records());
+      return new RevokedTokens(session);
     }
   }
 
   @Override
   public boolean put(String id, long lifespanSeconds) {
-    return SingleUseObjects.create(
-        records, records.key(KIND, id), SingleUseObjects.checked(lifespanSeconds));
+    long seconds = SingleUseObjects.checked(lifespanSeconds);
+    if (isInDatabase(id) || !SingleUseObjects.create(records, records.key(KIND, id), seconds)) {
+      return false;
+    }
+    session.getProvider(RevokedTokenPersisterProvider.class).revokeToken(id, seconds);
+    return true;
   }
 
   @Override
   public boolean contains(String id) {
-    return records.get(records.key(KIND, id)).isPresent();
+    return records.get(records.key(KIND, id)).isPresent() || isInDatabase(id);
+  }
+
+  private boolean isInDatabase(String id) {
+    return session
+        .getProvider(JpaConnectionProvider.class)
+        .getEntityManager()
+        .createNamedQuery("findRevokeTokenExpireTime", Long.class)
+        .setParameter("id", id)
+        .getResultList()
+        .stream()
+        .anyMatch(end -> end > Entity.now());
   }
 
   @Override

@@ -1,14 +1,19 @@
 package io.github.jetonstore.keycloak;
 
-import java.util.Comparator;
+import io.github.jetonstore.Access;
+import io.github.jetonstore.AccessClaims;
+import io.github.jetonstore.RevocationCause;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import org.keycloak.common.util.Base64Url;
 import org.keycloak.common.util.SecretGenerator;
 import org.keycloak.models.ClientModel;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.RealmModel;
 import org.keycloak.sessions.AuthenticationSessionModel;
+import org.keycloak.sessions.CommonClientSessionModel;
 import org.keycloak.sessions.RootAuthenticationSessionModel;
 
 /** A browser that is logging in, as Keycloak sees it. */
@@ -19,6 +24,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
   private static final int TAB_ID_BYTES = 8;
 
   private final KeycloakSession session;
+  private final JetonStore store;
   private final RealmModel realm;
   private final Document<RootAuthenticationData> document;
 
@@ -26,11 +32,44 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
       KeycloakSession session, RealmModel realm, Document<RootAuthenticationData> document) {
     this.session = session;
     this.realm = realm;
+    this.store = JetonProviderFactory.store(session);
     this.document = document;
+    List.copyOf(document.last().tabs.keySet()).forEach(this::moveOut);
   }
 
-  Document<RootAuthenticationData> document() {
-    return document;
+  /** Gives a tab that release 0.2.0 has stored a record of its own. */
+  private void moveOut(String id) {
+    TabData tab = document.last().tabs.get(id);
+    tab.origin = document.origin();
+    place(id, tab).create(tab);
+    document.change(
+        data -> {
+          if (data.tabs.remove(id) != null) {
+            data.tabIds.add(id);
+          }
+        });
+  }
+
+  private Document<TabData> place(String id, TabData tab) {
+    tab.realm = realm.getId();
+    tab.root = getId();
+    tab.id = id;
+    return store.place(TabData.KIND, realm, key(id));
+  }
+
+  private String key(String tabId) {
+    return getId() + "/" + tabId;
+  }
+
+  private List<Document<TabData>> tabs() {
+    List<String> ids = document.last().tabIds;
+    if (ids.stream().anyMatch(id -> store.known(TabData.KIND, realm, key(id)) == null)) {
+      store.findAll(TabData.KIND, realm, TabData.ofRoot(getId()));
+    }
+    return ids.stream()
+        .map(id -> store.known(TabData.KIND, realm, key(id)))
+        .filter(Objects::nonNull)
+        .toList();
   }
 
   @Override
@@ -56,51 +95,62 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
   @Override
   public Map<String, AuthenticationSessionModel> getAuthenticationSessions() {
     Map<String, AuthenticationSessionModel> tabs = new HashMap<>();
-    document
-        .last()
-        .tabs
-        .forEach(
-            (id, tab) -> {
-              ClientModel client = realm.getClientById(tab.client);
-              if (client != null) {
-                tabs.put(id, new AuthenticationTab(session, this, client, id));
-              }
-            });
+    for (Document<TabData> tab : tabs()) {
+      ClientModel client = realm.getClientById(tab.last().client);
+      if (client != null) {
+        tabs.put(tab.last().id, new AuthenticationTab(session, this, client, tab));
+      }
+    }
     return tabs;
   }
 
   @Override
   public AuthenticationSessionModel getAuthenticationSession(ClientModel client, String tabId) {
-    RootAuthenticationData.Tab tab = document.last().tabs.get(tabId);
-    if (client == null || tab == null || !tab.client.equals(client.getId())) {
+    boolean isListed = client != null && document.last().tabIds.contains(tabId);
+    Document<TabData> tab = isListed ? store.follow(TabData.KIND, realm, key(tabId)) : null;
+    if (tab == null || !tab.value().client.equals(client.getId())) {
       return null;
     }
-    return current(new AuthenticationTab(session, this, client, tabId));
+    if (isRevoked(tab.value(), client)) {
+      // Keycloak then begins the login again.
+      removeTab(tabId);
+      return null;
+    }
+    return current(new AuthenticationTab(session, this, client, tab));
+  }
+
+  /** Whether a revocation has come since the tab's user was authenticated. */
+  private boolean isRevoked(TabData tab, ClientModel client) {
+    if (tab.user == null || CommonClientSessionModel.Action.LOGGING_OUT.name().equals(tab.action)) {
+      return false;
+    }
+    AccessClaims user = AccessClaims.of(tab.user, client.getClientId()).withPosition(tab.origin);
+    // The browser's session may have ended before this login began, and that hides other causes.
+    for (Access access : Login.check(store.following(), List.of(user, user.withSession(getId())))) {
+      if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
+        throw StoreErrors.denied(session, denial);
+      }
+      if (access instanceof Access.Denied denial && denial.position() > tab.origin) {
+        return true;
+      }
+    }
+    return false;
   }
 
   @Override
   public AuthenticationSessionModel createAuthenticationSession(ClientModel client) {
+    while (document.value() != null && document.value().tabIds.size() >= TABS_MAX) {
+      removeTab(document.value().tabIds.get(0));
+    }
     String id = Base64Url.encode(SecretGenerator.getInstance().randomBytes(TAB_ID_BYTES));
-    int now = Entity.now();
-    String clientId = client.getId();
-    document.change(
-        data -> {
-          while (data.tabs.size() >= TABS_MAX) {
-            data.tabs.values().remove(oldest(data));
-          }
-          RootAuthenticationData.Tab tab = new RootAuthenticationData.Tab();
-          tab.client = clientId;
-          tab.timestamp = now;
-          data.tabs.put(id, tab);
-          data.timestamp = now;
-        });
-    return current(new AuthenticationTab(session, this, client, id));
-  }
-
-  private static RootAuthenticationData.Tab oldest(RootAuthenticationData data) {
-    return data.tabs.values().stream()
-        .min(Comparator.comparingInt(tab -> tab.timestamp))
-        .orElseThrow();
+    TabData tab = new TabData();
+    tab.client = client.getId();
+    tab.timestamp = Entity.now();
+    // Another tab may have finished its login meanwhile, and removed the browser's record.
+    document.create(AuthenticationSessions.data(realm, getId()));
+    document.change(data -> data.tabIds.add(id));
+    setTimestamp(tab.timestamp);
+    return current(new AuthenticationTab(session, this, client, place(id, tab).createUnique(tab)));
   }
 
   /** Keycloak's pages and error messages need to know which tab they are for. */
@@ -111,19 +161,22 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
 
   @Override
   public void removeAuthenticationSessionByTabId(String tabId) {
-    document.change(data -> data.tabs.remove(tabId));
-    if (document.last().tabs.isEmpty()) {
-      document.remove();
-    }
+    removeTab(tabId);
+    document.removeIf(data -> data.tabIds.isEmpty());
+  }
+
+  private void removeTab(String id) {
+    document.change(data -> data.tabIds.remove(id));
+    store.place(TabData.KIND, realm, key(id)).remove();
+  }
+
+  void removeTabs() {
+    List.copyOf(document.last().tabIds).forEach(this::removeTab);
   }
 
   @Override
   public void restartSession(RealmModel realm) {
-    int now = Entity.now();
-    document.change(
-        data -> {
-          data.tabs.clear();
-          data.timestamp = now;
-        });
+    removeTabs();
+    setTimestamp(Entity.now());
   }
 }

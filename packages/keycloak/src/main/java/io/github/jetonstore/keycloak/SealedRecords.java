@@ -1,9 +1,8 @@
 package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.Answer;
+import io.github.jetonstore.JetonException;
 import io.github.jetonstore.NewRecord;
-import io.github.jetonstore.Opener;
-import io.github.jetonstore.Pepper;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Records;
 import io.github.jetonstore.Refusal;
@@ -13,23 +12,27 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Function;
 import java.util.stream.Stream;
+import org.keycloak.common.util.SecretGenerator;
 
 /** Records that the cluster can't read: it has digests of their keys, and sealed values. */
 final class SealedRecords {
-  private static final Duration LIFETIME_MAX = Duration.ofDays(400);
+  static final Duration LIFETIME_MAX = Duration.ofDays(400);
+
+  /** How long a request waits for the outcome of a write that the cluster may have stored. */
+  private static final Duration REPEAT_FOR = Duration.ofSeconds(30);
 
   private final Tenant tenant;
-  private final Pepper secret;
-  private final Opener opener;
+  private final Keyring keyring;
   private final List<Lock> turns =
       Stream.<Lock>generate(() -> new ReentrantLock(true)).limit(64).toList();
 
-  SealedRecords(Tenant tenant, Pepper secret) {
-    this.tenant = tenant.strict();
-    this.secret = secret;
-    this.opener = secret.opener("keycloak");
+  SealedRecords(Tenant tenant, Keyring keyring) {
+    this.tenant = tenant;
+    this.keyring = keyring;
   }
 
   Tenant tenant() {
@@ -41,7 +44,7 @@ final class SealedRecords {
   }
 
   RecordKey key(String kind, String text) {
-    return new RecordKey(kind, secret.digest(text));
+    return new RecordKey(kind, keyring.digest(text));
   }
 
   /** Whose turn it is to change a record that many requests of this server change at once. */
@@ -55,9 +58,27 @@ final class SealedRecords {
 
   /** Throws all refusals but one. */
   static <T> Optional<T> found(Answer<T> answer) {
-    boolean missing =
-        answer instanceof Answer.Refused<T> no && no.refusal().code() == Refusal.Code.NOT_FOUND;
-    return missing ? Optional.empty() : Optional.of(answer.orElseThrow());
+    return answer.isRefusedWith(Refusal.Code.NOT_FOUND)
+        ? Optional.empty()
+        : Optional.of(answer.orElseThrow());
+  }
+
+  /** Makes one write, and repeats it under its id while its outcome is unknown. */
+  <T> T write(Function<Tenant, T> write) {
+    Tenant named = tenant.withRequestId(SecretGenerator.getInstance().randomBytes(16));
+    long deadline = System.nanoTime() + REPEAT_FOR.toNanos();
+    boolean isUnknown = false;
+    while (true) {
+      try {
+        return write.apply(named);
+      } catch (JetonException e) {
+        isUnknown |= !e.outcomeKnown();
+        if (!isUnknown || !e.retriable() || System.nanoTime() - deadline > 0) {
+          throw e;
+        }
+        LockSupport.parkNanos(Duration.ofMillis(100).toNanos());
+      }
+    }
   }
 
   /** A record with a sealed value, which ends after {@code seconds}, but not before. */
@@ -70,19 +91,10 @@ final class SealedRecords {
   }
 
   byte[] seal(RecordKey key, Object value) {
-    return all().seal(key, Json.write(value), opener);
+    return keyring.seal(key, Json.write(value));
   }
 
   <T> T open(StoredRecord record, Class<T> type) {
-    byte[] json =
-        all()
-            .open(record.key(), record.value(), opener)
-            .orElseThrow(
-                () ->
-                    new IllegalStateException(
-                        "Jeton has sessions that were sealed with another secret: give all servers"
-                            + " the same spi-jeton--store--secret, or each installation its own"
-                            + " tenant"));
-    return Json.read(json, type);
+    return Json.read(keyring.open(record), type);
   }
 }

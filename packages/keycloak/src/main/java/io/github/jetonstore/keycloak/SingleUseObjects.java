@@ -1,6 +1,7 @@
 package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.Answer;
+import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.RecordChange;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
@@ -13,16 +14,18 @@ import org.keycloak.models.SingleUseObjectProvider;
 import org.keycloak.models.SingleUseObjectProviderFactory;
 
 /**
- * Codes, action tokens, and the locks of refreshes. Each call is in force when it returns: Keycloak
- * uses some of them between two requests that run at the same time.
+ * Codes, pushed requests and one-time proofs. Each call is in force when it returns: Keycloak uses
+ * some of them between two requests that run at the same time.
  */
 public final class SingleUseObjects implements SingleUseObjectProvider {
   private static final String KIND = "keycloak:once";
 
+  private final JetonStore store;
   private final SealedRecords records;
 
-  private SingleUseObjects(SealedRecords records) {
-    this.records = records;
+  private SingleUseObjects(JetonStore store) {
+    this.store = store;
+    this.records = store.records();
   }
 
   /** Makes the provider. */
@@ -30,7 +33,7 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
       implements SingleUseObjectProviderFactory<SingleUseObjects> {
     @Override
     public SingleUseObjects create(KeycloakSession session) {
-      return new SingleUseObjects(store(session).records());
+      return new SingleUseObjects(store(session));
     }
   }
 
@@ -60,15 +63,14 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
   }
 
   private Map<String, String> notes(StoredRecord record) {
+    store.noteApproval(record);
     return records.open(record, Content.class).notes;
   }
 
   @Override
   public void put(String key, long lifespanSeconds, Map<String, String> notes) {
-    records
-        .all()
-        .put(records.create(key(key), Content.of(notes), checked(lifespanSeconds)))
-        .orElseThrow();
+    NewRecord record = records.create(key(key), Content.of(notes), checked(lifespanSeconds));
+    records.write(tenant -> tenant.records().put(record)).orElseThrow();
   }
 
   @Override
@@ -78,29 +80,40 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
 
   @Override
   public Map<String, String> remove(String key) {
-    return SealedRecords.found(records.all().take(key(key))).map(this::notes).orElse(null);
+    if (key.endsWith(RefreshTokens.UNTRACKED)) {
+      return null;
+    }
+    while (true) {
+      StoredRecord stored = records.get(key(key)).orElse(null);
+      if (stored == null) {
+        return null;
+      }
+      Answer<Boolean> deleted = records.write(tenant -> tenant.records().delete(stored));
+      if (!deleted.isRefusedWith(Refusal.Code.VERSION_MISMATCH)) {
+        return SealedRecords.found(deleted).isPresent() ? notes(stored) : null;
+      }
+    }
   }
 
   @Override
   public boolean replace(String key, Map<String, String> notes) {
     RecordKey place = key(key);
     RecordChange change = new RecordChange(place).value(records.seal(place, Content.of(notes)));
-    return SealedRecords.found(records.all().update(change)).isPresent();
+    return SealedRecords.found(records.write(tenant -> tenant.records().update(change)))
+        .isPresent();
   }
 
   @Override
   public boolean putIfAbsent(String key, long lifespanInSeconds) {
-    return create(records, key(key), checked(lifespanInSeconds));
+    return key.endsWith(RefreshTokens.UNTRACKED)
+        || create(records, key(key), checked(lifespanInSeconds));
   }
 
   /** Creates a record without content. Returns false if there is one. */
   static boolean create(SealedRecords records, RecordKey key, long lifespanSeconds) {
-    Answer<Long> answer =
-        records.all().put(records.create(key, new Content(), lifespanSeconds).ifAbsent());
-    boolean exists =
-        answer instanceof Answer.Refused<Long> no
-            && no.refusal().code() == Refusal.Code.ALREADY_EXISTS;
-    return !exists && answer.orElseThrow() > 0;
+    NewRecord record = records.create(key, new Content(), lifespanSeconds).ifAbsent();
+    Answer<Long> answer = records.write(tenant -> tenant.records().put(record));
+    return !answer.isRefusedWith(Refusal.Code.ALREADY_EXISTS) && answer.orElseThrow() > 0;
   }
 
   @Override

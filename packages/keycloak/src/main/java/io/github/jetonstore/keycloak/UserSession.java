@@ -3,7 +3,6 @@ package io.github.jetonstore.keycloak;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.Map;
-import java.util.Set;
 import org.keycloak.models.AuthenticatedClientSessionModel;
 import org.keycloak.models.ClientModel;
 import org.keycloak.models.RealmModel;
@@ -12,24 +11,22 @@ import org.keycloak.models.UserSessionModel;
 
 /** A user's login, as Keycloak sees it. */
 final class UserSession implements UserSessionModel {
+  private final Login login;
   private final Document<UserSessionData> document;
   private final RealmModel realm;
   private final SessionPersistenceState persistence;
   private UserModel user;
 
-  UserSession(
-      Document<UserSessionData> document,
-      RealmModel realm,
-      UserModel user,
-      SessionPersistenceState persistence) {
-    this.document = document;
+  UserSession(Login login, RealmModel realm, UserModel user, SessionPersistenceState persistence) {
+    this.login = login;
+    this.document = login.document();
     this.realm = realm;
     this.user = user;
     this.persistence = persistence;
   }
 
-  Document<UserSessionData> document() {
-    return document;
+  Login login() {
+    return login;
   }
 
   @Override
@@ -104,9 +101,9 @@ final class UserSession implements UserSessionModel {
   public Map<String, AuthenticatedClientSessionModel> getAuthenticatedClientSessions() {
     Map<String, AuthenticatedClientSessionModel> sessions = new HashMap<>();
     for (String id : document.last().clients.keySet()) {
-      ClientModel client = realm.getClientById(id);
+      ClientModel client = login.client(id);
       if (client != null) {
-        sessions.put(id, new ClientSession(this, document, client));
+        sessions.put(id, new ClientSession(this, login, client));
       }
     }
     return Map.copyOf(sessions);
@@ -114,17 +111,13 @@ final class UserSession implements UserSessionModel {
 
   @Override
   public AuthenticatedClientSessionModel getAuthenticatedClientSessionByClient(String clientUuid) {
-    ClientModel client =
-        document.last().clients.containsKey(clientUuid) ? realm.getClientById(clientUuid) : null;
-    return client == null ? null : new ClientSession(this, document, client);
+    ClientModel client = login.client(clientUuid);
+    return client == null ? null : new ClientSession(this, login, client);
   }
 
   @Override
   public void removeAuthenticatedClientSessions(Collection<String> removedClientUuids) {
-    Set<String> removed = Set.copyOf(removedClientUuids);
-    if (!removed.isEmpty()) {
-      document.change(data -> data.clients.keySet().removeAll(removed));
-    }
+    removedClientUuids.forEach(client -> login.detach(client, "the client has left the session"));
   }
 
   @Override
@@ -175,6 +168,7 @@ final class UserSession implements UserSessionModel {
     this.user = user;
     String userId = user.getId();
     int now = Entity.now();
+    long origin = login.requestOrigin();
     document.change(
         data -> {
           data.user = userId;
@@ -186,6 +180,8 @@ final class UserSession implements UserSessionModel {
           data.brokerUser = brokerUserId;
           data.started = now;
           data.lastRefresh = now;
+          data.origin = origin;
+          data.mirror = null;
           data.state = null;
           data.notes.clear();
           data.clients.clear();

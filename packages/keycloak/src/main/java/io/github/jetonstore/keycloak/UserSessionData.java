@@ -1,6 +1,17 @@
 package io.github.jetonstore.keycloak;
 
+import static org.keycloak.models.AuthenticatedClientSessionModel.REFRESH_TOKEN_LAST_REFRESH_PREFIX;
+import static org.keycloak.models.AuthenticatedClientSessionModel.REFRESH_TOKEN_PREFIX;
+import static org.keycloak.models.AuthenticatedClientSessionModel.REFRESH_TOKEN_USE_PREFIX;
+import static org.keycloak.models.AuthenticatedClientSessionModel.STARTED_AT_NOTE;
+import static org.keycloak.models.AuthenticatedClientSessionModel.USER_SESSION_REMEMBER_ME_NOTE;
+import static org.keycloak.models.AuthenticatedClientSessionModel.USER_SESSION_STARTED_AT_NOTE;
+
+import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
+import io.github.jetonstore.NewRecord;
+import io.github.jetonstore.Roots;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -8,12 +19,9 @@ import org.keycloak.models.AuthenticatedClientSessionModel;
 import org.keycloak.models.OfflineUserSessionModel;
 import org.keycloak.models.RealmModel;
 import org.keycloak.models.UserSessionModel;
-import org.keycloak.models.utils.SessionExpirationUtils;
 
 /** A user's login, with the clients that take part in it. */
 final class UserSessionData extends Entity {
-  private static final long MS = 1_000;
-
   public String id;
   public boolean offline;
   public String user;
@@ -29,23 +37,94 @@ final class UserSessionData extends Entity {
   public Map<String, String> notes = new HashMap<>();
   public Map<String, Client> clients = new HashMap<>();
 
+  /** The position with which revocations are compared. 0: release 0.2.0 has stored it. */
+  public long origin;
+
+  /** Its session in Jeton. An offline session has none. */
+  public Mirror mirror;
+
+  /** When the newest token of a client that has left it was issued. */
+  public int endedTokensAt;
+
   /** What one client has of it. */
+  @JsonIgnoreProperties(ignoreUnknown = true)
   static final class Client {
+    /** Of so many chains of refresh tokens, it keeps the notes that Keycloak has made itself. */
+    private static final int CHAINS_MAX = 100;
+
     public String redirectUri;
     public String action;
     public String protocol;
     public int timestamp;
     public Map<String, String> notes = new HashMap<>();
 
-    static Client of(AuthenticatedClientSessionModel session, int timestamp) {
+    /** The position with which revocations are compared. 0: that of the login. */
+    public long origin;
+
+    /** Its family in Jeton. */
+    public Mirror mirror;
+
+    /** The last refresh of the chains whose notes it has dropped. */
+    public int forgottenAt;
+
+    @SuppressWarnings("removal") // Keycloak still uses the timestamp
+    static Client of(AuthenticatedClientSessionModel session) {
       Client client = new Client();
       client.redirectUri = session.getRedirectUri();
       client.action = session.getAction();
       client.protocol = session.getProtocol();
-      client.timestamp = timestamp;
+      client.timestamp = session.getTimestamp();
       client.notes.putAll(session.getNotes());
       return client;
     }
+
+    /** Lets it begin now. */
+    Client begin(UserSessionModel login, long origin) {
+      this.origin = origin;
+      timestamp = now();
+      notes.put(STARTED_AT_NOTE, String.valueOf(timestamp));
+      notes.put(USER_SESSION_STARTED_AT_NOTE, String.valueOf(login.getStarted()));
+      if (login.isRememberMe()) {
+        notes.put(USER_SESSION_REMEMBER_ME_NOTE, "true");
+      }
+      return this;
+    }
+
+    long origin(UserSessionData login) {
+      return origin == 0 ? login.origin : origin;
+    }
+
+    int started(UserSessionData login) {
+      String started = notes.get(STARTED_AT_NOTE);
+      return started == null ? login.started : Integer.parseInt(started);
+    }
+
+    private void forgetOldChains() {
+      String prefix = REFRESH_TOKEN_LAST_REFRESH_PREFIX;
+      List<String> old =
+          notes.keySet().stream()
+              .filter(name -> name.startsWith(prefix))
+              .sorted(Comparator.comparingInt(name -> -Integer.parseInt(notes.get(name))))
+              .skip(CHAINS_MAX)
+              .map(name -> name.substring(prefix.length()))
+              .toList();
+      for (String chain : old) {
+        forgottenAt = Math.max(forgottenAt, Integer.parseInt(notes.remove(prefix + chain)));
+        notes.remove(REFRESH_TOKEN_PREFIX + chain);
+        notes.remove(REFRESH_TOKEN_USE_PREFIX + chain);
+      }
+    }
+  }
+
+  /** Prepares one that Keycloak or release 0.2.0 has stored. */
+  void adopt(long origin) {
+    this.origin = origin;
+    clients.values().forEach(Client::forgetOldChains);
+  }
+
+  void detach(String client) {
+    Client ended = clients.remove(client);
+    endedTokensAt = Math.max(endedTokensAt, ended == null ? 0 : ended.timestamp);
   }
 
   /** A copy of another session, without its clients. */
@@ -99,8 +178,10 @@ final class UserSessionData extends Entity {
   }
 
   @Override
-  String subject() {
-    return user;
+  void bind(NewRecord record) {
+    record
+        .roots(Roots.NONE.withSubject(user).withSession(mirror == null ? "" : mirror.id))
+        .authenticatedAt(origin);
   }
 
   /** Two tabs of a browser may log in at the same time, but not as two users. */
@@ -111,12 +192,6 @@ final class UserSessionData extends Entity {
 
   @Override
   long end(RealmModel realm) {
-    long idle =
-        SessionExpirationUtils.calculateUserSessionIdleTimestamp(
-            offline, rememberMe, lastRefresh * MS, realm);
-    long last =
-        SessionExpirationUtils.calculateUserSessionMaxLifespanTimestamp(
-            offline, rememberMe, started * MS, realm);
-    return (last < 0 ? idle : Math.min(idle, last)) / MS;
+    return Timeouts.of(this, realm).end();
   }
 }

@@ -1,8 +1,12 @@
 package io.github.jetonstore.keycloak;
 
-import java.time.Instant;
+import io.github.jetonstore.Access;
+import io.github.jetonstore.AccessClaims;
+import io.github.jetonstore.Family;
+import io.github.jetonstore.FamilyFilter;
+import io.github.jetonstore.RevocationCause;
+import io.github.jetonstore.RevokeWhere;
 import java.util.HashMap;
-import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.function.Predicate;
@@ -19,27 +23,22 @@ import org.keycloak.models.UserSessionModel;
 import org.keycloak.models.UserSessionModel.SessionPersistenceState;
 import org.keycloak.models.UserSessionProvider;
 import org.keycloak.models.UserSessionProviderFactory;
-import org.keycloak.models.session.UserSessionPersisterProvider;
 
-/**
- * Users' logins, online and offline, each in one record with its clients.
- *
- * <p>Sessions from before the installation are in Keycloak's database. Each of them moves when it
- * is used for the first time.
- */
+/** Users' logins, online and offline, as Keycloak asks for them. */
 @SuppressWarnings("removal") // Keycloak still demands one of them
 public final class UserSessions implements UserSessionProvider {
-  private static final Kind<UserSessionData> ONLINE =
-      new Kind<>("keycloak:session", UserSessionData.class);
-  private static final Kind<UserSessionData> OFFLINE =
-      new Kind<>("keycloak:offline", UserSessionData.class);
-
   private final KeycloakSession session;
   private final JetonStore store;
+  private final Logins logins;
+  private final Migration migration = JetonStoreFactory.running().migration();
+
+  /** Logins that end with the request. In a token exchange, one has the id of a stored login. */
+  private final Map<String, UserSession> transients = new HashMap<>();
 
   private UserSessions(KeycloakSession session) {
     this.session = session;
     this.store = JetonProviderFactory.store(session);
+    this.logins = new Logins(session);
   }
 
   /** Makes the provider, and removes the sessions of removed users. */
@@ -61,20 +60,14 @@ public final class UserSessions implements UserSessionProvider {
     }
   }
 
-  private static Kind<UserSessionData> kind(boolean offline) {
-    return offline ? OFFLINE : ONLINE;
-  }
-
-  /** Sessions that Keycloak stored itself before the installation. */
-  private UserSessionPersisterProvider former() {
-    return session.getProvider(UserSessionPersisterProvider.class);
-  }
-
   private void onUserRemoved(UserModel.UserRemovedEvent event) {
-    String index = UserSessionData.ofUser(event.getRealm().getId(), event.getUser().getId());
-    store.removeAll(ONLINE, index);
-    store.removeAll(OFFLINE, index);
-    former().onUserRemoved(event.getRealm(), event.getUser());
+    removeAll(event.getRealm(), event.getUser(), "the user was removed");
+  }
+
+  private void removeAll(RealmModel realm, UserModel user, String reason) {
+    Migration.database(session).onUserRemoved(realm, user);
+    String index = UserSessionData.ofUser(realm.getId(), user.getId());
+    logins.removeAll(index, new RevokeWhere().subject(user.getId()), reason);
   }
 
   // One session
@@ -103,11 +96,17 @@ public final class UserSessions implements UserSessionProvider {
     data.brokerUser = brokerUserId;
     data.started = Entity.now();
     data.lastRefresh = data.started;
-    Document.Origin origin =
-        persistence == SessionPersistenceState.TRANSIENT
-            ? Document.Origin.TRANSIENT
-            : Document.Origin.CREATED;
-    return new UserSession(store.create(ONLINE, data.id, data, origin), realm, user, persistence);
+    if (persistence == SessionPersistenceState.TRANSIENT) {
+      transients.put(data.id, new UserSession(unstored(realm, data), realm, user, persistence));
+      return transients.get(data.id);
+    }
+    data.id = logins.freeSid(realm, data.id);
+    return new UserSession(logins.create(realm, data), realm, user, persistence);
+  }
+
+  private Login unstored(RealmModel realm, UserSessionData data) {
+    return new Login(
+        store, realm, new Document<>(null, null, Logins.ONLINE, realm, null).create(data));
   }
 
   @Override
@@ -131,63 +130,37 @@ public final class UserSessions implements UserSessionProvider {
     if (id == null) {
       return null;
     }
-    Document<UserSessionData> document = store.find(kind(offline), id);
-    return model(realm, document == null ? moved(realm, id, offline) : document);
-  }
-
-  /** Moves a session from Keycloak's database, if it is there. */
-  private Document<UserSessionData> moved(RealmModel realm, String id, boolean offline) {
-    UserSessionModel former =
-        store.importsSessions() ? former().loadUserSession(realm, id, offline) : null;
-    if (former == null || former.getUser() == null || isRevoked(former)) {
-      return null;
+    if (!offline && transients.containsKey(id) && store.known(Logins.ONLINE, realm, id) == null) {
+      return transients.get(id);
     }
-    UserSessionData data = UserSessionData.of(former, offline);
-    former
-        .getAuthenticatedClientSessions()
-        .forEach(
-            (client, its) ->
-                data.clients.put(client, UserSessionData.Client.of(its, its.getTimestamp())));
-    former().removeUserSession(id, offline);
-    return store.copy(kind(offline), id, data);
+    return model(realm, logins.find(realm, id, offline));
   }
 
-  /** Whether a revocation has ended a session that is still in Keycloak's database. */
-  private boolean isRevoked(UserSessionModel former) {
-    return store.isRevoked(former.getUser().getId(), Instant.ofEpochSecond(former.getStarted()));
-  }
-
-  /** Null: it has expired, or belongs to another realm or a removed user. */
-  private UserSession model(RealmModel realm, Document<UserSessionData> document) {
-    UserSessionData data = document == null ? null : document.value();
-    if (data == null || !data.realm.equals(realm.getId()) || data.end(realm) <= Entity.now()) {
-      return null;
-    }
-    UserModel user = session.users().getUserById(realm, data.user);
+  /** Null: there is no login, or its user was removed. */
+  private UserSession model(RealmModel realm, Login login) {
+    UserModel user =
+        login == null ? null : session.users().getUserById(realm, login.document().last().user);
     return user == null
         ? null
-        : new UserSession(document, realm, user, SessionPersistenceState.PERSISTENT);
+        : new UserSession(login, realm, user, SessionPersistenceState.PERSISTENT);
+  }
+
+  private static boolean isTransient(UserSessionModel model) {
+    return model.getPersistenceState() == SessionPersistenceState.TRANSIENT;
   }
 
   @Override
   public void removeUserSession(RealmModel realm, UserSessionModel session) {
-    remove(session, false);
+    if (isTransient(session)) {
+      transients.remove(session.getId());
+    } else {
+      logins.remove(realm, session.getId(), false);
+    }
   }
 
   @Override
   public void removeOfflineUserSession(RealmModel realm, UserSessionModel userSession) {
-    remove(userSession, true);
-  }
-
-  private void remove(UserSessionModel session, boolean offline) {
-    if (store.importsSessions()) {
-      // It may still be there: if its move was rolled back, or in a replica that was behind.
-      former().removeUserSession(session.getId(), offline);
-    }
-    Document<UserSessionData> document = store.find(kind(offline), session.getId());
-    if (document != null) {
-      document.remove();
-    }
+    logins.remove(realm, userSession.getId(), true);
   }
 
   @Override
@@ -196,7 +169,7 @@ public final class UserSessions implements UserSessionProvider {
     data.started = Entity.now();
     data.lastRefresh = data.started;
     return new UserSession(
-        store.copy(OFFLINE, data.id, data),
+        logins.create(userSession.getRealm(), data),
         userSession.getRealm(),
         userSession.getUser(),
         SessionPersistenceState.PERSISTENT);
@@ -207,25 +180,31 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public AuthenticatedClientSessionModel createClientSession(
       RealmModel realm, ClientModel client, UserSessionModel userSession) {
-    return new ClientSession(userSession, online(userSession), client).restart();
+    // Keycloak copies it to an offline session itself.
+    return attach(userSession, false, client, new UserSessionData.Client());
   }
 
-  /**
-   * Where the client's part of a session is created. Keycloak copies it to the offline session
-   * itself, with {@link #createOfflineClientSession}.
-   */
-  private Document<UserSessionData> online(UserSessionModel userSession) {
-    if (!userSession.isOffline()) {
-      return ((UserSession) userSession).document();
+  /** Keycloak may wrap our sessions, so this finds them by their ids. */
+  private ClientSession attach(
+      UserSessionModel model, boolean offline, ClientModel client, UserSessionData.Client content) {
+    UserSession place =
+        isTransient(model)
+            ? transients.get(model.getId())
+            : find(model.getRealm(), model.getId(), offline);
+    if (!isTransient(model)
+        && check(model.getUser(), client.getClientId()) instanceof Access.Denied denial) {
+      throw StoreErrors.denied(session, denial);
     }
-    Document<UserSessionData> online = store.find(ONLINE, userSession.getId());
-    return online == null
-        ? store.create(
-            ONLINE,
-            userSession.getId(),
-            UserSessionData.of(userSession, false),
-            Document.Origin.TRANSIENT)
-        : online;
+    Login login =
+        place == null
+            ? unstored(model.getRealm(), UserSessionData.of(model, offline))
+            : place.login();
+    return new ClientSession(model, login, client).begin(content);
+  }
+
+  private Access check(UserModel user, String client) {
+    AccessClaims claims = AccessClaims.of(user.getId(), client).withPosition(store.origin());
+    return store.following().access().check(claims).orElseThrow();
   }
 
   @Override
@@ -241,37 +220,32 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public AuthenticatedClientSessionModel createOfflineClientSession(
       AuthenticatedClientSessionModel clientSession, UserSessionModel offlineUserSession) {
-    Document<UserSessionData> document = ((UserSession) offlineUserSession).document();
-    int now = Entity.now();
-    UserSessionData.Client data = UserSessionData.Client.of(clientSession, now);
-    data.notes.put(AuthenticatedClientSessionModel.STARTED_AT_NOTE, String.valueOf(now));
-    data.notes.put(
-        AuthenticatedClientSessionModel.USER_SESSION_STARTED_AT_NOTE,
-        String.valueOf(offlineUserSession.getStarted()));
-    String id = clientSession.getClient().getId();
-    byte[] copy = Json.write(data);
-    document.change(
-        session -> session.clients.put(id, Json.read(copy, UserSessionData.Client.class)));
-    return new ClientSession(offlineUserSession, document, clientSession.getClient());
+    return attach(
+        offlineUserSession,
+        true,
+        clientSession.getClient(),
+        UserSessionData.Client.of(clientSession));
   }
 
   // Many sessions
 
+  private Stream<UserSessionModel> models(RealmModel realm, Stream<Login> found) {
+    return found.map(login -> (UserSessionModel) model(realm, login)).filter(Objects::nonNull);
+  }
+
   private Stream<UserSessionModel> findAll(RealmModel realm, String index, boolean offline) {
-    return store.findAll(kind(offline), index).stream()
-        .map(document -> (UserSessionModel) model(realm, document))
-        .filter(Objects::nonNull);
+    return models(realm, logins.findAll(realm, index, offline));
   }
 
   private Stream<UserSessionModel> ofUser(RealmModel realm, UserModel user, boolean offline) {
-    if (store.importsSessions()) {
-      List<String> former =
-          former()
-              .loadUserSessionsStream(realm, user, offline, 0, null)
-              .map(UserSessionModel::getId)
-              .toList();
-      former.forEach(id -> find(realm, id, offline));
+    // An administrator's "Sign out" sets this time, and then ends what this method returns. A
+    // suspension hides all of that.
+    if (Math.abs(Entity.now() - session.users().getNotBeforeOfUser(realm, user)) <= 1
+        && check(user, "") instanceof Access.Denied no
+        && no.cause() == RevocationCause.SUSPENSION) {
+      removeAll(realm, user, "logout");
     }
+    migration.move(session, rows -> rows.loadUserSessionsStream(realm, user, offline, 0, null));
     return findAll(realm, UserSessionData.ofUser(realm.getId(), user.getId()), offline);
   }
 
@@ -300,13 +274,11 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public UserSessionModel getUserSessionByBrokerSessionId(
       RealmModel realm, String brokerSessionId) {
-    UserSessionModel former =
-        store.importsSessions()
-            ? former().loadUserSessionsStreamByBrokerSessionId(realm, brokerSessionId, false)
-            : null;
-    if (former != null) {
-      return find(realm, former.getId(), false);
-    }
+    migration.move(
+        session,
+        rows ->
+            Stream.ofNullable(
+                rows.loadUserSessionsStreamByBrokerSessionId(realm, brokerSessionId, false)));
     return findAll(realm, UserSessionData.ofBrokerSession(realm.getId(), brokerSessionId), false)
         .findFirst()
         .orElse(null);
@@ -323,13 +295,8 @@ public final class UserSessions implements UserSessionProvider {
   }
 
   private Stream<UserSessionModel> all(RealmModel realm, boolean offline) {
-    Stream<UserSessionModel> here =
-        store.stream(kind(offline), Entity.ofRealm(realm.getId()))
-            .map(document -> (UserSessionModel) model(realm, document))
-            .filter(Objects::nonNull);
-    return store.importsSessions()
-        ? Stream.concat(here, former().readOnlyUserSessionStream(realm, offline))
-        : here;
+    String index = Entity.ofRealm(realm.getId());
+    return models(realm, logins.readOnly(realm, store.stream(Logins.kind(offline), realm, index)));
   }
 
   @Override
@@ -346,28 +313,43 @@ public final class UserSessions implements UserSessionProvider {
 
   private Stream<UserSessionModel> ofClient(
       RealmModel realm, ClientModel client, boolean offline, int skip, int maxResults) {
-    return all(realm, offline)
+    Stream<Document<UserSessionData>> documents =
+        families(realm, client, offline)
+            .map(family -> family.attributes().get(LoginMirrors.SID))
+            .distinct()
+            .flatMap(id -> store.peek(Logins.kind(offline), realm, id).stream());
+    return models(realm, logins.readOnly(realm, documents))
         .filter(found -> found.getAuthenticatedClientSessionByClient(client.getId()) != null)
         .skip(Math.max(0, skip))
         .limit(maxResults < 0 ? Long.MAX_VALUE : maxResults);
   }
 
+  private Stream<Family> families(RealmModel realm, ClientModel client, boolean offline) {
+    Map<String, String> attributes =
+        Map.of(LoginMirrors.REALM, realm.getId(), LoginMirrors.OFFLINE, "" + offline);
+    return store
+        .following()
+        .families()
+        .list(new FamilyFilter().client(client.getClientId()).attributes(attributes));
+  }
+
   @Override
   public long getActiveUserSessions(RealmModel realm, ClientModel client) {
-    return ofClient(realm, client, false, -1, -1).count();
+    return families(realm, client, false).count();
   }
 
   @Override
   public long getOfflineSessionsCount(RealmModel realm, ClientModel client) {
-    return ofClient(realm, client, true, -1, -1).count();
+    return families(realm, client, true).count();
   }
 
   @Override
   public Map<String, Long> getActiveClientSessionStats(RealmModel realm, boolean offline) {
     Map<String, Long> sessions = new HashMap<>();
-    all(realm, offline)
-        .flatMap(found -> found.getAuthenticatedClientSessions().keySet().stream())
-        .forEach(client -> sessions.merge(client, 1L, Long::sum));
+    realm
+        .getClientsStream()
+        .forEach(client -> sessions.put(client.getId(), families(realm, client, offline).count()));
+    sessions.values().removeIf(count -> count == 0);
     return sessions;
   }
 
@@ -378,21 +360,28 @@ public final class UserSessions implements UserSessionProvider {
 
   @Override
   public void removeUserSessions(RealmModel realm) {
-    store.removeAll(ONLINE, Entity.ofRealm(realm.getId()));
-    former().removeUserSessions(realm, false);
+    Migration.database(session).removeUserSessions(realm);
+    logins.removeAll(
+        Entity.ofRealm(realm.getId()), inRealm(realm), "the realm's sessions were ended");
   }
 
   @Override
   public void onRealmRemoved(RealmModel realm) {
-    store.removeAll(ONLINE, Entity.ofRealm(realm.getId()));
-    store.removeAll(OFFLINE, Entity.ofRealm(realm.getId()));
-    former().onRealmRemoved(realm);
+    removeUserSessions(realm);
   }
 
-  /** Here, a client's part of a session isn't shown any more once the client is gone. */
   @Override
   public void onClientRemoved(RealmModel realm, ClientModel client) {
-    former().onClientRemoved(realm, client);
+    Migration.database(session).onClientRemoved(realm, client);
+    // Each such revocation starts a sweep in the cluster.
+    if (Stream.of(false, true)
+        .anyMatch(offline -> families(realm, client, offline).findAny().isPresent())) {
+      logins.revoke(inRealm(realm).client(client.getClientId()), "the client was removed");
+    }
+  }
+
+  private static RevokeWhere inRealm(RealmModel realm) {
+    return new RevokeWhere().attributes(Map.of(LoginMirrors.REALM, realm.getId()));
   }
 
   @Override

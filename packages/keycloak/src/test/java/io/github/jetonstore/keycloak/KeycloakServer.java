@@ -6,7 +6,6 @@ import java.net.ServerSocket;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
-import java.net.http.HttpRequest.BodyPublishers;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.file.Files;
@@ -68,8 +67,6 @@ final class KeycloakServer implements AutoCloseable {
                 "--http-management-port=" + managementPort,
                 "--spi-jeton--store--endpoints=" + endpoints,
                 "--spi-jeton--store--tenant=acme",
-                // A busy machine may need longer than usual to elect a leader.
-                "--spi-jeton--store--timeout-ms=60000",
                 "--spi-jeton--store--secret=a-secret-for-tests-and-for-nothing-else")
             .redirectErrorStream(true)
             .redirectOutput(log.toFile());
@@ -88,22 +85,9 @@ final class KeycloakServer implements AutoCloseable {
     }
   }
 
-  void restart() throws IOException {
-    close();
-    start();
-  }
-
   /** Runs one of {@link ProviderCases}. Returns "passed", or what went wrong. */
   String run(String name) throws IOException, InterruptedException {
     return send(request("/cases/" + name)).body();
-  }
-
-  /** What the application "web" posts. */
-  HttpResponse<String> post(String endpoint, String form) throws IOException, InterruptedException {
-    return send(
-        request("/protocol/openid-connect/" + endpoint)
-            .header("Content-Type", "application/x-www-form-urlencoded")
-            .POST(BodyPublishers.ofString("client_id=web&client_secret=secret&" + form)));
   }
 
   private HttpRequest.Builder request(String path) {

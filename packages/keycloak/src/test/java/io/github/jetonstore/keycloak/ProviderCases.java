@@ -5,16 +5,20 @@ import static io.github.jetonstore.keycloak.ServerCases.request;
 import static io.github.jetonstore.keycloak.ServerCases.shop;
 import static io.github.jetonstore.keycloak.ServerCases.together;
 
+import io.github.jetonstore.Family;
+import io.github.jetonstore.FamilyFilter;
 import io.github.jetonstore.Refusal;
 import io.github.jetonstore.RefusedException;
 import io.github.jetonstore.RevokeWhere;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Set;
 import java.util.UUID;
 import java.util.function.BiConsumer;
+import java.util.function.Function;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.keycloak.common.util.Time;
 import org.keycloak.models.AuthenticatedClientSessionModel;
 import org.keycloak.models.ClientModel;
@@ -467,54 +471,114 @@ final class ProviderCases {
         });
   }
 
-  void sessionsInKeycloaksDatabaseContinue(KeycloakSessionFactory factory) {
+  /** The active families of a user. */
+  private static List<Family> families(KeycloakSessionFactory factory, String name) {
+    return request(
+        factory,
+        session ->
+            JetonProviderFactory.store(session)
+                .records()
+                .tenant()
+                .families()
+                .list(new FamilyFilter().subject(user(session, name).getId()))
+                .toList());
+  }
+
+  @SuppressWarnings("removal") // Keycloak still sets the timestamp
+  void mirrorsFollowALoginForAYearAndAHalf(KeycloakSessionFactory factory) {
     String name = "user-" + UUID.randomUUID();
     String id =
         request(
             factory,
             session -> {
-              UserSessionModel login = find(session, login(session, name, "web"));
-              login.setNote("a", "b");
-              List<AuthenticatedClientSessionModel> clients =
-                  List.copyOf(login.getAuthenticatedClientSessions().values());
-              // The extension would also remove what Keycloak's database has.
-              session.sessions().removeUserSession(shop(session), login);
-              UserSessionPersisterProvider former =
-                  session.getProvider(UserSessionPersisterProvider.class);
-              former.createUserSession(login, false);
-              clients.forEach(its -> former.createClientSession(its, false));
-              return login.getId();
+              UserSessionModel online = find(session, login(session, name, "web"));
+              UserSessionModel offline = session.sessions().createOfflineUserSession(online);
+              online
+                  .getAuthenticatedClientSessions()
+                  .values()
+                  .forEach(its -> session.sessions().createOfflineClientSession(its, offline));
+              session.sessions().removeUserSession(shop(session), online);
+              return online.getId();
             });
-    for (int time = 0; time < 2; time++) {
-      request(
-          factory,
-          session -> {
-            List<UserSessionModel> found =
-                session
-                    .sessions()
-                    .getUserSessionsStream(shop(session), user(session, name))
-                    .toList();
-            equal(List.of(id), found.stream().map(UserSessionModel::getId).toList());
-            equal("b", found.get(0).getNote("a"));
-            equal(1, found.get(0).getAuthenticatedClientSessions().size());
-            return null;
-          });
-    }
-    boolean isMoved =
+    Function<KeycloakSession, UserSessionModel> offline =
+        session -> session.sessions().getOfflineUserSession(shop(session), id);
+    Set<String> seen = new HashSet<>();
+    try {
+      for (int day = 28; day < 550; day += 28) {
+        Time.setOffset(day * 86_400);
         request(
             factory,
-            session ->
-                session
-                        .getProvider(UserSessionPersisterProvider.class)
-                        .loadUserSession(shop(session), id, false)
-                    == null);
-    equal(true, isMoved);
+            offline.andThen(
+                login -> {
+                  login.setLastSessionRefresh(Entity.now());
+                  login
+                      .getAuthenticatedClientSessions()
+                      .values()
+                      .forEach(its -> its.setTimestamp(Entity.now()));
+                  return null;
+                }));
+        equal(1, families(factory, name).size());
+        seen.add(families(factory, name).get(0).id());
+      }
+      equal(2, seen.size());
+      Family last = families(factory, name).get(0);
+      equal(true, last.generation() > 0);
+      request(
+          factory,
+          session ->
+              JetonProviderFactory.store(session).records().tenant().families().revoke(last.id()));
+      equal(null, request(factory, offline));
+    } finally {
+      Time.setOffset(0);
+    }
+  }
+
+  void aLoginHasMoreClientsThanATransactionHasSteps(KeycloakSessionFactory factory) {
+    String name = "user-" + UUID.randomUUID();
+    String[] clients = IntStream.range(0, 40).mapToObj(at -> name + at).toArray(String[]::new);
+    request(factory, session -> Stream.of(clients).map(shop(session)::addClient).toList());
+    String id = request(factory, session -> login(session, name, clients));
+    equal(
+        40, request(factory, session -> find(session, id).getAuthenticatedClientSessions().size()));
+    equal(40, families(factory, name).size());
+    logOut(factory, id);
+    equal(List.of(), families(factory, name));
+  }
+
+  void anEndedSidIsNotUsedAgain(KeycloakSessionFactory factory) throws Exception {
+    String ended = request(factory, session -> login(session, "alice", "web"));
+    logOut(factory, ended);
+    List<String> ids =
+        together(
+            () ->
+                request(
+                    factory,
+                    session ->
+                        session
+                            .sessions()
+                            .createUserSession(
+                                ended,
+                                shop(session),
+                                user(session, "alice"),
+                                "alice",
+                                "not an address",
+                                "form",
+                                false,
+                                null,
+                                null,
+                                SessionPersistenceState.PERSISTENT)
+                            .getId()));
+    equal(1, Set.copyOf(ids).size());
+    equal(null, request(factory, session -> find(session, ended)));
+    equal(ids.get(0), request(factory, session -> find(session, ids.get(0)).getId()));
+  }
+
+  private static void logOut(KeycloakSessionFactory factory, String id) {
     request(
         factory,
         session -> {
           session.sessions().removeUserSession(shop(session), find(session, id));
           return null;
         });
-    equal(true, request(factory, session -> Objects.isNull(find(session, id))));
   }
 }

@@ -1,0 +1,104 @@
+package io.github.jetonstore.keycloak;
+
+import io.github.jetonstore.Family;
+import jakarta.ws.rs.core.Response;
+import java.nio.charset.StandardCharsets;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Semaphore;
+import org.jboss.logging.Logger;
+import org.keycloak.models.AuthenticatedClientSessionModel;
+import org.keycloak.models.ClientModel;
+import org.keycloak.models.KeycloakSession;
+import org.keycloak.models.KeycloakSessionFactory;
+import org.keycloak.models.RealmModel;
+import org.keycloak.models.UserModel;
+import org.keycloak.models.UserSessionModel;
+import org.keycloak.protocol.oidc.OIDCAdvancedConfigWrapper;
+import org.keycloak.protocol.oidc.OIDCLoginProtocol;
+import org.keycloak.services.managers.ResourceAdminManager;
+import org.keycloak.services.util.ResolveRelative;
+import org.keycloak.utils.StringUtil;
+
+/**
+ * Sends back-channel logouts for the logins that were revoked in Jeton instead of in Keycloak.
+ * Every server watches, and the first one to claim a family sends. Like Keycloak, it tries once.
+ */
+final class BackchannelLogouts {
+  private static final Logger LOG = Logger.getLogger(BackchannelLogouts.class);
+  private static final String CLAIMS = "keycloak:notified";
+
+  /** Jeton lists a family for so long after its end. */
+  private static final long CLAIM_S = 24 * 60 * 60;
+
+  private final KeycloakSessionFactory keycloak;
+  private final SealedRecords records;
+  private final Executor background;
+  private final Semaphore senders = new Semaphore(8);
+
+  BackchannelLogouts(KeycloakSessionFactory keycloak, SealedRecords records, Executor background) {
+    this.keycloak = keycloak;
+    this.records = records;
+    this.background = background;
+  }
+
+  /** What a family must keep for its logout token, since the login's record is gone by then. */
+  static byte[] payload(UserSessionData.Client part) {
+    return part.notes.getOrDefault(OIDCLoginProtocol.ISSUER, "").getBytes(StandardCharsets.UTF_8);
+  }
+
+  void sendSoon(Family family) {
+    senders.acquireUninterruptibly();
+    background.execute(
+        () -> {
+          try {
+            String realmId = family.attributes().get(LoginMirrors.REALM);
+            Jobs.inRealm(keycloak, realmId, (job, realm) -> send(job, realm, family));
+          } catch (RuntimeException e) {
+            LOG.warnf("The back-channel logout of the family %s has failed: %s", family.id(), e);
+          } finally {
+            senders.release();
+          }
+        });
+  }
+
+  /** Returns null if there is nothing to send. */
+  private Response send(KeycloakSession job, RealmModel realm, Family family) {
+    ClientModel client = realm.getClientByClientId(family.client());
+    String url =
+        client == null || !client.isEnabled()
+            ? null
+            : OIDCAdvancedConfigWrapper.fromClientModel(client).getBackchannelLogoutUrl();
+    UserModel user =
+        StringUtil.isBlank(url) ? null : job.users().getUserById(realm, family.subject());
+    if (user == null
+        || !SingleUseObjects.create(records, records.key(CLAIMS, family.id()), CLAIM_S)) {
+      return null;
+    }
+    byte[] payload = records.tenant().families().get(family.id()).orElseThrow().payload();
+    String issuer = new String(payload, StandardCharsets.UTF_8);
+    String sid = family.attributes().get(LoginMirrors.SID);
+    UserSessionModel login =
+        job.sessions()
+            .createUserSession(
+                sid,
+                realm,
+                user,
+                null,
+                null,
+                null,
+                false,
+                null,
+                null,
+                UserSessionModel.SessionPersistenceState.TRANSIENT);
+    AuthenticatedClientSessionModel part = job.sessions().createClientSession(realm, client, login);
+    part.setNote(OIDCLoginProtocol.ISSUER, issuer);
+    String base = issuer.replaceFirst("realms/[^/]*$", "");
+    // Keycloak's public method resolves the address against a request, and here is none.
+    String address = ResolveRelative.resolveRelativeUri(base, base, client.getRootUrl(), url);
+    return new ResourceAdminManager(job) {
+      Response send() {
+        return sendBackChannelLogoutRequestToClientUri(client, part, address);
+      }
+    }.send();
+  }
+}

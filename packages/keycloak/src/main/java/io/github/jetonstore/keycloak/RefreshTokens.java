@@ -1,0 +1,158 @@
+package io.github.jetonstore.keycloak;
+
+import jakarta.ws.rs.core.HttpHeaders;
+import jakarta.ws.rs.core.UriInfo;
+import java.util.UUID;
+import org.keycloak.OAuthErrorException;
+import org.keycloak.common.ClientConnection;
+import org.keycloak.common.util.Time;
+import org.keycloak.events.Details;
+import org.keycloak.events.Errors;
+import org.keycloak.events.EventBuilder;
+import org.keycloak.models.ClientModel;
+import org.keycloak.models.Constants;
+import org.keycloak.models.KeycloakSession;
+import org.keycloak.models.RealmModel;
+import org.keycloak.models.utils.KeycloakModelUtils;
+import org.keycloak.protocol.oidc.RefreshTokenIntrospectionProvider;
+import org.keycloak.protocol.oidc.RefreshTokenIntrospectionProviderFactory;
+import org.keycloak.protocol.oidc.TokenIntrospectionProvider;
+import org.keycloak.protocol.oidc.TokenManager;
+import org.keycloak.protocol.oidc.refresh.DefaultRefreshTokenProvider;
+import org.keycloak.protocol.oidc.refresh.InitialRefreshTokenContext;
+import org.keycloak.protocol.oidc.refresh.RefreshTokenContext;
+import org.keycloak.protocol.oidc.refresh.RefreshTokenProvider;
+import org.keycloak.protocol.oidc.refresh.RefreshTokenProviderFactory;
+import org.keycloak.representations.AccessToken;
+import org.keycloak.representations.RefreshToken;
+
+/** Refreshes as Keycloak does, but a {@link RefreshChain} decides which tokens are spent. */
+public final class RefreshTokens extends DefaultRefreshTokenProvider {
+  /**
+   * What Keycloak takes for the name of every chain. Its lock and its notes under that name are not
+   * stored. The name is random, so that no client can choose it for something else.
+   */
+  static final String UNTRACKED = UUID.randomUUID().toString();
+
+  private static final TokenManager UNTRACKING =
+      new TokenManager() {
+        @Override
+        public String getReuseIdKey(AccessToken token) {
+          return UNTRACKED;
+        }
+      };
+
+  private final long begunAtMs = Time.currentTimeMillis();
+  private PresentedToken presented;
+
+  private RefreshTokens(KeycloakSession session) {
+    super(session);
+  }
+
+  /** Makes the provider. */
+  public static final class Factory extends JetonProviderFactory<RefreshTokenProvider>
+      implements RefreshTokenProviderFactory {
+    @Override
+    public RefreshTokenProvider create(KeycloakSession session) {
+      return new RefreshTokens(session);
+    }
+
+    /** It comes before the default provider, but after that for verifiable credentials. */
+    @Override
+    public int order() {
+      return 1;
+    }
+  }
+
+  /** Makes introspection call a spent token inactive, also during its grace. */
+  public static final class Introspection extends RefreshTokenIntrospectionProviderFactory {
+    @Override
+    public TokenIntrospectionProvider create(KeycloakSession request) {
+      return new RefreshTokenIntrospectionProvider(request) {
+        @Override
+        protected boolean verifyTokenReuse() {
+          if (!realm.isRevokeRefreshToken()) {
+            return true;
+          }
+          if (userSession.getAuthenticatedClientSessionByClient(client.getId())
+                  instanceof ClientSession owner
+              && new PresentedToken(session, token, owner, Time.currentTimeMillis()).isUnspent()) {
+            return true;
+          }
+          eventBuilder.detail(Details.REASON, "Stale token").error(Errors.INVALID_TOKEN);
+          return false;
+        }
+      };
+    }
+
+    @Override
+    public int order() {
+      return 1;
+    }
+  }
+
+  /** Every token names its chain, so that an administrator can turn rotation on at any time. */
+  @Override
+  public RefreshToken generateRefreshToken(InitialRefreshTokenContext context) {
+    RefreshToken token = super.generateRefreshToken(context);
+    token.setOtherClaims(Constants.REUSE_ID, KeycloakModelUtils.generateId());
+    token.setOtherClaims(PresentedToken.GENERATION, 0);
+    return token;
+  }
+
+  @Override
+  public TokenManager.AccessTokenResponseBuilder refreshAccessToken(RefreshTokenContext context)
+      throws OAuthErrorException {
+    RefreshToken old = context.oldRefreshToken();
+    TokenManager.AccessTokenResponseBuilder response =
+        super.refreshAccessToken(
+            new RefreshTokenContext(
+                old,
+                context.grantContext(),
+                context.grant(),
+                UNTRACKING,
+                context.scopeParameter(),
+                context.resourceParameter()));
+    RefreshToken next = response.getRefreshToken();
+    if (next != null) {
+      next.setOtherClaims(Constants.REUSE_ID, context.tokenManager().getReuseIdKey(old));
+      next.setOtherClaims(PresentedToken.GENERATION, PresentedToken.generation(old) + 1);
+    }
+    if (presented != null) {
+      presented.spend();
+    }
+    return response;
+  }
+
+  @Override
+  protected TokenManager.TokenValidation validateToken(
+      KeycloakSession session,
+      UriInfo uri,
+      ClientConnection connection,
+      RealmModel realm,
+      RefreshToken token,
+      HttpHeaders headers,
+      String scope,
+      ClientModel client,
+      TokenManager manager,
+      EventBuilder event)
+      throws OAuthErrorException {
+    TokenManager.TokenValidation valid =
+        super.validateToken(
+            session, uri, connection, realm, token, headers, scope, client, manager, event);
+    if (realm.isRevokeRefreshToken()) {
+      ClientSession owner = (ClientSession) valid.clientSessionCtx.getClientSession();
+      presented = new PresentedToken(session, token, owner, begunAtMs);
+      RefreshChain.Standing standing = presented.standing();
+      if (standing == RefreshChain.Standing.STOLEN) {
+        owner.end("a spent refresh token was presented again");
+        throw new OAuthErrorException(
+            OAuthErrorException.INVALID_GRANT, "Maximum allowed refresh token reuse exceeded");
+      }
+      if (standing == RefreshChain.Standing.SUPERSEDED) {
+        throw new OAuthErrorException(OAuthErrorException.INVALID_GRANT, "Stale token");
+      }
+    }
+    return valid;
+  }
+}

@@ -1,0 +1,134 @@
+package io.github.jetonstore.keycloak;
+
+import io.github.jetonstore.JetonClient;
+import io.github.jetonstore.JetonException;
+import io.github.jetonstore.NewFamily;
+import io.github.jetonstore.Pepper;
+import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.Refusal;
+import io.github.jetonstore.RefusedException;
+import io.github.jetonstore.Revocations;
+import io.github.jetonstore.Tenant;
+import java.time.Duration;
+import java.util.List;
+import java.util.Objects;
+import java.util.UUID;
+import java.util.stream.Stream;
+import org.jboss.logging.Logger;
+import org.keycloak.models.KeycloakSessionFactory;
+
+/** Checks that this server can use the cluster: at its start, and then all the time. */
+final class StoreCheck {
+  private static final Logger LOG = Logger.getLogger(StoreCheck.class);
+
+  /** The level of release 0.2.0, from which no late write undoes a revocation. */
+  private static final int LEVEL_MIN = 12;
+
+  private final JetonClient client;
+  private final Tenant tenant;
+  private final Settings settings;
+  private final Keyring keyring;
+  private volatile String problem = "the cluster has not answered yet";
+  private volatile long loginLifetimeMaxS;
+
+  StoreCheck(JetonClient client, Tenant tenant, Settings settings, Keyring keyring) {
+    this.client = client;
+    this.tenant = tenant;
+    this.settings = settings;
+    this.keyring = keyring;
+  }
+
+  /** Why the server can't serve logins. Null: it can. */
+  String problem() {
+    return problem;
+  }
+
+  /** A lifetime that the tenant allows for sessions and families. */
+  long loginLifetimeMaxS() {
+    return loginLifetimeMaxS;
+  }
+
+  /** Returns false if there is a problem that waiting doesn't solve. */
+  boolean run(KeycloakSessionFactory keycloak) {
+    try {
+      if (loginLifetimeMaxS == 0) {
+        checkLevel();
+        loginLifetimeMaxS = findLifetimeMaxS();
+      }
+      keyring.load(() -> oldestSecret(keycloak));
+      report(null);
+      return true;
+    } catch (JetonException e) {
+      String create = "the tenant doesn't exist: run \"jeton tenant create " + tenant.name() + "\"";
+      report(e.reason().equals("TENANT_UNKNOWN") ? create : e.getMessage());
+      return e.retriable();
+    } catch (RuntimeException e) {
+      report(Objects.toString(e.getMessage(), e.toString()));
+      return e instanceof RefusedException no && no.refusal().code() == Refusal.Code.SUSPENDED;
+    }
+  }
+
+  private void report(String found) {
+    if (found == null && problem != null) {
+      LOG.infof("Sessions are stored in Jeton, in the tenant %s", tenant.name());
+    } else if (found != null && !found.equals(problem)) {
+      LOG.warnf("This server is not ready, because it can't use Jeton: %s", found);
+    }
+    problem = found;
+  }
+
+  private void checkLevel() {
+    // A node that answers this read knows its cluster's level.
+    tenant.position();
+    long level = client.level();
+    if (level < LEVEL_MIN) {
+      throw new IllegalStateException(
+          "the cluster has level " + level + ": upgrade all nodes to release 0.2.0 or later");
+    }
+  }
+
+  /** The role auth-server can't read the tenant's settings, so this tries shorter and shorter. */
+  private long findLifetimeMaxS() {
+    for (long seconds = SealedRecords.LIFETIME_MAX.toSeconds(); ; seconds = seconds * 3 / 4) {
+      // Its session doesn't exist, so the family is never created.
+      NewFamily probe = new NewFamily("keycloak", "keycloak").session(UUID.randomUUID().toString());
+      try {
+        tenant.tokens().issue(probe.lifetime(Duration.ofSeconds(seconds)));
+        return seconds;
+      } catch (JetonException e) {
+        if (!e.reason().equals("INVALID_REQUEST") || seconds < Entity.SLACK_S) {
+          throw e;
+        }
+      }
+    }
+  }
+
+  /** Release 0.2.0 stored no keyring. Its secret is the one under which its records are found. */
+  private String oldestSecret(KeycloakSessionFactory keycloak) {
+    List<String> realms = Jobs.realms(keycloak);
+    for (String secret : settings.secrets()) {
+      if (realms.stream().anyMatch(realm -> hasRecords(Pepper.of(secret), realm))) {
+        return secret;
+      }
+    }
+    // One record may be the keyring of a server that starts at the same time.
+    if (!settings.sharesTenant()
+        && tenant.revocations().count(Revocations.wholeTenant()).orElseThrow().records() > 0
+        && !keyring.isStored()) {
+      throw new IllegalStateException(
+          "the tenant has records, but this secret finds no session among them, so they may be"
+              + " sealed with another secret: correct the secret, or, if it is right, start once"
+              + " with "
+              + Settings.PREFIX
+              + "shared-tenant=true");
+    }
+    return settings.secrets().get(0);
+  }
+
+  private boolean hasRecords(Pepper secret, String realm) {
+    return Stream.of(
+            Logins.ONLINE, Logins.OFFLINE, AuthenticationSessions.ROOTS, LoginFailures.KIND)
+        .map(kind -> new RecordKey(kind.name(), secret.digest(Entity.ofRealm(realm))))
+        .anyMatch(index -> tenant.records().find(index).findAny().isPresent());
+  }
+}

@@ -1,0 +1,78 @@
+package io.github.jetonstore.keycloak;
+
+import io.github.jetonstore.Access;
+import io.github.jetonstore.JetonException;
+import io.github.jetonstore.Refusal;
+import io.github.jetonstore.RefusedException;
+import io.github.jetonstore.RevocationCause;
+import jakarta.ws.rs.WebApplicationException;
+import jakarta.ws.rs.core.Context;
+import jakarta.ws.rs.core.MediaType;
+import jakarta.ws.rs.core.Response;
+import jakarta.ws.rs.ext.ExceptionMapper;
+import org.jboss.logging.Logger;
+import org.keycloak.OAuthErrorException;
+import org.keycloak.models.KeycloakSession;
+import org.keycloak.representations.idm.OAuth2ErrorRepresentation;
+import org.keycloak.services.ErrorPageException;
+import org.keycloak.services.ErrorResponseException;
+import org.keycloak.services.error.KeycloakErrorHandler;
+import org.keycloak.services.messages.Messages;
+
+/** The HTTP responses to what the cluster refuses or doesn't answer. */
+public final class StoreErrors {
+  static final String UNAVAILABLE = OAuthErrorException.TEMPORARILY_UNAVAILABLE;
+
+  private StoreErrors() {}
+
+  /** Refuses a login whose user or OAuth client was revoked or is suspended. */
+  static WebApplicationException denied(KeycloakSession session, Access.Denied denial) {
+    boolean isSuspended = denial.cause() == RevocationCause.SUSPENSION;
+    Response.Status status = Response.Status.BAD_REQUEST;
+    if (session.getContext().getUri().getPath().endsWith("/token")) {
+      String description = isSuspended ? "Account disabled" : "Session not active";
+      return new ErrorResponseException(OAuthErrorException.INVALID_GRANT, description, status);
+    }
+    return new ErrorPageException(
+        session, status, isSuspended ? Messages.ACCOUNT_DISABLED : Messages.SESSION_NOT_ACTIVE);
+  }
+
+  /** A failure that passes is a 503, so that clients keep their tokens and try again. */
+  @jakarta.ws.rs.ext.Provider
+  public static class OfFailures implements ExceptionMapper<JetonException> {
+    @Context KeycloakSession session;
+
+    @Override
+    public Response toResponse(JetonException failure) {
+      return respond(session, failure, failure.retriable(), 503, UNAVAILABLE);
+    }
+  }
+
+  /** A login that has ended while its request was running is a 400. */
+  @jakarta.ws.rs.ext.Provider
+  public static class OfRefusals implements ExceptionMapper<RefusedException> {
+    @Context KeycloakSession session;
+
+    @Override
+    public Response toResponse(RefusedException refused) {
+      Refusal refusal = refused.refusal();
+      boolean hasEnded = refusal instanceof Refusal.Revoked || refusal instanceof Refusal.Expired;
+      return respond(session, refused, hasEnded, 400, OAuthErrorException.INVALID_GRANT);
+    }
+  }
+
+  private static Response respond(
+      KeycloakSession session, Exception cause, boolean isExpected, int status, String error) {
+    if (!isExpected) {
+      return KeycloakErrorHandler.getResponse(session, cause);
+    }
+    // Keycloak's pages need a transaction, and that of the request may have ended.
+    session.getTransactionManager().setRollbackOnly();
+    Logger.getLogger(StoreErrors.class).warnf("A request gets %d: %s", status, cause.getMessage());
+    String description = status == 400 ? "Session not active" : "Please try again";
+    return Response.status(status)
+        .type(MediaType.APPLICATION_JSON_TYPE)
+        .entity(new OAuth2ErrorRepresentation(error, description))
+        .build();
+  }
+}
