@@ -11,6 +11,11 @@
   <artifactId>jeton-spring-boot-starter</artifactId>
   <name>Jeton for Spring Boot</name>
 
+  <properties>
+    <!-- `check` without `quick` runs these tests, too. -->
+    <excludedGroups>cluster,slow</excludedGroups>
+  </properties>
+
   <dependencyManagement>
     <dependencies>
       <dependency>

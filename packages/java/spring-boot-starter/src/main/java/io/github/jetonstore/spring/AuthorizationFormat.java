@@ -1,14 +1,17 @@
 package io.github.jetonstore.spring;
 
+import java.security.Principal;
 import java.time.Instant;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.function.Function;
-import org.springframework.security.jackson.SecurityJacksonModules;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
 import org.springframework.security.oauth2.core.OAuth2AccessToken;
 import org.springframework.security.oauth2.core.OAuth2DeviceCode;
@@ -21,13 +24,12 @@ import org.springframework.security.oauth2.core.oidc.endpoint.OidcParameterNames
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationCode;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
+import org.springframework.util.Assert;
+import tools.jackson.core.JacksonException;
 import tools.jackson.core.type.TypeReference;
 import tools.jackson.databind.json.JsonMapper;
 
-/**
- * An authorization as JSON, with Spring Security's own modules for Jackson. So it can hold what
- * Spring's JDBC service can hold.
- */
+/** An authorization as JSON. It never writes what it can't read back. */
 final class AuthorizationFormat {
   private static final TypeReference<Map<String, Object>> MAP = new TypeReference<>() {};
 
@@ -41,13 +43,39 @@ final class AuthorizationFormat {
           OAuth2ParameterNames.DEVICE_CODE, OAuth2DeviceCode.class,
           OAuth2ParameterNames.USER_CODE, OAuth2UserCode.class);
 
+  private static final String REMEDY =
+      ". Give your class @JsonTypeInfo(use = Id.CLASS), and a constructor or setters for Jackson."
+          + " Or define a JetonJsonMapper bean that can read it, the same in all instances";
+
   private final JsonMapper mapper;
 
-  AuthorizationFormat(ClassLoader loader) {
-    mapper = JsonMapper.builder().addModules(SecurityJacksonModules.getModules(loader)).build();
+  AuthorizationFormat(JsonMapper mapper) {
+    this.mapper = mapper;
   }
 
-  byte[] write(OAuth2Authorization authorization) {
+  byte[] write(OAuth2Authorization authorization, RegisteredClient client) {
+    try {
+      byte[] text = mapper.writeValueAsBytes(written(authorization));
+      OAuth2Authorization copy = parse(text, id -> client);
+      // Jackson silently skips a property that it can't set.
+      Assert.state(
+          Objects.equals(userName(authorization), userName(copy)), "the principal loses its name");
+      return text;
+    } catch (RuntimeException e) {
+      throw new UnreadableAuthorizationException(
+          "the authorization was not saved, because it can't be read back: "
+              + e.getMessage()
+              + REMEDY,
+          e);
+    }
+  }
+
+  private static String userName(OAuth2Authorization authorization) {
+    Object user = authorization.getAttribute(Principal.class.getName());
+    return user instanceof Principal principal ? principal.getName() : null;
+  }
+
+  private static Map<String, Object> written(OAuth2Authorization authorization) {
     Map<String, Object> tokens = new LinkedHashMap<>();
     for (Class<? extends OAuth2Token> type : TOKENS.values()) {
       if (authorization.getToken(type) != null) {
@@ -62,7 +90,7 @@ final class AuthorizationFormat {
     json.put("scopes", new ArrayList<>(authorization.getAuthorizedScopes()));
     json.put("attributes", authorization.getAttributes());
     json.put("tokens", tokens);
-    return mapper.writeValueAsBytes(json);
+    return json;
   }
 
   private static Map<String, Object> written(
@@ -71,7 +99,7 @@ final class AuthorizationFormat {
     json.put("value", token.getToken().getTokenValue());
     json.put("issuedAt", token.getToken().getIssuedAt());
     json.put("expiresAt", token.getToken().getExpiresAt());
-    json.put("metadata", token.getMetadata());
+    json.put("metadata", plain(token.getMetadata()));
     if (token.getToken() instanceof OAuth2AccessToken access) {
       json.put("type", access.getTokenType().getValue());
       json.put("scopes", new ArrayList<>(access.getScopes()));
@@ -79,8 +107,32 @@ final class AuthorizationFormat {
     return json;
   }
 
+  /** Copies the collections in claims: Jackson can't create a view, such as a map's key set. */
+  private static Object plain(Object value) {
+    if (value instanceof Map<?, ?> map) {
+      Map<Object, Object> copy = new LinkedHashMap<>();
+      map.forEach((key, item) -> copy.put(key, plain(item)));
+      return copy;
+    }
+    if (value instanceof Collection<?> items) {
+      Collection<Object> copy = value instanceof Set ? new LinkedHashSet<>() : new ArrayList<>();
+      items.forEach(item -> copy.add(plain(item)));
+      return copy;
+    }
+    return value;
+  }
+
   /** {@code clients} finds a registered client by its id. */
   OAuth2Authorization read(byte[] text, Function<String, RegisteredClient> clients) {
+    try {
+      return parse(text, clients);
+    } catch (JacksonException | ClassCastException e) {
+      throw new UnreadableAuthorizationException(
+          "a stored authorization can't be read: " + e.getMessage() + REMEDY, e);
+    }
+  }
+
+  private OAuth2Authorization parse(byte[] text, Function<String, RegisteredClient> clients) {
     Map<String, Object> json = mapper.readValue(text, MAP);
     OAuth2Authorization.Builder authorization =
         OAuth2Authorization.withRegisteredClient(clients.apply((String) json.get("client")))

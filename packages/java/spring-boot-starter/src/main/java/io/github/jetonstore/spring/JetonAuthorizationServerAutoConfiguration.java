@@ -31,10 +31,17 @@ public final class JetonAuthorizationServerAutoConfiguration {
   }
 
   @Bean
+  @ConditionalOnMissingBean
+  JetonJsonMapper jetonDefaultJsonMapper() {
+    return new JetonJsonMapper(JetonJsonMapper.builder().build());
+  }
+
+  @Bean
   @ConditionalOnMissingBean(OAuth2AuthorizationService.class)
   JetonOAuth2AuthorizationService jetonAuthorizationService(
-      Tenant tenant, RegisteredClientRepository clients) {
-    return new JetonOAuth2AuthorizationService(tenant, clients, secrets(), properties.grace());
+      Tenant tenant, RegisteredClientRepository clients, JetonJsonMapper json) {
+    return new JetonOAuth2AuthorizationService(
+        tenant, clients, secrets(), properties.grace(), json.mapper());
   }
 
   @Bean

@@ -7,6 +7,7 @@ import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterN
 
 import io.github.jetonstore.Answer;
 import io.github.jetonstore.Digest;
+import io.github.jetonstore.Family;
 import io.github.jetonstore.JetonException;
 import io.github.jetonstore.NewFamily;
 import io.github.jetonstore.NewRecord;
@@ -41,6 +42,7 @@ import org.springframework.security.oauth2.core.OAuth2ErrorCodes;
 import org.springframework.security.oauth2.core.OAuth2RefreshToken;
 import org.springframework.security.oauth2.core.OAuth2Token;
 import org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames;
+import org.springframework.security.oauth2.core.oidc.OidcIdToken;
 import org.springframework.security.oauth2.core.oidc.endpoint.OidcParameterNames;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationService;
@@ -52,6 +54,7 @@ import org.springframework.util.Assert;
 import org.springframework.util.StringUtils;
 import org.springframework.web.context.request.RequestContextHolder;
 import org.springframework.web.context.request.ServletRequestAttributes;
+import tools.jackson.databind.json.JsonMapper;
 
 /**
  * Stores the authorizations of a Spring authorization server in Jeton.
@@ -60,11 +63,12 @@ import org.springframework.web.context.request.ServletRequestAttributes;
  * authorization   a record: found by its id, state, code, ID token, device and user code
  * access tokens   a record each, so that parallel refreshes don't overwrite each other's
  * refresh tokens  a family: rotated once, however many callers present one
+ * ID tokens       a small record each, as a hint for a logout
  * </pre>
  *
  * <p>The family has the digest of the authorization's id as its own id, so a refresh token leads to
- * the authorization. All records belong to the family, the user and the client, and end with them.
- * They are sealed: the cluster sees only digests.
+ * the authorization. All records but the hints belong to the family, the user and the client, and
+ * end with them. They are sealed: the cluster sees only digests.
  */
 public final class JetonOAuth2AuthorizationService implements OAuth2AuthorizationService {
   private static final String KIND = "spring:authorization";
@@ -109,12 +113,25 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   /** The same with the new secret and those that it replaces: the first one stores, all read. */
   public JetonOAuth2AuthorizationService(
       Tenant tenant, RegisteredClientRepository clients, List<Pepper> secrets, Duration grace) {
+    this(tenant, clients, secrets, grace, JetonJsonMapper.builder().build());
+  }
+
+  /**
+   * The same with your own mapper for principals, attributes and claims: see {@link
+   * JetonJsonMapper}.
+   */
+  public JetonOAuth2AuthorizationService(
+      Tenant tenant,
+      RegisteredClientRepository clients,
+      List<Pepper> secrets,
+      Duration grace,
+      JsonMapper mapper) {
     Assert.notEmpty(secrets, "secrets cannot be empty");
     this.tenant = Objects.requireNonNull(tenant, "tenant").strict();
     this.clients = Objects.requireNonNull(clients, "clients");
     this.secrets = List.copyOf(secrets);
     this.grace = grace;
-    this.format = new AuthorizationFormat(getClass().getClassLoader());
+    this.format = new AuthorizationFormat(Objects.requireNonNull(mapper, "mapper"));
   }
 
   /**
@@ -122,11 +139,21 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
    *
    * @throws OAuth2AuthenticationException {@code invalid_grant} if it was revoked, its code was
    *     exchanged by another request, or its refresh token was stolen
+   * @throws IllegalStateException if the mapper can't read it back. Nothing is saved then
    */
   @Override
   public void save(OAuth2Authorization authorization) {
     Assert.notNull(authorization, "authorization cannot be null");
     ReadMark read = ReadMark.of(authorization);
+    if (read != null && read.by == By.LOGOUT_HINT) {
+      if (!authorization.getToken(OidcIdToken.class).isInvalidated()) {
+        throw new OAuth2AuthenticationException(OAuth2ErrorCodes.INVALID_GRANT);
+      }
+      tenant
+          .transact(new Transaction().then(hintSteps(authorization, key(read.family))))
+          .orElseThrow();
+      return;
+    }
     ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
     Optional<Refusal> refusal = save(authorization, read == null ? unread : read);
     if (read == null && refusal.isPresent()) {
@@ -149,7 +176,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       tenant.families().revoke(read.family, "revoked by its client").orElseThrow();
       return Optional.empty();
     }
-    String client = client(authorization.getRegisteredClientId()).getClientId();
+    RegisteredClient registered = client(authorization.getRegisteredClientId());
+    String client = registered.getClientId();
     String refreshToken = refresh == null ? null : refresh.getToken().getTokenValue();
     Transaction steps = new Transaction();
     Step<Rotation<OpaqueToken>> rotation = null;
@@ -168,7 +196,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     // An authorization of an older version keeps its family, and is stored as that version does.
     boolean isOld = !read.family.equals(hex(Digest.of(authorization.getId())));
-    byte[] written = format.write(ReadMark.without(authorization));
+    byte[] written = format.write(ReadMark.without(authorization), registered);
     Step<Long> put = null;
     if (read.by != By.ACCESS_TOKEN) {
       NewRecord record = record(key, written, roots, expiresAt(authorization));
@@ -180,7 +208,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         record.ifAbsent();
       }
       put = Step.putRecord(record);
-      steps.then(put);
+      steps.then(put).then(hintSteps(authorization, key));
     }
     OAuth2Authorization.Token<OAuth2AccessToken> access = authorization.getAccessToken();
     if (access != null) {
@@ -194,7 +222,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         stored = find(ACCESS_KIND, value, By.ACCESS_TOKEN);
       }
       boolean wasRevoked = stored != null && stored.getAccessToken().isInvalidated();
-      byte[] text = wasRevoked ? format.write(ReadMark.without(stored)) : written;
+      byte[] text = wasRevoked ? format.write(ReadMark.without(stored), registered) : written;
       NewRecord record = record(accessKey, text, roots, end(access.getToken()));
       // The record of an older version may move to the key of a new secret.
       if (stored != null && !isOld) {
@@ -223,6 +251,24 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return Optional.empty();
   }
 
+  /** Keeps the ID token for a logout, both by itself and as the newest one of its login. */
+  private Step<?>[] hintSteps(OAuth2Authorization authorization, RecordKey key) {
+    OAuth2Authorization.Token<OidcIdToken> id = authorization.getToken(OidcIdToken.class);
+    if (id == null) {
+      return new Step<?>[0];
+    }
+    Digest token = Digest.of(id.getToken().getTokenValue());
+    if (id.isInvalidated()) {
+      return new Step<?>[] {Step.deleteRecords(new RecordKey(LogoutHint.KIND, token))};
+    }
+    Instant afterToken = capped(end(id.getToken()).plus(LogoutHint.AFTER_TOKEN));
+    Instant afterLogin = capped(expiresAt(authorization).plus(LogoutHint.AFTER_LOGIN));
+    return new Step<?>[] {
+      LogoutHint.put(tenant.records(), authorization, key, token, afterToken),
+      LogoutHint.put(tenant.records(), authorization, key, key.digest(), afterLogin)
+    };
+  }
+
   /** Revokes an access token also for resource servers, which know it only by its claims. */
   private void deny(OAuth2Authorization.Token<OAuth2AccessToken> access, String client) {
     Instant end = Objects.requireNonNullElse(access.getToken().getExpiresAt(), Instant.EPOCH);
@@ -247,7 +293,15 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     Assert.notNull(authorization, "authorization cannot be null");
     String family = familyId(authorization);
     RecordKey key = key(family);
+    ReadMark read = ReadMark.of(authorization);
+    if (read != null && read.by == By.LOGOUT_HINT) {
+      // Its login may still be active, with tokens that the hint doesn't have.
+      Optional.ofNullable(read(tenant.records().get(key), By.ID, null)).ifPresent(this::remove);
+    }
     Transaction steps = new Transaction();
+    if (authorization.getToken(OidcIdToken.class) != null) {
+      steps.then(Step.deleteRecords(new RecordKey(LogoutHint.KIND, key.digest())));
+    }
     steps.then(Step.deleteRecords(new RecordKey(ACCESS_KIND, key.digest())));
     steps.then(Step.deleteRecord(key));
     if (authorization.getRefreshToken() != null) {
@@ -271,13 +325,18 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     Assert.hasText(token, "token cannot be empty");
     if (tokenType == null) {
       return Optional.ofNullable(find(ACCESS_KIND, token, By.ACCESS_TOKEN))
-          .or(() -> Optional.ofNullable(findByRefreshToken(token)))
+          .or(() -> Optional.ofNullable(findByRefreshToken(token, false)))
           .or(() -> Optional.ofNullable(findByOther(token, null)))
+          .or(() -> isRevoking() ? findHint(token) : Optional.empty())
           .orElseGet(() -> endIfRevoking(token));
     }
     return switch (tokenType.getValue()) {
       case OAuth2ParameterNames.ACCESS_TOKEN -> find(ACCESS_KIND, token, By.ACCESS_TOKEN);
-      case OAuth2ParameterNames.REFRESH_TOKEN -> findByRefreshToken(token);
+      case OAuth2ParameterNames.REFRESH_TOKEN -> findByRefreshToken(token, true);
+      case OidcParameterNames.ID_TOKEN ->
+          Optional.ofNullable(findByOther(token, tokenType.getValue()))
+              .or(() -> findHint(token))
+              .orElse(null);
       default -> findByOther(token, tokenType.getValue());
     };
   }
@@ -287,13 +346,25 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return first(keys(kind, key, null).map(it -> read(tenant.records().get(it), by, null)));
   }
 
-  /** Also by a spent token: only exchanging it shows whether it was stolen. */
-  private OAuth2Authorization findByRefreshToken(String token) {
-    return Token.parse(token)
-        .flatMap(parsed -> found(tenant.families().get(parsed)))
+  /** A spent token is found only to be revoked, or rotated, which shows whether it was stolen. */
+  private OAuth2Authorization findByRefreshToken(String token, boolean isRefreshing) {
+    Answer<Family> newest = tenant.tokens().validate(token);
+    boolean isSpent = newest.isRefusedWith(Code.SPENT);
+    return found(isSpent ? tenant.families().get(Token.parse(token).orElseThrow()) : newest)
         .filter(family -> family.ended().isEmpty())
         .map(family -> read(tenant.records().get(key(family.id())), By.REFRESH_TOKEN, token))
+        .filter(found -> !isSpent || isRevoking() || (isRefreshing && rotates(found)))
         .orElse(null);
+  }
+
+  private boolean rotates(OAuth2Authorization authorization) {
+    return !client(authorization.getRegisteredClientId()).getTokenSettings().isReuseRefreshTokens();
+  }
+
+  private Optional<OAuth2Authorization> findHint(String idToken) {
+    return found(tenant.records().newest(RecordKey.of(LogoutHint.KIND, idToken)))
+        .flatMap(record -> LogoutHint.open(tenant.records(), record, idToken))
+        .map(hint -> hint.toAuthorization(client(hint.client()), idToken));
   }
 
   private OAuth2Authorization findByOther(String value, String type) {
@@ -329,7 +400,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
             .map(secret -> tenant.records().open(record.key(), record.value(), secret.opener(KIND)))
             .flatMap(Optional::stream)
             .findFirst()
-            .orElseThrow(() -> new IllegalStateException(WRONG_SECRET));
+            .orElseThrow(() -> new UnreadableAuthorizationException(WRONG_SECRET, null));
     OAuth2Authorization authorization = format.read(text, this::client);
     OAuth2Authorization.Builder result = OAuth2Authorization.from(authorization);
     OAuth2Authorization.Token<OAuth2RefreshToken> newest = authorization.getRefreshToken();
@@ -358,12 +429,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
    * Ends a token that the revocation endpoint didn't find: a suspension hides it only for a while.
    */
   private OAuth2Authorization endIfRevoking(String token) {
-    var server = AuthorizationServerContextHolder.getContext();
-    if (server != null
-        && RequestContextHolder.getRequestAttributes() instanceof ServletRequestAttributes web
-        && web.getRequest()
-            .getRequestURI()
-            .endsWith(server.getAuthorizationServerSettings().getTokenRevocationEndpoint())) {
+    if (isRevoking()) {
       keys(ACCESS_KIND, token, null).forEach(key -> tenant.records().delete(key).orElseThrow());
       // The cluster refuses that for the token of another OAuth client.
       tenant
@@ -371,6 +437,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
           .revoke(token, SecurityContextHolder.getContext().getAuthentication().getName());
     }
     return null;
+  }
+
+  /** Spring looks a token up in the same way for an introspection and for a revocation. */
+  private static boolean isRevoking() {
+    var server = AuthorizationServerContextHolder.getContext();
+    return server != null
+        && RequestContextHolder.getRequestAttributes() instanceof ServletRequestAttributes web
+        && web.getRequest()
+            .getRequestURI()
+            .endsWith(server.getAuthorizationServerSettings().getTokenRevocationEndpoint());
   }
 
   private NewFamily family(OAuth2Authorization authorization, String client) {
@@ -390,11 +466,15 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   private NewRecord record(RecordKey key, byte[] text, Roots roots, Instant expiresAt) {
-    Instant latest = Instant.now().plus(LIFETIME_MAX);
     return new NewRecord(key)
         .value(tenant.records().seal(key, text, secrets.get(0).opener(KIND)))
         .roots(roots)
-        .expiresAt(expiresAt.isBefore(latest) ? expiresAt : latest);
+        .expiresAt(capped(expiresAt));
+  }
+
+  private static Instant capped(Instant expiresAt) {
+    Instant latest = Instant.now().plus(LIFETIME_MAX);
+    return expiresAt.isBefore(latest) ? expiresAt : latest;
   }
 
   private static Instant expiresAt(OAuth2Authorization authorization) {

@@ -15,7 +15,7 @@ import org.springframework.security.oauth2.jwt.JwtDecoderInitializationException
 /**
  * Responds with 503 if a token can't be checked, exchanged or stored. Otherwise the request goes to
  * the error page, which demands a login: the caller gets 401, and drops a token that may be valid.
- * Resource servers and authorization servers both use it.
+ * If a retry can't help, the status is 500. Resource servers and authorization servers both use it.
  */
 @Order(-101) // Just before Spring Security's filters.
 final class OutageFilter implements Filter {
@@ -30,8 +30,18 @@ final class OutageFilter implements Filter {
     try {
       chain.doFilter(request, response);
     } catch (RuntimeException e) {
-      if (!isOutage(e) || !(response instanceof HttpServletResponse http) || http.isCommitted()) {
+      boolean isLasting = e instanceof UnreadableAuthorizationException;
+      if (!(isLasting || isOutage(e))
+          || !(response instanceof HttpServletResponse http)
+          || http.isCommitted()) {
         throw e;
+      }
+      http.setContentType("application/json");
+      if (isLasting) {
+        LOG.log(System.Logger.Level.ERROR, "A request got the status 500", e);
+        http.setStatus(HttpServletResponse.SC_INTERNAL_SERVER_ERROR);
+        http.getWriter().write("{\"error\":\"server_error\"}");
+        return;
       }
       if (System.nanoTime() - loggedAt >= LOG_EVERY_NS) {
         loggedAt = System.nanoTime();
@@ -39,7 +49,6 @@ final class OutageFilter implements Filter {
       }
       http.setStatus(HttpServletResponse.SC_SERVICE_UNAVAILABLE);
       http.setHeader("Retry-After", "1");
-      http.setContentType("application/json");
       http.getWriter().write("{\"error\":\"temporarily_unavailable\"}");
     }
   }

@@ -20,7 +20,9 @@ final class ReadMark implements Serializable {
     /** An access token, which has a record of its own. */
     ACCESS_TOKEN,
     /** A refresh token, perhaps one that many callers present at once. */
-    REFRESH_TOKEN
+    REFRESH_TOKEN,
+    /** An ID token of which only a {@link LogoutHint} is left. */
+    LOGOUT_HINT
   }
 
   final By by;

@@ -1,86 +1,120 @@
 package io.github.jetonstore.spring;
 
+import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.DevNode;
-import io.github.jetonstore.OpaqueToken;
 import io.github.jetonstore.Tenant;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.FutureTask;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.ConfigurableApplicationContext;
-import org.springframework.core.env.Environment;
 import org.springframework.security.oauth2.jwt.Jwt;
 import org.springframework.security.oauth2.jwt.JwtDecoder;
 
-/** Clients of a real Spring authorization server. */
-@Timeout(180)
+/**
+ * Clients of a real Spring authorization server, with the starter and with Spring's own storage.
+ */
+@Timeout(300)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class AuthorizationServerTest {
   private static DevNode node;
   private static ConfigurableApplicationContext server;
   private static Tenant tenant;
-  private static Login login;
+  private static ConfigurableApplicationContext stock;
 
   @BeforeAll
   static void start() throws Exception {
     node = new DevNode();
     server = TestServer.start(List.of(node.address()), "default");
     tenant = server.getBean(Tenant.class);
-    login = new Login(port(server));
-  }
-
-  static int port(ConfigurableApplicationContext server) {
-    return server.getBean(Environment.class).getProperty("local.server.port", Integer.class);
+    stock = TestServer.startStock();
   }
 
   @AfterAll
   static void stop() throws Exception {
+    stock.close();
     server.close();
     node.close();
   }
 
   @Test
-  void parallelRefreshesRotateOnceAndAllTheirAccessTokensAreActive() throws Exception {
-    String first = login.exchange(login.code()).text("refresh_token");
-    for (Login.Answer answer : Crowd.refresh(login, first)) {
-      // With other stores, all but one of these would be unknown.
-      assertTrue(login.isActive(answer.text("access_token")));
-    }
-    assertEquals(1, tenant.families().get(OpaqueToken.of(first)).orElseThrow().generation());
+  void someStoriesDifferOnlyAsTheManualSays() throws Exception {
+    Transcript expected = new Stories(stock).slice();
+    Map<String, String> listed = Transcript.differencesInTheManual();
+    listed.keySet().retainAll(expected.situations());
+    assertThat(expected.differences(new Stories(server).slice()))
+        .containsExactlyInAnyOrderEntriesOf(listed);
   }
 
   @Test
-  void revocationsAreInForceAtOnce() throws Exception {
-    Login.Answer tokens = login.exchange(login.code());
+  @Tag("slow")
+  void allStoriesDifferExactlyAsTheManualSays() throws Exception {
+    FutureTask<Transcript> expected = new FutureTask<>(new Stories(stock)::all);
+    new Thread(expected, "stories without the starter").start();
+    Transcript actual = new Stories(server).all();
+    assertThat(expected.get().differences(actual))
+        .containsExactlyInAnyOrderEntriesOf(Transcript.differencesInTheManual());
+  }
+
+  @Test
+  void resourceServersSeeARevocationAtOnce() throws Exception {
+    Login login = new Login(server, "alice", "web");
+    Login.Answer tokens = login.tokens();
     Jwt jwt = server.getBean(JwtDecoder.class).decode(tokens.text("access_token"));
     AccessClaims claims =
         AccessClaims.of("alice", "web").withId(jwt.getId()).withPosition(tenant.position());
     assertTrue(tenant.access().check(claims).orElseThrow().isActive());
-    login.token("/oauth2/revoke", Map.of("token", tokens.text("access_token")));
-    assertFalse(login.isActive(tokens.text("access_token")));
-    // Resource servers decide by its claims.
+    login.revoke(tokens, "access_token");
     assertFalse(tenant.access().check(claims).orElseThrow().isActive());
-    Login.Answer next = login.refresh(tokens.text("refresh_token"));
-    assertEquals(200, next.status());
-    login.token("/oauth2/revoke", Map.of("token", tokens.text("refresh_token")));
-    assertFalse(login.isActive(next.text("access_token")));
-    assertEquals(400, login.refresh(next.text("refresh_token")).status());
   }
 
   @Test
-  void clientsGetTokensOfTheirOwn() throws Exception {
-    Login.Answer tokens =
-        login.token("/oauth2/token", Map.of("grant_type", "client_credentials", "scope", "notes"));
-    assertTrue(login.isActive(tokens.text("access_token")));
+  void anOperatorEndsTheLoginsOfOneUserAndSeesWhy() throws Exception {
+    Login carol = new Login(server, "carol", "reference");
+    Login dave = new Login(server, "dave", "reference");
+    Login.Answer tokens = carol.tokens();
+    Login.Answer code = carol.authorize();
+    Login.Answer others = dave.tokens();
+    jeton("revoke", "--subject", "carol", "--reason", "lost laptop");
+    assertEquals("invalid_grant", carol.refresh(tokens).text("error"));
+    assertEquals("invalid_grant", carol.exchange(code).text("error"));
+    assertEquals("false", carol.introspect(tokens, "access_token").text("active"));
+    assertEquals(200, dave.refresh(others).status());
+    assertThat(jeton("why", "--subject", "carol")).contains("lost laptop");
+  }
+
+  @Test
+  void anErasureRemovesTheHintsOfEndedLogins() throws Exception {
+    Login login = new Login(server, "erin", "web");
+    Login.Answer tokens = login.tokens();
+    login.revoke(tokens, "refresh_token");
+    assertThat(jeton("subject", "export", "erin")).contains(LogoutHint.KIND);
+    jeton("subject", "erase", "erin");
+    assertThat(jeton("subject", "export", "erin")).doesNotContain("spring:");
+    assertEquals("400, still logged in", login.logOut(tokens));
+  }
+
+  private static String jeton(String... arguments) throws Exception {
+    ProcessBuilder command = new ProcessBuilder(arguments).redirectErrorStream(true);
+    command.command().add(0, System.getenv("JETON"));
+    command.command().add("--tenant=default");
+    command.environment().keySet().removeIf(name -> name.startsWith("JETON"));
+    command.environment().put("JETON_ENDPOINTS", node.address());
+    Process process = command.start();
+    String printed = new String(process.getInputStream().readAllBytes());
+    assertEquals(0, process.waitFor(), printed);
+    return printed;
   }
 
   @Test

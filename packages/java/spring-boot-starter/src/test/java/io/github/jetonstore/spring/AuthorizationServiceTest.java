@@ -1,6 +1,7 @@
 package io.github.jetonstore.spring;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -39,6 +40,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
 import org.springframework.security.core.authority.SimpleGrantedAuthority;
+import org.springframework.security.jackson.SecurityJacksonModules;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
 import org.springframework.security.oauth2.core.OAuth2AccessToken;
 import org.springframework.security.oauth2.core.OAuth2AuthenticationException;
@@ -53,12 +55,13 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.security.oauth2.server.authorization.OAuth2TokenType;
 import org.springframework.security.oauth2.server.authorization.client.InMemoryRegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
+import tools.jackson.databind.json.JsonMapper;
 
 /** What Spring expects of every authorization service and consent service. */
 @Timeout(120)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class AuthorizationServiceTest {
-  private static final RegisteredClient CLIENT =
+  static final RegisteredClient CLIENT =
       RegisteredClient.withId("registration")
           .clientId("web")
           .authorizationGrantType(AuthorizationGrantType.AUTHORIZATION_CODE)
@@ -95,7 +98,7 @@ class AuthorizationServiceTest {
     return UUID.randomUUID().toString();
   }
 
-  private static OAuth2Authorization.Builder authorization() {
+  static OAuth2Authorization.Builder authorization() {
     UsernamePasswordAuthenticationToken alice =
         UsernamePasswordAuthenticationToken.authenticated(
             "alice", null, Set.of(new SimpleGrantedAuthority("ROLE_USER")));
@@ -203,6 +206,47 @@ class AuthorizationServiceTest {
       assertNull(service.findById(login.getId()));
       assertNull(service.findByToken(access, null));
     }
+  }
+
+  /** Saves it with a refresh token and an ID token whose values begin with {@code name}. */
+  private void saveWithTokens(OAuth2Authorization.Builder login, String name) {
+    Map<String, Object> claims = Map.of("sub", "alice");
+    login.token(
+        new OidcIdToken(name + "id", now, later, claims),
+        it -> it.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims));
+    service.save(login.token(new OAuth2RefreshToken(name, now, later)).build());
+  }
+
+  @Test
+  void replacedTokensGrantNothingButAHintCanEndItsLogin() {
+    String first = random();
+    String second = random();
+    saveWithTokens(authorization(), first);
+    saveWithTokens(OAuth2Authorization.from(service.findByToken(first, null)), second);
+    // This OAuth client reuses its tokens, so no rotation would refuse the spent one.
+    assertNull(service.findByToken(first, OAuth2TokenType.REFRESH_TOKEN));
+    assertEquals(List.of(1L), daysOfHints(first + "id"));
+    assertEquals(List.of(1L, 30L), daysOfHints(second + "id"));
+    OAuth2TokenType idToken = new OAuth2TokenType("id_token");
+    OAuth2Authorization hint = service.findByToken(first + "id", idToken);
+    assertFalse(hint.getToken(OidcIdToken.class).isActive());
+    assertThrows(
+        OAuth2AuthenticationException.class,
+        () -> saveWithTokens(OAuth2Authorization.from(hint), random()));
+    assertTrue(tenant.tokens().validate(second).toOptional().isPresent());
+    service.remove(hint);
+    assertTrue(tenant.tokens().validate(second).toOptional().isEmpty());
+    assertNull(service.findByToken(first + "id", idToken));
+    assertNull(service.findByToken(second + "id", idToken));
+  }
+
+  private List<Long> daysOfHints(String idToken) {
+    return tenant
+        .records()
+        .find(RecordKey.of(LogoutHint.KIND, idToken))
+        .map(hint -> Duration.between(now, hint.expiresAt().orElseThrow()).toDays())
+        .sorted()
+        .toList();
   }
 
   /** An authorization with only an access token, whose value is also its id. */
@@ -336,7 +380,9 @@ class AuthorizationServiceTest {
     RecordKey access = new RecordKey("spring:access-token", SECRET.digest(value[2]));
     String family = HexFormat.of().formatHex(key.digest().expose());
     Opener opener = SECRET.opener("spring:authorization");
-    byte[] text = new AuthorizationFormat(getClass().getClassLoader()).write(stored);
+    var modules = SecurityJacksonModules.getModules(getClass().getClassLoader());
+    JsonMapper mapper = JsonMapper.builder().addModules(modules).build();
+    byte[] text = new AuthorizationFormat(mapper).write(stored, CLIENT);
     Roots roots = Roots.NONE.withSubject("alice").withClient("web").withFamily(family);
     NewRecord record =
         new NewRecord(key).value(tenant.records().seal(key, text, opener)).roots(roots);

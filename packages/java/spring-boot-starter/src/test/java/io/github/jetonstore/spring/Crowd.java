@@ -41,8 +41,8 @@ final class Crowd {
   }
 
   /** All of them refresh with one token, and succeed. Returns their new refresh tokens. */
-  static List<Login.Answer> refresh(Login login, String token) throws Exception {
-    List<Login.Answer> answers = all(REFRESHES, () -> login.refresh(token));
+  static List<Login.Answer> refresh(Login login, Login.Answer first) throws Exception {
+    List<Login.Answer> answers = all(REFRESHES, () -> login.refresh(first));
     answers.forEach(answer -> assertEquals(200, answer.status(), answer.json().toString()));
     long tokens = answers.stream().map(answer -> answer.text("refresh_token")).distinct().count();
     assertEquals(REFRESHES, tokens);

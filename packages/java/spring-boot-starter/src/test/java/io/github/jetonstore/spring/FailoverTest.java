@@ -20,8 +20,8 @@ class FailoverTest {
   void parallelRefreshesSucceedWhileTheLeaderIsKilled() throws Exception {
     try (Cluster cluster = new Cluster();
         ConfigurableApplicationContext server = TestServer.start(cluster.endpoints(), "acme")) {
-      Login login = new Login(AuthorizationServerTest.port(server));
-      String first = login.exchange(login.code()).text("refresh_token");
+      Login login = new Login(server, "alice", "web");
+      Login.Answer first = login.tokens();
       FutureTask<Void> kill =
           new FutureTask<>(
               () -> {
@@ -32,8 +32,9 @@ class FailoverTest {
       List<Login.Answer> answers = Crowd.refresh(login, first);
       kill.get();
       Tenant tenant = server.getBean(Tenant.class);
-      assertEquals(1, tenant.families().get(OpaqueToken.of(first)).orElseThrow().generation());
-      assertEquals(200, login.refresh(answers.get(0).text("refresh_token")).status());
+      OpaqueToken spent = OpaqueToken.of(first.text("refresh_token"));
+      assertEquals(1, tenant.families().get(spent).orElseThrow().generation());
+      assertEquals(200, login.refresh(answers.get(0)).status());
     }
   }
 }

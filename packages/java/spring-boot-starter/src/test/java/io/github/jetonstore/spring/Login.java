@@ -1,6 +1,7 @@
 package io.github.jetonstore.spring;
 
-import java.io.IOException;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
 import java.net.CookieManager;
 import java.net.URI;
 import java.net.URLEncoder;
@@ -11,114 +12,165 @@ import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.charset.StandardCharsets;
 import java.util.Base64;
-import java.util.Map;
+import java.util.StringJoiner;
+import java.util.concurrent.Callable;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import java.util.stream.Collectors;
+import org.springframework.context.ApplicationContext;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.json.JsonMapper;
 
-/** A user with a browser, and the client that the user signs in to. */
+/**
+ * A user with a browser, and the client that the user signs in to. Fields are names and values in
+ * turns.
+ */
 final class Login {
   static final String CALLBACK = "http://127.0.0.1:1/callback";
+  static final String PASSWORD = "wonderland";
 
   /** The example of RFC 7636. */
   private static final String VERIFIER = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
 
   private static final String CHALLENGE = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
+  private static final HttpClient BACK_CHANNEL = HttpClient.newHttpClient();
 
-  private final URI server;
+  final URI server;
+  private final String client;
   private final HttpClient browser =
       HttpClient.newBuilder().cookieHandler(new CookieManager()).build();
 
-  Login(int port) {
-    server = URI.create("http://127.0.0.1:" + port);
+  /** Makes a DPoP proof for each request to the token endpoint. Null: none. */
+  Callable<String> proofs;
+
+  /** Signs the user in at the server. */
+  Login(ApplicationContext server, String user, String client) throws Exception {
+    this.server =
+        URI.create("http://127.0.0.1:" + server.getEnvironment().getProperty("local.server.port"));
+    this.client = client;
+    submit("/login", "username", user, "password", PASSWORD);
   }
 
-  /** What the token endpoint answered. */
-  record Answer(int status, JsonNode json) {
+  /** What the server answered. */
+  record Answer(int status, String location, String body) {
+    JsonNode json() {
+      return JsonMapper.shared().readTree(body.startsWith("{") ? body : "{}");
+    }
+
+    /** A value that it must have: in its JSON, its redirect or its form. */
     String text(String name) {
-      return json.path(name).asString("");
+      if (json().has(name)) {
+        return json().get(name).asString();
+      }
+      Matcher value =
+          Pattern.compile("[?&\"]" + name + "(?:=|\" value=\")([^&\"]+)").matcher(location + body);
+      assertTrue(value.find(), () -> "no " + name + " in " + this);
+      return value.group(1);
     }
   }
 
-  /** Signs in, and returns the code that the client gets. */
-  String code() throws IOException, InterruptedException {
-    Map<String, String> request =
-        Map.of(
-            "response_type", "code",
-            "client_id", "web",
-            "scope", "openid notes",
-            "redirect_uri", CALLBACK,
-            "code_challenge", CHALLENGE,
-            "code_challenge_method", "S256");
-    URI authorize = server.resolve("/oauth2/authorize?" + form(request));
-    get(authorize);
-    String page = get(server.resolve("/login")).body();
-    Matcher csrf = Pattern.compile("name=\"_csrf\"[^>]*value=\"([^\"]+)\"").matcher(page);
-    if (!csrf.find()) {
-      throw new IOException("no login page: " + page);
+  String[] authorizationRequest() {
+    return new String[] {
+      "response_type",
+      "code",
+      "client_id",
+      client,
+      "scope",
+      "openid notes",
+      "redirect_uri",
+      CALLBACK,
+      "code_challenge",
+      CHALLENGE,
+      "code_challenge_method",
+      "S256"
+    };
+  }
+
+  Answer authorize() throws Exception {
+    return open("/oauth2/authorize", authorizationRequest());
+  }
+
+  Answer tokens() throws Exception {
+    return exchange(authorize());
+  }
+
+  Answer exchange(Answer redirect, String... more) throws Exception {
+    String code =
+        form("code", redirect.text("code"), "redirect_uri", CALLBACK, "code_verifier", VERIFIER);
+    return post("token", "grant_type=authorization_code&" + code + "&" + form(more));
+  }
+
+  Answer refresh(Answer tokens, String... more) throws Exception {
+    String token = form("refresh_token", tokens.text("refresh_token"));
+    return post("token", "grant_type=refresh_token&" + token + "&" + form(more));
+  }
+
+  Answer introspect(Answer tokens, String name) throws Exception {
+    return call("introspect", "token", tokens.text(name));
+  }
+
+  Answer revoke(Answer tokens, String name) throws Exception {
+    return call("revoke", "token", tokens.text(name));
+  }
+
+  Answer userInfo(Answer tokens, String name) throws Exception {
+    return send(
+        BACK_CHANNEL, to("/userinfo").header("Authorization", "Bearer " + tokens.text(name)));
+  }
+
+  /** Sends the browser to the logout, and returns what became of its session. */
+  String logOut(Answer tokens) throws Exception {
+    String hint = tokens.text("id_token");
+    Answer answer =
+        open("/connect/logout", "id_token_hint", hint, "post_logout_redirect_uri", CALLBACK);
+    return answer.status()
+        + (authorize().location().contains("code=") ? ", still logged in" : ", logged out");
+  }
+
+  /** The client calls an endpoint. */
+  Answer call(String endpoint, String... fields) throws Exception {
+    return post(endpoint, form(fields));
+  }
+
+  /** The browser opens a page. */
+  Answer open(String path, String... fields) throws Exception {
+    return send(browser, to(path + "?" + form(fields)).header("Accept", "text/html"));
+  }
+
+  /** The browser submits a form. */
+  Answer submit(String path, String... fields) throws Exception {
+    return send(browser, withForm(path, form(fields)));
+  }
+
+  private Answer post(String endpoint, String form) throws Exception {
+    String basic = Base64.getEncoder().encodeToString((client + ":" + client).getBytes());
+    HttpRequest.Builder request = withForm("/oauth2/" + endpoint, form);
+    if (proofs != null && endpoint.equals("token")) {
+      request.header("DPoP", proofs.call());
     }
-    Map<String, String> answer =
-        Map.of("username", "alice", "password", "wonderland", "_csrf", csrf.group(1));
-    send(HttpRequest.newBuilder(server.resolve("/login")), answer);
-    String location = get(authorize).headers().firstValue("Location").orElse("");
-    Matcher code = Pattern.compile("[?&]code=([^&]+)").matcher(location);
-    if (!code.find()) {
-      throw new IOException("no code: " + location);
+    return send(BACK_CHANNEL, request.header("Authorization", "Basic " + basic));
+  }
+
+  private HttpRequest.Builder to(String path) {
+    return HttpRequest.newBuilder(server.resolve(path));
+  }
+
+  private HttpRequest.Builder withForm(String path, String form) {
+    return to(path)
+        .header("Content-Type", "application/x-www-form-urlencoded")
+        .POST(BodyPublishers.ofString(form));
+  }
+
+  private static Answer send(HttpClient sender, HttpRequest.Builder request) throws Exception {
+    HttpResponse<String> response = sender.send(request.build(), BodyHandlers.ofString());
+    String location = response.headers().firstValue("Location").orElse("");
+    return new Answer(response.statusCode(), location, response.body());
+  }
+
+  private static String form(String... fields) {
+    StringJoiner form = new StringJoiner("&");
+    for (int name = 0; name < fields.length; name += 2) {
+      form.add(fields[name] + "=" + URLEncoder.encode(fields[name + 1], StandardCharsets.UTF_8));
     }
-    return code.group(1);
-  }
-
-  Answer exchange(String code) throws IOException, InterruptedException {
-    return token(
-        "/oauth2/token",
-        Map.of(
-            "grant_type", "authorization_code",
-            "code", code,
-            "redirect_uri", CALLBACK,
-            "code_verifier", VERIFIER));
-  }
-
-  Answer refresh(String refreshToken) throws IOException, InterruptedException {
-    return token(
-        "/oauth2/token", Map.of("grant_type", "refresh_token", "refresh_token", refreshToken));
-  }
-
-  boolean isActive(String token) throws IOException, InterruptedException {
-    return token("/oauth2/introspect", Map.of("token", token)).json().path("active").asBoolean();
-  }
-
-  Answer token(String path, Map<String, String> form) throws IOException, InterruptedException {
-    String client = Base64.getEncoder().encodeToString("web:secret".getBytes());
-    HttpResponse<String> response =
-        send(
-            HttpRequest.newBuilder(server.resolve(path)).header("Authorization", "Basic " + client),
-            form);
-    String body = response.body().isEmpty() ? "{}" : response.body();
-    return new Answer(response.statusCode(), JsonMapper.shared().readTree(body));
-  }
-
-  private HttpResponse<String> get(URI uri) throws IOException, InterruptedException {
-    HttpRequest request = HttpRequest.newBuilder(uri).header("Accept", "text/html").build();
-    return browser.send(request, BodyHandlers.ofString());
-  }
-
-  private HttpResponse<String> send(HttpRequest.Builder request, Map<String, String> form)
-      throws IOException, InterruptedException {
-    return browser.send(
-        request
-            .header("Content-Type", "application/x-www-form-urlencoded")
-            .POST(BodyPublishers.ofString(form(form)))
-            .build(),
-        BodyHandlers.ofString());
-  }
-
-  private static String form(Map<String, String> fields) {
-    return fields.entrySet().stream()
-        .map(
-            field ->
-                field.getKey() + "=" + URLEncoder.encode(field.getValue(), StandardCharsets.UTF_8))
-        .collect(Collectors.joining("&"));
+    return form.toString();
   }
 }

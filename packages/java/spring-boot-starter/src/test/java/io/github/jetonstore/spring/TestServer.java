@@ -1,15 +1,14 @@
 package io.github.jetonstore.spring;
 
 import java.util.List;
-import java.util.Map;
-import org.springframework.boot.SpringApplication;
-import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.security.crypto.password.PasswordEncoder;
 
-/** An authorization server as users write it: with settings alone. */
-@SpringBootApplication
+/** An authorization server as users write it. */
+@EnableAutoConfiguration
 class TestServer {
   /** Hashing passwords slowly, as it must be, would take most of the tests' time. */
   @Bean
@@ -27,30 +26,27 @@ class TestServer {
     };
   }
 
-  private static final String CLIENT = "spring.security.oauth2.authorizationserver.client.web.";
-
   /** Starts it on a free port, with its state in these nodes. */
   static ConfigurableApplicationContext start(List<String> endpoints, String tenant) {
-    SpringApplication application = new SpringApplication(TestServer.class);
-    application.setDefaultProperties(
-        Map.ofEntries(
-            Map.entry("server.address", "127.0.0.1"),
-            Map.entry("server.port", "0"),
-            Map.entry("jeton.endpoints", String.join(",", endpoints)),
-            Map.entry("jeton.tenant", tenant),
-            Map.entry("jeton.secret", "a secret that all instances have"),
-            Map.entry("jeton.timeout", "30s"),
-            Map.entry("spring.security.user.name", "alice"),
-            Map.entry("spring.security.user.password", "wonderland"),
-            Map.entry(CLIENT + "registration.client-id", "web"),
-            Map.entry(CLIENT + "registration.client-secret", "secret"),
-            Map.entry(CLIENT + "registration.client-authentication-methods", "client_secret_basic"),
-            Map.entry(
-                CLIENT + "registration.authorization-grant-types",
-                "authorization_code,refresh_token,client_credentials"),
-            Map.entry(CLIENT + "registration.redirect-uris", Login.CALLBACK),
-            Map.entry(CLIENT + "registration.scopes", "openid,notes"),
-            Map.entry(CLIENT + "token.reuse-refresh-tokens", "false")));
-    return application.run();
+    return startWith(
+        "jeton.endpoints=" + String.join(",", endpoints),
+        "jeton.tenant=" + tenant,
+        "jeton.secret=a secret that all instances have");
+  }
+
+  /** Starts it without the starter, so that Spring uses its own storage. */
+  static ConfigurableApplicationContext startStock() {
+    return startWith(
+        "spring.autoconfigure.exclude[0]=" + JetonAutoConfiguration.class.getName(),
+        "spring.autoconfigure.exclude[1]=" + JetonHealthAutoConfiguration.class.getName(),
+        "spring.autoconfigure.exclude[2]="
+            + JetonAuthorizationServerAutoConfiguration.class.getName());
+  }
+
+  private static ConfigurableApplicationContext startWith(String... settings) {
+    return new SpringApplicationBuilder(TestServer.class, StoryServer.class)
+        .properties("server.address=127.0.0.1", "server.port=0")
+        .properties(settings)
+        .run();
   }
 }

@@ -1,0 +1,90 @@
+package io.github.jetonstore.spring;
+
+import io.github.jetonstore.Digest;
+import io.github.jetonstore.NewRecord;
+import io.github.jetonstore.Opener;
+import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.Records;
+import io.github.jetonstore.Roots;
+import io.github.jetonstore.Step;
+import io.github.jetonstore.StoredRecord;
+import java.security.Principal;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.HashMap;
+import java.util.HexFormat;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
+import org.springframework.security.oauth2.core.AuthorizationGrantType;
+import org.springframework.security.oauth2.core.oidc.OidcIdToken;
+import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
+import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
+import tools.jackson.databind.json.JsonMapper;
+
+/**
+ * What Spring's logout needs to know of an ID token that was replaced, or whose login has ended. It
+ * must never grant anything.
+ *
+ * <p>Its record belongs only to the user, so it outlives the family, but not an erasure. Only the
+ * ID token opens it. The names of the components are stored, so they must not change.
+ */
+record LogoutHint(
+    String id,
+    String family,
+    String client,
+    String principal,
+    String grant,
+    Map<String, Object> claims) {
+  static final String KIND = "spring:logout-hint";
+
+  /** How long a login's newest ID token is kept after all its tokens have expired. */
+  static final Duration AFTER_LOGIN = Duration.ofDays(30);
+
+  /** How long any ID token is kept after its expiry. It is short, as each refresh adds one. */
+  static final Duration AFTER_TOKEN = Duration.ofDays(1);
+
+  /** Stores the hint for an authorization's ID token. {@code login} is the authorization's key. */
+  static Step<Long> put(
+      Records records, OAuth2Authorization from, RecordKey login, Digest name, Instant expiresAt) {
+    OidcIdToken token = from.getToken(OidcIdToken.class).getToken();
+    Map<String, Object> claims = new HashMap<>(token.getClaims());
+    claims.keySet().retainAll(Set.of("sub", "aud", "sid"));
+    String grant = from.getAuthorizationGrantType().getValue();
+    String user = from.getPrincipalName();
+    String family = HexFormat.of().formatHex(login.digest().expose());
+    var hint =
+        new LogoutHint(from.getId(), family, from.getRegisteredClientId(), user, grant, claims);
+    RecordKey key = new RecordKey(KIND, name);
+    byte[] text = JsonMapper.shared().writeValueAsBytes(hint);
+    return Step.putRecord(
+        new NewRecord(key)
+            .value(records.seal(key, text, Opener.of(token.getTokenValue())))
+            .indexKey(login.digest())
+            .indexKey(token.getTokenValue())
+            .roots(Roots.NONE.withSubject(user))
+            .madeFrom(login)
+            .expiresAt(expiresAt));
+  }
+
+  static Optional<LogoutHint> open(Records records, StoredRecord record, String idToken) {
+    return records
+        .open(record.key(), record.value(), Opener.of(idToken))
+        .map(text -> JsonMapper.shared().readValue(text, LogoutHint.class));
+  }
+
+  /** An authorization with only an expired ID token, which nothing but a logout accepts. */
+  OAuth2Authorization toAuthorization(RegisteredClient registered, String idToken) {
+    return new ReadMark(ReadMark.By.LOGOUT_HINT, 0, 0, null, family)
+        .addTo(OAuth2Authorization.withRegisteredClient(registered))
+        .id(id)
+        .principalName(principal)
+        .authorizationGrantType(new AuthorizationGrantType(grant))
+        .attribute(
+            Principal.class.getName(),
+            UsernamePasswordAuthenticationToken.unauthenticated(principal, null))
+        .token(new OidcIdToken(idToken, null, Instant.EPOCH, claims))
+        .build();
+  }
+}

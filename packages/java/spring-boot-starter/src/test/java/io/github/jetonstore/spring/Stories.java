@@ -1,0 +1,275 @@
+package io.github.jetonstore.spring;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import com.nimbusds.jose.JOSEObjectType;
+import com.nimbusds.jose.JWSAlgorithm;
+import com.nimbusds.jose.JWSHeader;
+import com.nimbusds.jose.crypto.ECDSASigner;
+import com.nimbusds.jose.jwk.Curve;
+import com.nimbusds.jose.jwk.ECKey;
+import com.nimbusds.jose.jwk.gen.ECKeyGenerator;
+import com.nimbusds.jwt.JWTClaimsSet;
+import com.nimbusds.jwt.SignedJWT;
+import io.github.jetonstore.spring.Login.Answer;
+import java.util.Date;
+import java.util.List;
+import java.util.Set;
+import java.util.TreeSet;
+import java.util.UUID;
+import org.springframework.context.ApplicationContext;
+
+/**
+ * What users and OAuth clients do at a server. The stories only note its answers: Spring's own
+ * storage decides which are right. A situation that is a whole sentence has a row in the manual.
+ */
+final class Stories {
+  private static final String ACCESS = "access_token";
+  private static final String REFRESH = "refresh_token";
+  private static final String ID = "id_token";
+
+  private final ApplicationContext server;
+  private final Transcript log = new Transcript();
+
+  Stories(ApplicationContext server) {
+    this.server = server;
+  }
+
+  Transcript slice() throws Exception {
+    for (String user : List.of("member", "collections")) {
+      wholeLogin("user " + user, new Login(server, user, "web"));
+    }
+    log.note(
+        "A claim has a class that the mapper can't read.",
+        new Login(server, "stranger", "web").tokens());
+    spentTokens();
+    logouts();
+    return log;
+  }
+
+  Transcript all() throws Exception {
+    slice();
+    for (String user : List.of("values", "subscriber")) {
+      wholeLogin("user " + user, new Login(server, user, "web"));
+    }
+    for (String client : List.of("web", "keeping", "reference")) {
+      wholeLogin("client " + client, login(client));
+      revocations(client);
+    }
+    for (String client : List.of("web", "reference")) {
+      wholeLogin("DPoP of " + client, withProofs(login(client)));
+    }
+    replayedCode();
+    races();
+    unknownTokens();
+    consent();
+    device();
+    pushedRequest();
+    tokenExchange();
+    afterTheTimeLimits();
+    return log;
+  }
+
+  private Login login(String client) throws Exception {
+    return new Login(server, "alice", client);
+  }
+
+  private void wholeLogin(String name, Login login) throws Exception {
+    Answer tokens = log.note(name + ": code", login.tokens());
+    tokens = log.note(name + ": refresh", login.refresh(login.refresh(tokens)));
+    for (String token : List.of(ACCESS, REFRESH, ID)) {
+      log.note(name + ": " + token, login.introspect(tokens, token));
+    }
+    log.note(name + ": user info", login.userInfo(tokens, ACCESS));
+    log.note(name + ": revocation", login.revoke(tokens, ACCESS));
+    String logout = login.logOut(tokens);
+    assertEquals("302, logged out", logout, "two broken servers would agree, too");
+  }
+
+  private void spentTokens() throws Exception {
+    Login login = login("web");
+    Answer first = login.tokens();
+    Answer second = login.refresh(first);
+    Set<String> claims = new TreeSet<>(Transcript.STARTERS_CLAIMS);
+    claims.add("client_id");
+    claims.retainAll(SignedJWT.parse(first.text(ACCESS)).getJWTClaimsSet().getClaims().keySet());
+    log.note(
+        "A signed access token is searched for the starter's claims.",
+        claims.isEmpty() ? "none" : String.join(", ", claims));
+    log.note("spent: within its grace", login.introspect(first, REFRESH));
+    log.note(
+        "An access token from before a refresh is introspected.", login.introspect(first, ACCESS));
+    log.note("A spent refresh token is presented within its grace.", login.refresh(first));
+    log.note("spent: successor", login.introspect(second, REFRESH));
+    log.note(
+        "Another OAuth client revokes a spent refresh token.",
+        login("keeping").revoke(first, REFRESH));
+    Answer third = log.note("spent: next refresh", login.refresh(second));
+    login.revoke(first, REFRESH);
+    log.note(
+        "A client revokes a spent refresh token, and presents the newest.", login.refresh(third));
+    log.note("A logout names an ID token from before a refresh.", login.logOut(second));
+  }
+
+  private void logouts() throws Exception {
+    Login login = login("web");
+    Answer tokens = login.tokens();
+    login.revoke(tokens, REFRESH);
+    log.note("The ID token of a revoked login is introspected.", login.introspect(tokens, ID));
+    log.note("hint: as an access token", login.userInfo(tokens, ID));
+    log.note("hint: of another user", new Login(server, "bob", "web").logOut(tokens));
+    log.note("hint: revoked by another client", login("keeping").revoke(tokens, ID));
+    for (List<String> order : List.of(List.of(ID, REFRESH), List.of(REFRESH, ID))) {
+      Answer revoked = login.tokens();
+      login.revoke(revoked, order.get(0));
+      login.revoke(revoked, order.get(1));
+      log.note("hint: after revoking " + order, login.logOut(revoked));
+    }
+    Login elsewhere = login("web");
+    elsewhere.authorize();
+    log.note("hint: in another browser", elsewhere.logOut(tokens));
+    log.note("hint: of a revoked login", login.logOut(tokens));
+    log.note("hint: refresh afterwards", login.refresh(tokens));
+  }
+
+  private void revocations(String client) throws Exception {
+    Login login = login(client);
+    Answer bystander = login.tokens();
+    Answer first = login.tokens();
+    Answer second = login.refresh(first);
+    login.revoke(second, ACCESS);
+    log.note(client + ": revoked access token", login.introspect(second, ACCESS));
+    Answer third = log.note(client + ": refresh after that", login.refresh(second));
+    log.note(client + ": revocation", login.revoke(third, REFRESH));
+    log.note(client + ": repeated revocation", login.revoke(third, REFRESH));
+    log.note(client + ": first access token", login.introspect(first, ACCESS));
+    log.note(client + ": last access token", login.introspect(third, ACCESS));
+    log.note(client + ": revoked refresh token", login.introspect(third, REFRESH));
+    log.note(client + ": revoked login", login.refresh(third));
+    log.note(client + ": other login", login.refresh(bystander));
+  }
+
+  private void replayedCode() throws Exception {
+    Login login = login("web");
+    Answer code = login.authorize();
+    Answer tokens = login.exchange(code);
+    log.note("replay: code", login.exchange(code));
+    log.note("replay: refresh", login.refresh(tokens));
+    log.note("replay: access token", login.introspect(tokens, ACCESS));
+    log.note("replay: logout", login.logOut(tokens));
+  }
+
+  private void races() throws Exception {
+    Login login = login("web");
+    Answer code = login.authorize();
+    List<Answer> answers = Crowd.all(StoryServer.RACERS, () -> login.exchange(code, "race", "1"));
+    long refused = answers.stream().filter(it -> it.body().contains("invalid_grant")).count();
+    log.note("One code is presented 20 times at once.", refused + " refused");
+    Answer tokens = login.tokens();
+    int active = 0;
+    for (Answer next : Crowd.all(StoryServer.RACERS, () -> login.refresh(tokens, "race", "1"))) {
+      if (login.introspect(next, ACCESS).text("active").equals("true")
+          && login.introspect(next, REFRESH).text("active").equals("true")) {
+        active++;
+      }
+    }
+    log.note("One refresh token is presented 20 times at once.", active + " with active tokens");
+  }
+
+  private void unknownTokens() throws Exception {
+    Login login = login("web");
+    for (String token : List.of("?", "ü".repeat(40), "z".repeat(6000))) {
+      String name = token.length() + " characters: ";
+      log.note(name + "introspection", login.call("introspect", "token", token));
+      log.note(name + "revocation", login.call("revoke", "token", token));
+      log.note(name + "refresh", login.call("token", "grant_type", REFRESH, REFRESH, token));
+      log.note(name + "logout", login.open("/connect/logout", "id_token_hint", token));
+    }
+  }
+
+  private void consent() throws Exception {
+    Login login = login("asking");
+    String[] form = {
+      "client_id", "asking", "scope", "notes", "state", login.authorize().text("state")
+    };
+    log.note("consent: given", login.exchange(login.submit("/oauth2/authorize", form)));
+    log.note("consent: remembered", login.tokens());
+  }
+
+  private void device() throws Exception {
+    Login login = new Login(server, "viewer", "asking");
+    Answer codes = login.call("device_authorization", "scope", "notes");
+    String grant = "urn:ietf:params:oauth:grant-type:device_code";
+    String[] poll = {"grant_type", grant, "device_code", codes.text("device_code")};
+    log.note("device: early", login.call("token", poll));
+    String page = "/oauth2/device_verification";
+    String code = codes.text("user_code");
+    String state = login.open(page, "user_code", code).text("state");
+    login.submit(page, "client_id", "asking", "scope", "notes", "state", state, "user_code", code);
+    log.note("device: refresh", login.refresh(login.call("token", poll)));
+    log.note("device: again", login.call("token", poll));
+  }
+
+  private void pushedRequest() throws Exception {
+    Login login = login("web");
+    String uri = login.call("par", login.authorizationRequest()).text("request_uri");
+    String[] query = {"client_id", "web", "request_uri", uri};
+    log.note("pushed: code", login.exchange(login.open("/oauth2/authorize", query)));
+    log.note("pushed: again", login.open("/oauth2/authorize", query));
+  }
+
+  private void tokenExchange() throws Exception {
+    Login service = login("keeping");
+    Answer own = service.call("token", "grant_type", "client_credentials", "scope", "notes");
+    log.note("client credentials", service.introspect(own, ACCESS));
+    String type = "urn:ietf:params:oauth:token-type:access_token";
+    String[] form = {
+      "grant_type",
+      "urn:ietf:params:oauth:grant-type:token-exchange",
+      "subject_token",
+      login("web").tokens().text(ACCESS),
+      "subject_token_type",
+      type,
+      "actor_token",
+      own.text(ACCESS),
+      "actor_token_type",
+      type
+    };
+    log.note("exchanged token", service.introspect(service.call("token", form), ACCESS));
+  }
+
+  private void afterTheTimeLimits() throws Exception {
+    Login hasty = new Login(server, "sleeper", "hasty");
+    Answer expired = hasty.tokens();
+    Login login = login("web");
+    Answer spent = login.tokens();
+    Answer newest = login.refresh(login.refresh(spent));
+    // Beyond the grace, and beyond the minute for which expired records stay.
+    Thread.sleep(StoryServer.HASTY.plusSeconds(62).toMillis());
+    log.note("expired: refresh", hasty.refresh(expired));
+    log.note("expired: ID token", hasty.introspect(expired, ID));
+    log.note("expired: logout", hasty.logOut(expired));
+    log.note("late: spent token", login.introspect(spent, REFRESH));
+    log.note("late: newest token", login.introspect(newest, REFRESH));
+    log.note("late: refresh", login.refresh(spent));
+    log.note(
+        "A refresh token is reused after its grace, and the newest is introspected.",
+        login.introspect(newest, REFRESH));
+    log.note("late: logout", login.logOut(newest));
+  }
+
+  private static Login withProofs(Login login) throws Exception {
+    ECKey key = new ECKeyGenerator(Curve.P_256).generate();
+    var header = new JWSHeader.Builder(JWSAlgorithm.ES256).type(new JOSEObjectType("dpop+jwt"));
+    var claims = new JWTClaimsSet.Builder().claim("htm", "POST");
+    claims.claim("htu", login.server + "/oauth2/token");
+    login.proofs =
+        () -> {
+          claims.jwtID(UUID.randomUUID().toString()).issueTime(new Date());
+          SignedJWT proof = new SignedJWT(header.jwk(key.toPublicJWK()).build(), claims.build());
+          proof.sign(new ECDSASigner(key));
+          return proof.serialize();
+        };
+    return login;
+  }
+}

@@ -1,0 +1,163 @@
+package io.github.jetonstore.spring;
+
+import static org.springframework.security.config.Customizer.withDefaults;
+
+import java.math.BigDecimal;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.UUID;
+import java.util.concurrent.Phaser;
+import java.util.stream.Stream;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.context.annotation.Bean;
+import org.springframework.security.config.annotation.web.builders.HttpSecurity;
+import org.springframework.security.core.GrantedAuthority;
+import org.springframework.security.core.userdetails.User;
+import org.springframework.security.core.userdetails.UserDetails;
+import org.springframework.security.core.userdetails.UserDetailsService;
+import org.springframework.security.oauth2.core.AuthorizationGrantType;
+import org.springframework.security.oauth2.server.authorization.authentication.OAuth2AuthorizationGrantAuthenticationToken;
+import org.springframework.security.oauth2.server.authorization.client.InMemoryRegisteredClientRepository;
+import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
+import org.springframework.security.oauth2.server.authorization.client.RegisteredClientRepository;
+import org.springframework.security.oauth2.server.authorization.settings.ClientSettings;
+import org.springframework.security.oauth2.server.authorization.settings.OAuth2TokenFormat;
+import org.springframework.security.oauth2.server.authorization.settings.TokenSettings;
+import org.springframework.security.oauth2.server.authorization.token.JwtEncodingContext;
+import org.springframework.security.oauth2.server.authorization.token.OAuth2TokenCustomizer;
+import org.springframework.security.web.SecurityFilterChain;
+
+/** The users, OAuth clients and claims that the {@link Stories} need in a {@link TestServer}. */
+class StoryServer {
+  /** The lifetime of all tokens of the OAuth client "hasty". */
+  static final Duration HASTY = Duration.ofSeconds(10);
+
+  /** So many requests with the parameter "race" all read before any of them saves. */
+  static final int RACERS = 20;
+
+  record Member(String username, Long number, Set<String> teams) implements UserDetails {
+    @Override
+    public String getUsername() {
+      return username;
+    }
+
+    @Override
+    public String getPassword() {
+      return Login.PASSWORD;
+    }
+
+    @Override
+    public List<GrantedAuthority> getAuthorities() {
+      return List.of();
+    }
+  }
+
+  /** The application's mapper allows it. */
+  public record Plan(String name) {}
+
+  /** No mapper allows it. */
+  public record Badge(String name) {}
+
+  private static final Map<String, Object> CLAIMS_BY_USER =
+      Map.of(
+          "values",
+          List.of(7L, new UUID(1, 2), new BigDecimal("1.5"), new String[] {"x"}),
+          "collections",
+          List.of(
+              Set.of(1),
+              Map.of("x", 2L),
+              Stream.of(3).toList(),
+              new ArrayList<>(),
+              new TreeMap<>(Map.of("x", 4)).keySet()),
+          "subscriber",
+          new Plan("gold"),
+          "stranger",
+          new Badge("guest"));
+
+  @Bean
+  JetonJsonMapper mapper() {
+    return new JetonJsonMapper(JetonJsonMapper.builder(Plan.class).build());
+  }
+
+  @Bean
+  UserDetailsService everyUser() {
+    return name ->
+        name.equals("member")
+            ? new Member(name, 7L, Set.of("red"))
+            : new User(name, Login.PASSWORD, List.of());
+  }
+
+  @Bean
+  OAuth2TokenCustomizer<JwtEncodingContext> customizer(
+      ObjectProvider<JetonOAuth2AuthorizationService> services) {
+    Phaser racers = new Phaser(RACERS);
+    return token -> {
+      services.stream().map(JetonTokenCustomizer::new).forEach(it -> it.customize(token));
+      Object other = token.getPrincipal().getPrincipal() instanceof Member it ? it.toString() : "";
+      token
+          .getClaims()
+          .claim("own", CLAIMS_BY_USER.getOrDefault(token.getPrincipal().getName(), other));
+      if (token.getRegisteredClient().getClientId().equals("hasty")) {
+        token.getClaims().expiresAt(Instant.now().plus(HASTY));
+      }
+      OAuth2AuthorizationGrantAuthenticationToken grant = token.getAuthorizationGrant();
+      if (grant.getAdditionalParameters().containsKey("race")) {
+        racers.arriveAndAwaitAdvance();
+      }
+    };
+  }
+
+  @Bean
+  RegisteredClientRepository registeredClients() {
+    return new InMemoryRegisteredClientRepository(
+        Stream.of("web", "keeping", "reference", "asking", "hasty")
+            .map(StoryServer::client)
+            .toList());
+  }
+
+  private static RegisteredClient client(String name) {
+    TokenSettings.Builder tokens =
+        TokenSettings.builder().reuseRefreshTokens(name.equals("keeping"));
+    if (name.equals("reference")) {
+      tokens.accessTokenFormat(OAuth2TokenFormat.REFERENCE);
+    } else if (name.equals("hasty")) {
+      tokens.authorizationCodeTimeToLive(HASTY).refreshTokenTimeToLive(HASTY);
+    }
+    return RegisteredClient.withId("registration of " + name)
+        .clientId(name)
+        .clientSecret(name)
+        .authorizationGrantType(AuthorizationGrantType.AUTHORIZATION_CODE)
+        .authorizationGrantType(AuthorizationGrantType.REFRESH_TOKEN)
+        .authorizationGrantType(AuthorizationGrantType.CLIENT_CREDENTIALS)
+        .authorizationGrantType(AuthorizationGrantType.DEVICE_CODE)
+        .authorizationGrantType(AuthorizationGrantType.TOKEN_EXCHANGE)
+        .redirectUri(Login.CALLBACK)
+        .postLogoutRedirectUri(Login.CALLBACK)
+        .scopes(scopes -> scopes.addAll(List.of("openid", "notes")))
+        .clientSettings(
+            ClientSettings.builder().requireAuthorizationConsent(name.equals("asking")).build())
+        .tokenSettings(tokens.build())
+        .build();
+  }
+
+  @Bean
+  SecurityFilterChain allEndpoints(HttpSecurity http) {
+    return http.oauth2AuthorizationServer(
+            server ->
+                server
+                    .oidc(withDefaults())
+                    .deviceAuthorizationEndpoint(withDefaults())
+                    .deviceVerificationEndpoint(withDefaults())
+                    .pushedAuthorizationRequestEndpoint(withDefaults()))
+        .authorizeHttpRequests(
+            all -> all.requestMatchers("/error").permitAll().anyRequest().authenticated())
+        .formLogin(withDefaults())
+        .csrf(csrf -> csrf.ignoringRequestMatchers("/login"))
+        .build();
+  }
+}
