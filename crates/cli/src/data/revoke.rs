@@ -10,7 +10,7 @@ use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
 use crate::input::optional::with;
 use crate::input::parse::family_id;
-use crate::output::exit::Exit;
+use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, duration, time};
 
 /// The flag accepts every unit, so an earlier expiry is no mistake, as the client would assume.
@@ -123,8 +123,24 @@ fn attribute(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
+/// Rejects criteria that would revoke less than they seem to.
+fn check(what: &RevokeCriteria) -> anyhow::Result<()> {
+    if what.created_before.is_some_and(|before| before < LONG_EXPIRED) {
+        let words = "--created-before is decades ago: give a time like 2030-01-31T12:00:00Z";
+        return Err(Usage::error(words));
+    }
+    for (name, value) in &what.attribute {
+        if what.attribute.iter().any(|other| other.0 == *name && other.1 != *value) {
+            let words = format!("--attribute has two values for {name:?}: revoke once for each");
+            return Err(Usage::error(words));
+        }
+    }
+    Ok(())
+}
+
 /// Runs the command.
 pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
+    check(&args.what)?;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;

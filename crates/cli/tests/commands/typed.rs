@@ -77,6 +77,10 @@ async fn an_empty_criterion_is_refused_and_nobody_else_is_revoked() {
         assert_eq!(error["error"]["reason"], "INVALID_REQUEST", "{error}");
         assert_eq!(error["error"]["fields"], json!([words[1].trim_start_matches('-')]));
     }
+    for words in ["--attribute region=us --attribute region=eu", "--created-before 20261229"] {
+        let refused = jeton(&format!("revoke {words}"), &at).await;
+        assert_eq!(code(&refused), 2, "{words}: {}", errors(&refused));
+    }
     let valid = run(&["token", "validate", bob["token"].as_str().unwrap()], &variables).await;
     assert_eq!(code(&valid), 0, "{}", errors(&valid));
 }
