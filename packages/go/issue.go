@@ -201,7 +201,7 @@ type Presenter struct {
 	Client string
 	// Binding names the keys that the client has proved to hold.
 	Binding Binding
-	// Device and IP say where the request came from. They are for events, and never decide.
+	// Device and IP say where the request came from. They appear in events, and a revocation by address goes by the IP.
 	Device, IP string
 	// Successor is the next token, which your server has generated. It is required for opaque tokens, and only for them.
 	Successor Token

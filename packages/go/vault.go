@@ -112,8 +112,9 @@ type vaultEntry struct {
 	// roots are those of the record.
 	roots Roots
 	// version and created are the record's, if it was read. One that was created later has the same versions.
-	// missedAt is the position at which there was no record. A revocation since then also ends what is stored in its place.
-	version, created, missedAt uint64
+	version, created uint64
+	// source is a record from before the entry's first refresh or its move. A revocation since then also ends the entry.
+	source *RecordKey
 	// knownAt is when it was remembered, by monotonic().
 	knownAt time.Duration
 }
@@ -235,7 +236,7 @@ func (v *Vault) Delete(ctx context.Context, name string) error {
 
 // overwrite replaces all that this process and the cluster have under a name.
 func (v *Vault) overwrite(ctx context.Context, name string, entry vaultEntry) error {
-	err := v.replace(ctx, name, entry, nil)
+	err := v.replace(ctx, name, entry)
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.writes++
@@ -248,14 +249,12 @@ func (v *Vault) overwrite(ctx context.Context, name string, entry vaultEntry) er
 }
 
 // replace stores an entry in place of what was stored with any key. An empty entry only deletes that.
-func (v *Vault) replace(ctx context.Context, name string, entry vaultEntry, madeFrom *RecordKey) error {
+func (v *Vault) replace(ctx context.Context, name string, entry vaultEntry) error {
 	var tx Transaction
-	if key := v.names.Key(name); entry.AccessToken == "" {
-		tx.Then.DeleteRecord(vaultKind, key, RecordCondition{})
-	} else if record, err := v.sealed(key, entry); err != nil {
+	tx.Then.DeleteRecord(vaultKind, v.names.Key(name), RecordCondition{}) // A replaced record would keep its origin.
+	if record, err := v.sealed(v.names.Key(name), entry); err != nil {
 		return err
-	} else {
-		record.MadeFrom = madeFrom
+	} else if entry.AccessToken != "" {
 		tx.Then.PutRecord(record)
 	}
 	for _, older := range v.older {
@@ -307,8 +306,8 @@ func (v *Vault) move(ctx context.Context, name string, lease *Lease) error {
 		if err != nil || entry.AccessToken == "" {
 			return err
 		}
-		entry.Fence = strconv.FormatUint(lease.Fence, 10)
-		return v.replace(ctx, name, entry, &RecordKey{Kind: vaultKind, Key: key})
+		entry.Fence, entry.source = strconv.FormatUint(lease.Fence, 10), &RecordKey{Kind: vaultKind, Key: key}
+		return v.replace(ctx, name, entry)
 	}
 	return nil
 }
@@ -394,11 +393,11 @@ func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease
 			kept, err = v.read(ctx, key)
 		}
 	}
+	if err == nil && kept.AccessToken == "" {
+		kept.source, err = v.beginEntry(ctx, want.name, lease)
+	}
 	if err != nil || kept.isGood(want.not) {
 		return kept, err
-	}
-	if kept.AccessToken == "" {
-		v.state.warned.Do(func() { v.warnOfWrongKey(ctx) })
 	}
 	if !lease.Held() {
 		return vaultEntry{}, ErrLeaseLost
@@ -421,6 +420,21 @@ func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease
 	return first.entry, first.err
 }
 
+// beginEntry prepares the first refresh of an entry, and returns the entry's source.
+func (v *Vault) beginEntry(ctx context.Context, name string, lease *Lease) (*RecordKey, error) {
+	v.state.warned.Do(func() { v.warnOfWrongKey(ctx) })
+	for _, it := range append([]*Vault{v}, v.older...) {
+		// This is always refused. Unlike a read, it shows whether the entry is only suspended.
+		probe := RecordChange{IfVersion: 1 << 62, Lifetime: time.Second}
+		if _, err := v.tenant.UpdateRecord(ctx, vaultKind, it.names.Key(name), probe); !errors.Is(err, ErrNotFound) {
+			return nil, err
+		}
+	}
+	key := v.names.Key(fmt.Sprint("\x00source", lease.Fence, name))
+	_, err := v.tenant.PutRecord(ctx, NewRecord{Kind: vaultKind, Key: key, Lifetime: 24 * time.Hour})
+	return &RecordKey{Kind: vaultKind, Key: key}, err
+}
+
 // keep stores the answer to a refresh of the old entry. If the cluster is away, the client keeps the answer for later.
 func (v *Vault) keep(key Digest, old, answer vaultEntry) (vaultEntry, error) {
 	var unusable error
@@ -431,7 +445,7 @@ func (v *Vault) keep(key Digest, old, answer vaultEntry) (vaultEntry, error) {
 		// Its refresh token is the only one left.
 		answer.expire(old.AccessToken)
 	}
-	answer.RefreshToken, answer.missedAt = cmp.Or(answer.RefreshToken, old.RefreshToken), old.missedAt
+	answer.RefreshToken, answer.source = cmp.Or(answer.RefreshToken, old.RefreshToken), old.source
 	if old.AccessToken != "" {
 		answer.roots, answer.version, answer.created = old.roots, old.version, old.created
 	}
@@ -452,12 +466,7 @@ func (r *refreshed) save(ctx context.Context) (vaultEntry, error) {
 	record, err := v.sealed(key, entry)
 	if err == nil {
 		record.IfAbsent, record.IfVersion, record.IfCreated = entry.version == 0, entry.version, entry.created
-		var put StoredVersion
-		if put, err = v.tenant.PutRecord(ctx, record); err == nil && record.AuthenticatedAt != 0 {
-			// The position has served its purpose. If it stayed, RequireReauthentication would end the entry.
-			record.AuthenticatedAt, record.IfAbsent, record.IfVersion, record.IfCreated = 0, false, put.Version, put.Position
-			_, err = v.tenant.PutRecord(ctx, record)
-		}
+		_, err = v.tenant.PutRecord(ctx, record)
 	}
 	switch {
 	case err == nil:
@@ -483,8 +492,8 @@ func (v *Vault) readNewest(ctx context.Context, key Digest) (vaultEntry, error) 
 // read returns the stored grant. It is empty if there is none.
 func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err error) {
 	record, err := v.tenant.GetRecord(ctx, vaultKind, key)
-	if miss, ok := errors.AsType[*Refusal](err); ok && miss.Code == ErrNotFound {
-		return vaultEntry{missedAt: miss.Position}, nil
+	if errors.Is(err, ErrNotFound) {
+		return entry, nil
 	} else if err != nil {
 		return entry, err
 	}
@@ -505,9 +514,9 @@ func (v *Vault) sealed(key Digest, entry vaultEntry) (NewRecord, error) {
 		return NewRecord{}, fmt.Errorf("jeton: the grant can't be stored: %w", err)
 	}
 	value, err := v.tenant.Seal(vaultKind, key, text, v.records)
-	record := NewRecord{Kind: vaultKind, Key: key, Value: value, Roots: entry.roots}
+	record := NewRecord{Kind: vaultKind, Key: key, Value: value, Roots: entry.roots, MadeFrom: entry.source}
 	if entry.roots != (Roots{}) {
-		record.Lifetime, record.AuthenticatedAt = rootedLifetime, entry.missedAt
+		record.Lifetime = rootedLifetime
 	}
 	return record, err
 }

@@ -22,6 +22,7 @@ func TestAFirstGrantEndsWithARevocationDuringItsRefresh(t *testing.T) {
 			_, err := vault.Get(t.Context(), name, func(ctx context.Context, _ *jeton.Grant) (_ *jeton.Grant, err error) {
 				if isEnded || name == "kept" {
 					_, err = tenant.RevokeWhere(ctx, meanwhile)
+					must[uint64](t)(tenant.RequireReauthentication(ctx, name, ""))
 				}
 				return &jeton.Grant{AccessToken: "a", Roots: jeton.Roots{Subject: name, Grant: name}}, err
 			})

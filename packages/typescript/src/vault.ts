@@ -22,7 +22,7 @@ import type { Lease } from "./locks/lease.js";
 import type { AcquireOptions, Locks } from "./locks/locks.js";
 import type { NewRecord, Records, Roots } from "./operations/records.js";
 import { Sharing } from "./operations/sharing.js";
-import { Scope, type ChangeOptions, type Step } from "./operations/step.js";
+import { Scope, type ChangeOptions } from "./operations/step.js";
 import { step, transact } from "./operations/transactions.js";
 import { accepted, acceptedOr, type Refused } from "./refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "./settings.js";
@@ -176,6 +176,8 @@ const SHARED = new WeakMap<Caller, Shared>();
 
 /** The name of the record which shows that a secret is in use, and the index key of all such records. */
 const [MARKER, MARKERS] = ["\0marker", "jeton/vault/1/marker"];
+/** A change that is always refused. Unlike a read, it shows whether an entry is missing or suspended. */
+const PROBE = { version: 1n << 62n, lifetimeMs: 1 };
 /** The end of an access token that is only stored for the sake of a new refresh token. */
 const LONG_AGO = new Date(1);
 /** How long a new refresh token is tried to be saved: longer than any failover. */
@@ -309,7 +311,7 @@ export class Vault {
     try {
       const entry = { ...complete(tokens), fence: lease.fence, roots };
       const left = { signal, timeoutMs: Math.max(1, until - now()) };
-      await this.#replace(name, step.putRecord(this.#record(key, entry, undefined)), left);
+      await this.#replace(name, this.#record(key, entry, undefined), left);
       this.#remember(name, entry);
     } finally {
       void lease.release().catch(() => false);
@@ -321,24 +323,17 @@ export class Vault {
   async delete(name: string, options?: CallOptions): Promise<void> {
     const given = this.#tenantScope.checked<ChangeOptions>(options ?? {}, "vault.delete");
     const own = { timeoutMs: given.timeoutMs, signal: given.signal, requestId: given.requestId };
-    await this.#replace(name, step.deleteRecord(this.#kind, this.#key(name)), own);
+    await this.#replace(name, undefined, own);
   }
 
-  /** Changes the record, and removes those that were stored with older secrets. */
-  async #replace<K extends "putRecord" | "deleteRecord">(
-    name: string,
-    change: Step<{ readonly outcome: string }, K>,
-    options?: CallOptions,
-  ): Promise<void> {
+  /** Deletes the records of all secrets, and creates this one. A replaced record would keep its origin. */
+  async #replace(name: string, record?: NewRecord, options?: CallOptions): Promise<void> {
     try {
-      if (this.#older.length === 0) {
-        accepted(await this.#scope.change(change, options));
-      } else {
-        const places = this.#older.map((older) => older.#key(name));
-        const removals = places.map((place) => step.deleteRecord(this.#kind, place));
-        const done = await transact(this.#scope, { steps: [change, ...removals] }, options);
-        accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
-      }
+      const removals = this.#keys(name).map((key) => step.deleteRecord(this.#kind, key));
+      const put = record === undefined ? [] : [step.putRecord(record)];
+      const steps = [...removals.slice(0, 1), ...put, ...removals.slice(1)];
+      const done = await transact(this.#scope, { steps }, options);
+      accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
       this.#shared.unsaved.delete(this.#place(this.#key(name)));
     } finally {
       // A change that has failed may have happened, too.
@@ -421,6 +416,9 @@ export class Vault {
               }
               kept = await this.#read(key);
             }
+            for (const place of kept.entry === undefined ? this.#keys(name) : []) {
+              acceptedOr(await this.#records.update(this.#kind, place, PROBE, left()), "NOT_FOUND");
+            }
             // The reads may have outlasted the lease. Then another caller presents this refresh token.
             const begin = (): Promise<Entry> =>
               this.#finishing(key, this.#refresh(key, kept, refresh, lease));
@@ -469,7 +467,7 @@ export class Vault {
         if (entry !== undefined) {
           const put = this.#record(this.#key(name), { ...entry, fence }, undefined);
           const madeFrom = { kind: this.#kind, key: place };
-          await this.#replace(name, step.putRecord({ ...put, madeFrom }));
+          await this.#replace(name, { ...put, madeFrom });
           await this.#mark();
           return true;
         }
@@ -562,9 +560,8 @@ export class Vault {
     ) {
       return;
     }
-    for (const vault of [this, ...this.#older]) {
-      const marker = await this.#records.get(this.#kind, vault.#key(MARKER), left());
-      if (marker.outcome === "found") {
+    for (const key of this.#keys(MARKER)) {
+      if ((await this.#records.get(this.#kind, key, left())).outcome === "found") {
         return;
       }
     }
@@ -607,6 +604,10 @@ export class Vault {
 
   #key(name: string): Digest {
     return this.#pepper.digest(name);
+  }
+
+  #keys(name: string): Digest[] {
+    return [this, ...this.#older].map((vault) => vault.#key(name));
   }
 
   #lock(key: Digest): string {

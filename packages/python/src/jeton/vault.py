@@ -52,13 +52,11 @@ from jeton import _documents as documents
 from jeton import _sealing as sealing
 from jeton import flight
 from jeton._operations.asker import pairs
-from jeton._operations.records import Records
 from jeton._shelter import put_off_termination
 from jeton.errors import DeadlineExceeded, Error, invalid
 from jeton.locks import Lease, acquire, give_back
 from jeton.model import Record, Refusal, RefusalCode, Refused, Roots, Seconds, instant, ms, unwrap
 from jeton.tokens import Pepper, Secret
-from jeton.transactions import Step
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -264,8 +262,7 @@ class Vault:
         try:
             value = self._seal(name, _text(made, lease.fence))
             lifetime = None if roots is None else _LIFETIME
-            put = partial(Records.put_record, value=value, roots=roots, lifetime=lifetime)
-            await self._replace(name, put, _left(deadline))
+            await self._replace(name, _left(deadline), value=value, roots=roots, lifetime=lifetime)
             await self._mark(_left(deadline))
         finally:
             # What was kept is kept, however long giving the lock back takes.
@@ -275,19 +272,14 @@ class Vault:
 
     async def delete(self, name: str) -> None:
         """Forgets a grant."""
-        await self._replace(name, Records.delete_record)
+        await self._replace(name)
 
-    async def _replace(
-        self, name: str, change: Callable[..., Step], timeout: Seconds | None = None
-    ) -> None:
-        """Changes the record, and removes those that were stored with older keys."""
-        if not self._older:
-            unwrap(await change(self._tenant, _KIND, self._digest(name), timeout=timeout))
-        else:
-            step = self._tenant.step
-            removals = (step.delete_record(_KIND, it._digest(name)) for it in self._older)
-            changed = change(step, _KIND, self._digest(name))
-            unwrap(await self._tenant.transact(changed, *removals, timeout=timeout))
+    async def _replace(self, name: str, timeout: Seconds | None = None, **new: Any) -> None:
+        """Deletes the records of all keys, and creates one. A replaced one keeps its origin."""
+        step = self._tenant.step
+        own, *older = (step.delete_record(_KIND, it._digest(name)) for it in (self, *self._older))
+        put = [step.put_record(_KIND, self._digest(name), **new)] if new else []
+        unwrap(await self._tenant.transact(own, *put, *older, timeout=timeout))
         self._memory.unsaved.pop(name, None)
 
     async def _mark(self, timeout: float | None = None) -> None:
@@ -402,6 +394,12 @@ class Vault:
 
     async def _renew(self, wanted: _Wanted, kept: _Kept, lease: Lease) -> Grant:
         """Asks upstream, and saves its answer."""
+        for vault in (self, *self._older) if kept.record is None else ():
+            # This is always refused. Unlike a read, it shows whether the entry is only suspended.
+            key = vault._digest(wanted.name)
+            probe = await self._tenant.update_record(_KIND, key, version=1 << 62, lifetime=1)
+            if isinstance(probe, Refusal) and probe.code is not RefusalCode.NOT_FOUND:
+                raise await self._fail(lease, probe.code.name)
         source: tuple[str, bytes] | None = None
         if kept.record is None and wanted.roots is not None:
             # What revokes a root during the refresh also revokes what is made from this.
@@ -481,14 +479,13 @@ class Vault:
             try:
                 grant, record, _ = await older._read_newest(name, deadline)
                 if grant is not None and record is not None:
-                    put = partial(
-                        Records.put_record,
+                    await self._replace(
+                        name,
                         value=self._seal(name, _text(grant, lease.fence)),
                         roots=record.roots,
                         lifetime=None if record.expires_at is None else _LIFETIME,
                         made_from=(_KIND, record.key),
                     )
-                    await self._replace(name, put)
                     await self._mark()
                     return True
             finally:

@@ -173,16 +173,16 @@ public final class Vault {
   public void delete(String name) {
     RecordKey key = key(name);
     try {
-      replace(name, Step.deleteRecord(key));
+      replace(name);
       unsaved.remove(place(key));
     } finally {
       remember(key, VaultEntry.NONE, MonotonicClock.now());
     }
   }
 
-  /** Changes the record, and removes those that were stored with older secrets. */
-  private void replace(String name, Step<?> change) {
-    Transaction transaction = new Transaction().then(change);
+  /** Deletes the records of all secrets, and creates one. A replaced one would keep its origin. */
+  private void replace(String name, Step<?>... put) {
+    Transaction transaction = new Transaction().then(Step.deleteRecord(key(name))).then(put);
     older.forEach(vault -> transaction.then(Step.deleteRecord(vault.key(name))));
     transaction.send(scope).orElseThrow();
   }
@@ -278,6 +278,7 @@ public final class Vault {
       }
       if (stored.isEmpty()) {
         tryOnce(hasCheckedSecret, this::checkSecret);
+        requireMissing(name);
       }
       VaultEntry entry = stored.map(this::open).orElse(VaultEntry.NONE);
       return (entry.isGood(refused) ? entry : refresh(key, refresh, stored, lease)).write();
@@ -289,6 +290,15 @@ public final class Vault {
       // The loss of the lease is no failure to publish: the caller starts another flight.
       lease.check();
     }
+  }
+
+  /** This change is always refused. Unlike a read, it shows whether an entry is only suspended. */
+  private void requireMissing(String name) {
+    Answer<Long> probe = records.update(new RecordChange(key(name)).ifVersion(1L << 62).value(""));
+    if (!probe.isRefusedWith(Code.NOT_FOUND)) {
+      probe.orElseThrow();
+    }
+    older.forEach(vault -> vault.requireMissing(name));
   }
 
   private VaultEntry refresh(
