@@ -151,7 +151,7 @@ final class Login {
       }
       return false;
     }
-    mirrors.explainEnd(id, access.isActive() ? "timed out" : "revoked");
+    mirrors.explainEnd(id, access.isActive() ? "timed out" : LoginMirrors.REVOKED);
     byte[] ended = Json.write(read);
     document.change(
         it -> {

@@ -38,6 +38,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   /** How the reasons of Keycloak's own revocations begin. */
   static final String BY_KEYCLOAK = "Keycloak: ";
 
+  /** The reason for what Keycloak ends only because of a revocation in Jeton. */
+  static final String REVOKED = "its session or client was revoked";
+
   /** Leaves room in a transaction for one more family. Further ones wait for the next write. */
   private static final int STEPS_MAX = 28;
 

@@ -62,7 +62,9 @@ final class Logins {
     Login login = new Login(store, realm, document);
     if (!login.verify()) {
       boolean isTimedOut = document.last().end(realm) <= Entity.now();
-      login.mirrors().explainEnd(isTimedOut ? "timed out" : "revoked", isLast(realm, document));
+      login
+          .mirrors()
+          .explainEnd(isTimedOut ? "timed out" : LoginMirrors.REVOKED, isLast(realm, document));
       return null;
     }
     verified.put(document, login);

@@ -18,7 +18,7 @@ import org.keycloak.models.RealmModel;
 
 /**
  * Follows the revocations that are made in Jeton. They are in force without it: it only notifies
- * OAuth clients, and removes offline sessions before their next use would.
+ * OAuth clients, and removes sessions before their next use would.
  */
 final class RevocationWatcher {
   private final KeycloakSessionFactory keycloak;
@@ -48,22 +48,28 @@ final class RevocationWatcher {
 
   private void follow(Tenant tenant, RevocationNotice notice, RevocationChange change) {
     if (change instanceof RevocationChange.SessionEnded it) {
-      verifyOffline(tenant, it.session());
+      verify(tenant, it.session());
     } else if (change instanceof RevocationChange.Cutoff it && !it.session().isEmpty()) {
-      verifyOffline(tenant, it.session());
+      verify(tenant, it.session());
     }
     named(tenant.families(), change)
         .filter(it -> needsLogout(it, notice))
         .forEach(logouts::sendSoon);
   }
 
-  /** The cluster doesn't know that an offline session belongs to a sid. Reading it ends it. */
-  private void verifyOffline(Tenant tenant, String sid) {
-    SealedRecords.found(tenant.records().get(records.key(Logins.OFFLINE.name(), sid)))
-        .map(stored -> records.open(stored, UserSessionData.class).realm)
-        .ifPresent(
-            id ->
-                Jobs.inRealm(keycloak, id, (job, realm) -> new Logins(job).find(realm, sid, true)));
+  /**
+   * The cluster doesn't know that an offline or renamed session belongs to a sid. Reading such a
+   * session ends it.
+   */
+  private void verify(Tenant tenant, String sid) {
+    for (boolean offline : List.of(false, true)) {
+      SealedRecords.found(tenant.records().get(records.key(Logins.kind(offline).name(), sid)))
+          .map(stored -> records.open(stored, UserSessionData.class).realm)
+          .ifPresent(
+              id ->
+                  Jobs.inRealm(
+                      keycloak, id, (job, realm) -> new Logins(job).find(realm, sid, offline)));
+    }
   }
 
   /** The families that a change may have ended. */
@@ -105,7 +111,8 @@ final class RevocationWatcher {
         && family.ended().orElse(null) instanceof Refusal.Revoked by
         && by.position() > 0
         && by.cause() != RevocationCause.SUSPENSION
-        && !by.reason().startsWith(LoginMirrors.BY_KEYCLOAK)
+        && (!by.reason().startsWith(LoginMirrors.BY_KEYCLOAK)
+            || by.reason().endsWith(LoginMirrors.REVOKED))
         && (by.position() == notice.position()
             || notice.changes().stream().noneMatch(RevocationChange.Cutoff.class::isInstance));
   }
