@@ -38,7 +38,7 @@ class Story:
     play: Callable[[Site], Iterator[Observation]]
     # It is part of --quick, so its result must not depend on the machine's speed.
     quick: bool = False
-    # It mostly waits, so it runs beside all others.
+    # It waits for time limits or for a long series of responses, so it runs beside all others.
     waits: bool = False
     # It stops nodes, so it runs alone.
     disrupts: bool = False

@@ -54,10 +54,12 @@ class Deployment:
         return servers
 
     @contextmanager
-    def running(self, home: Path, store: Mapping[str, object] | None = None) -> Iterator[None]:
+    def running(
+        self, home: Path, store: Mapping[str, object] | None = None
+    ) -> Iterator[list[Program]]:
         servers = self.start(home, store)
         try:
-            yield
+            yield servers
         finally:
             for server in servers:
                 server.stop()

@@ -39,6 +39,16 @@ def spent_refresh_token(site):
         yield note(f"{kind}: successor", shop.refresh(successor).outcome)
 
 
+@story(waits=True)
+def one_reuse_is_allowed(site):
+    shop = Realm(site, revokeRefreshToken=True, refreshTokenMaxReuse=1).shop
+    tokens = shop.log_in()
+    shop.refresh(tokens).succeeded()
+    for use, outcome in (("second", OK), ("third", REFUSED)):
+        outlast(GRACE_S)
+        yield expect(f"{use} use", shop.refresh(tokens).outcome, outcome)
+
+
 @story(quick=True)
 def two_tabs_rotate_their_own_tokens(site):
     realm = Realm(site, revokeRefreshToken=True)
@@ -65,7 +75,7 @@ def three_clients_refresh_at_once(site):
     yield expect("sessions", realm.sessions(), [["api", "shop", "wiki"]])
 
 
-@story()
+@story(waits=True)
 def one_session_with_1500_page_loads(site):
     """Each page load starts a chain of refresh tokens, which Keycloak notes in the session."""
     realm = Realm(site, revokeRefreshToken=True)

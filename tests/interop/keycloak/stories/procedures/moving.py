@@ -5,7 +5,7 @@ from collections import Counter
 
 from actors.app import OFFLINE
 from actors.response import OK, REFUSED
-from actors.timing import at_once
+from actors.timing import at_once, eventually
 
 from runner.story import expect, story
 
@@ -30,7 +30,7 @@ def move_in_out_and_in_again(site):
         # No request presents the second token before the extension is removed.
         ben = [realm.api.log_in(realm.browser("ben"), scope=OFFLINE) for _ in range(2)]
 
-    with deployment.running(stage.extended, store):
+    with deployment.running(stage.extended, store) as (server,):
         outcomes = Counter(it for tokens in pages for it in first_requests(shop, tokens))
         yield expect("in: parallel first requests", outcomes, {OK: 64})
         yield from before.continues("in")
@@ -39,6 +39,8 @@ def move_in_out_and_in_again(site):
         yield expect("in: revoked ben", realm.api.refresh(ben[0]).outcome, REFUSED)
         yield expect("in: revoked ben's sessions", realm.offline_count(realm.api), 0)
         under = Population(site, "from under Jeton")
+        has_moved = eventually(lambda: "All sessions have moved to Jeton" in server.log())
+        yield expect("in: the log reports the end of the move", has_moved, True)
 
     deployment.jeton("revoke", "--tenant-wide")
     with deployment.running(stage.stock):

@@ -1,0 +1,59 @@
+"""What follows a revocation or a failed request must neither revive nor end a login."""
+
+from actors.app import OFFLINE
+from actors.realm import Realm
+from actors.response import OK, REFUSED, Unexpected
+from actors.timing import next_second
+
+from runner.story import expect, story
+
+
+@story()
+def spared_session_gets_longer_timeouts(site):
+    realm, jeton = Realm(site, ssoSessionIdleTimeout=1800), site.deployment.jeton
+    browser, shop, ada = realm.browser(), realm.shop, f"--subject={realm.user_id()}"
+    spared, ended = shop.log_in(browser), shop.log_in()
+    jeton("revoke", ada, f"--except-session={spared.sid}")
+    realm.change(ssoSessionIdleTimeout=7200)
+    next_second()
+    yield expect("refreshes", [shop.refresh(spared).outcome for _ in range(2)], [OK] * 2)
+    yield expect("single sign-on", realm.wiki.recognizes(browser), True)
+    yield expect("the other session", shop.refresh(ended).outcome, REFUSED)
+    jeton("revoke", f"--session={spared.sid}")
+    yield expect("after its own revocation", shop.refresh(spared).outcome, REFUSED)
+
+
+@story()
+def code_of_a_revoked_client(site):
+    realm = Realm(site)
+    browser, app = realm.browser(), realm.add_app(f"app-of-{realm.name}")
+    old = app.authorize(browser, scope=OFFLINE)
+    site.deployment.jeton("revoke", f"--client={app.name}")
+    yield expect("new login", app.log_in(browser).outcome, OK)
+    yield expect("old code", app.redeem(old).outcome, REFUSED)
+
+
+@story()
+def failed_import_ends_no_session(site):
+    realm = Realm(site)
+    logins = [realm.shop.log_in(), realm.shop.log_in(scope=OFFLINE)]
+    users = [{"username": "ada", "groups": ["/missing"]}]
+    try:
+        realm.admin("POST", "partialImport", {"ifResourceExists": "OVERWRITE", "users": users})
+    except Unexpected:
+        # Keycloak itself responds to the missing group with 500.
+        site.server_errors.pop()
+    yield expect("refreshes", [realm.shop.refresh(it).outcome for it in logins], [OK] * 2)
+
+
+@story()
+def client_with_a_long_name(site):
+    realm = Realm(site)
+    app = realm.add_app(
+        "é" * 200, id=realm.name, redirectUris=[], attributes={}, protocolMappers=[]
+    )
+    tokens = app.log_in_directly()
+    yield expect("refresh", app.refresh(tokens).outcome, OK)
+    yield expect("count", realm.get(f"clients/{realm.name}/session-count")["count"], 1)
+    site.deployment.jeton("revoke", f"--client={realm.name}")
+    yield expect("after its revocation", app.refresh(tokens).outcome, REFUSED)
