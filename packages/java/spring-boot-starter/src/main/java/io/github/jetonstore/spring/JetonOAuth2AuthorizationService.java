@@ -47,6 +47,7 @@ import org.springframework.security.oauth2.core.oidc.endpoint.OidcParameterNames
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationService;
 import org.springframework.security.oauth2.server.authorization.OAuth2TokenType;
+import org.springframework.security.oauth2.server.authorization.authentication.OAuth2AuthorizationCodeRequestAuthenticationException;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.context.AuthorizationServerContextHolder;
@@ -156,16 +157,27 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
     Optional<Refusal> refusal = save(authorization, read == null ? unread : read);
-    if (read == null && refusal.isPresent()) {
+    Code code = refusal.map(Refusal::code).orElse(null);
+    // It may be an update by a caller who has not read it through this service.
+    boolean isUnread = read == null && code == Code.ALREADY_EXISTS;
+    if (isUnread || code == Code.VERSION_MISMATCH && hasOnlyCode(authorization)) {
       OAuth2Authorization known = findById(authorization.getId());
-      if (refusal.get().code() == Code.ALREADY_EXISTS && known != null) {
-        // It is an update by a caller who has not read it through this service.
+      // After a double click on the consent page, the browser follows the later response.
+      if (known != null
+          && (isUnread
+              || hasOnlyCode(known)
+                  && !valueOf(known, CODE).equals(valueOf(authorization, CODE)))) {
         refusal = save(authorization, ReadMark.of(known));
       }
     }
     if (refusal.isPresent()) {
       throw error(refusal.get());
     }
+  }
+
+  private static boolean hasOnlyCode(OAuth2Authorization authorization) {
+    var code = authorization.getToken(AuthorizationFormat.TOKENS.get(CODE));
+    return code != null && code.isActive() && authorization.getAccessToken() == null;
   }
 
   private Optional<Refusal> save(OAuth2Authorization authorization, ReadMark read) {
@@ -450,19 +462,24 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   private NewFamily family(OAuth2Authorization authorization, String client) {
-    OAuth2RefreshToken token = authorization.getRefreshToken().getToken();
+    // Access tokens end with the family, and the last one may be issued as its refresh token ends.
+    Duration idle =
+        Stream.of(authorization.getRefreshToken(), authorization.getAccessToken())
+            .filter(Objects::nonNull)
+            .map(token -> lifetime(token.getToken()))
+            .reduce(Duration.ZERO, Duration::plus);
     NewFamily family =
-        new NewFamily(authorization.getPrincipalName(), client).idle(lifetime(token));
+        new NewFamily(authorization.getPrincipalName(), client)
+            .idle(idle.compareTo(LIFETIME_MAX) < 0 ? idle : LIFETIME_MAX);
     return grace == null ? family : family.grace(grace);
   }
 
   /** Spring restarts a refresh token's lifetime with each rotation, as an idle lifetime does. */
-  private static Duration lifetime(OAuth2RefreshToken token) {
+  private static Duration lifetime(OAuth2Token token) {
     if (token.getExpiresAt() == null || token.getIssuedAt() == null) {
       return LIFETIME_MAX;
     }
-    Duration lifetime = Duration.between(token.getIssuedAt(), token.getExpiresAt());
-    return lifetime.compareTo(LIFETIME_MAX) < 0 ? lifetime : LIFETIME_MAX;
+    return Duration.between(token.getIssuedAt(), token.getExpiresAt());
   }
 
   private NewRecord record(RecordKey key, byte[] text, Roots roots, Instant expiresAt) {
@@ -535,9 +552,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     RefusedException cause = new RefusedException(refusal);
     return switch (refusal.code()) {
       case LIMIT_REACHED, INTEGRITY, UNRECOGNIZED -> cause;
+      // Spring's authorization endpoint can respond only to this subclass.
       default ->
-          new OAuth2AuthenticationException(
-              new OAuth2Error(OAuth2ErrorCodes.INVALID_GRANT), refusal.message(), cause);
+          new OAuth2AuthorizationCodeRequestAuthenticationException(
+              new OAuth2Error(OAuth2ErrorCodes.INVALID_GRANT), cause, null);
     };
   }
 }

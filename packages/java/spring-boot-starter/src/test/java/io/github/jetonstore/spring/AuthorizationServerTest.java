@@ -95,6 +95,27 @@ class AuthorizationServerTest {
   }
 
   @Test
+  void aSuspendedUserIsRefusedAtTheAuthorizationEndpoint() throws Exception {
+    Login login = new Login(server, "frank", "web");
+    jeton("suspend", "--subject", "frank");
+    assertEquals(400, login.authorize().status());
+  }
+
+  @Test
+  void aDoubleClickOnTheConsentPageGivesOneLogin() throws Exception {
+    Login login = new Login(server, "grace", "asking");
+    String[] form = {
+      "client_id", "asking", "scope", "notes", "state", login.authorize().text("state")
+    };
+    int logins = 0;
+    for (Login.Answer answer : Crowd.all(2, () -> login.submit("/oauth2/authorize", form))) {
+      assertThat(answer.status()).isIn(302, 400);
+      logins += answer.status() == 302 && login.exchange(answer).status() == 200 ? 1 : 0;
+    }
+    assertEquals(1, logins);
+  }
+
+  @Test
   void anErasureRemovesTheHintsOfEndedLogins() throws Exception {
     Login login = new Login(server, "erin", "web");
     Login.Answer tokens = login.tokens();

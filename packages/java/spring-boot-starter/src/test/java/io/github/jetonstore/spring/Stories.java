@@ -241,11 +241,16 @@ final class Stories {
   private void afterTheTimeLimits() throws Exception {
     Login hasty = new Login(server, "sleeper", "hasty");
     Answer expired = hasty.tokens();
+    Login brief = login("brief");
+    Answer outlasting = brief.tokens();
     Login login = login("web");
     Answer spent = login.tokens();
     Answer newest = login.refresh(login.refresh(spent));
     // Beyond the grace, and beyond the minute for which expired records stay.
     Thread.sleep(StoryServer.HASTY.plusSeconds(62).toMillis());
+    log.note("outlasting: access token", brief.introspect(outlasting, ACCESS));
+    log.note("outlasting: refresh token", brief.introspect(outlasting, REFRESH));
+    log.note("outlasting: refresh", brief.refresh(outlasting));
     log.note("expired: refresh", hasty.refresh(expired));
     log.note("expired: ID token", hasty.introspect(expired, ID));
     log.note("expired: logout", hasty.logOut(expired));

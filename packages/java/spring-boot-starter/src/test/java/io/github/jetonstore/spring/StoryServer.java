@@ -115,7 +115,7 @@ class StoryServer {
   @Bean
   RegisteredClientRepository registeredClients() {
     return new InMemoryRegisteredClientRepository(
-        Stream.of("web", "keeping", "reference", "asking", "hasty")
+        Stream.of("web", "keeping", "reference", "asking", "hasty", "brief")
             .map(StoryServer::client)
             .toList());
   }
@@ -125,7 +125,7 @@ class StoryServer {
         TokenSettings.builder().reuseRefreshTokens(name.equals("keeping"));
     if (name.equals("reference")) {
       tokens.accessTokenFormat(OAuth2TokenFormat.REFERENCE);
-    } else if (name.equals("hasty")) {
+    } else if (name.equals("hasty") || name.equals("brief")) {
       tokens.authorizationCodeTimeToLive(HASTY).refreshTokenTimeToLive(HASTY);
     }
     return RegisteredClient.withId("registration of " + name)
