@@ -63,7 +63,7 @@ final class BackchannelLogouts {
 
   /** Returns null if there is nothing to send. */
   private Response send(KeycloakSession job, RealmModel realm, Family family) {
-    ClientModel client = realm.getClientByClientId(family.client());
+    ClientModel client = ClientNames.find(realm, family.client());
     String url =
         client == null || !client.isEnabled()
             ? null

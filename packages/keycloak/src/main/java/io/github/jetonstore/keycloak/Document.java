@@ -25,7 +25,7 @@ final class Document<T extends Entity> {
      * Returns all steps. Either value may be null, and {@code after} may still be changed before
      * {@code record} is called. Only steps that can't be refused may come after the first 32.
      */
-    List<Step<?>> steps(T before, T after, Supplier<Step<?>> record);
+    List<Step<?>> steps(T before, T after, Supplier<List<Step<?>>> record);
 
     /** The cluster has refused this step, which may be another document's. */
     void refused(Step<?> step);
@@ -193,7 +193,7 @@ final class Document<T extends Entity> {
   /** Reads it again. Returns whether another request has changed it. */
   boolean reload() {
     StoredRecord now = stored == null ? null : records.get(key).orElse(null);
-    boolean isNewer = now != null && now.version() != stored.version();
+    boolean isNewer = now != null && !Arrays.equals(now.value(), stored.value());
     if (isNewer) {
       begin(now);
     }
@@ -207,21 +207,25 @@ final class Document<T extends Entity> {
     }
     T after = copy(value);
     return companion == null
-        ? List.of(step(after))
-        : companion.steps(before, after, () -> step(after));
+        ? ownSteps(after)
+        : companion.steps(before, after, () -> ownSteps(after));
   }
 
-  private Step<?> step(T after) {
+  private List<Step<?>> ownSteps(T after) {
     if (after == null) {
-      return isRemoved ? Step.deleteRecord(key) : Step.deleteRecord(stored);
+      return List.of(isRemoved ? Step.deleteRecord(key) : Step.deleteRecord(stored));
     }
     long left = after.end(realm) - Entity.now() + Entity.SLACK_S;
     NewRecord record = records.create(key, after, Math.max(1, Math.min(left, LIFETIME_MAX_S)));
     after.bind(record);
     after.indexKeys().forEach(text -> record.indexKey(records.key(kind.name(), text).digest()));
-    return Step.putRecord(
-        stored == null
-            ? record.ifAbsent()
-            : record.ifVersion(stored.version()).ifCreated(stored.createdPosition()));
+    if (stored == null) {
+      return List.of(Step.putRecord(record.ifAbsent()));
+    }
+    // A replaced record keeps its origin.
+    return after.isYoungerThan(stored.originPosition())
+        ? List.of(Step.deleteRecord(stored), Step.putRecord(record))
+        : List.of(
+            Step.putRecord(record.ifVersion(stored.version()).ifCreated(stored.createdPosition())));
   }
 }

@@ -19,6 +19,11 @@ abstract class Entity {
     return List.of(ofRealm(realm));
   }
 
+  /** Whether only revocations after a later position than this apply to it. */
+  boolean isYoungerThan(long position) {
+    return false;
+  }
+
   /** Names what its record ends with. */
   void bind(NewRecord record) {}
 

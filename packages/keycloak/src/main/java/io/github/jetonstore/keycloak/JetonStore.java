@@ -42,6 +42,8 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   private final SealedRecords records;
   private final Map<RecordKey, Document<?>> documents = new LinkedHashMap<>();
 
+  private final List<Function<Tenant, Answer<?>>> removals = new ArrayList<>();
+
   // Positions. 0: there is none yet.
   private long origin;
   private long newestRead;
@@ -160,8 +162,13 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   /** Removes all entities with an index key at once, however many there are. */
   void removeAll(Kind<?> kind, String index) {
     RecordKey key = records.key(kind.name(), index);
-    records.write(tenant -> tenant.records().deleteAll(key)).orElseThrow();
+    removeAtCommit(tenant -> tenant.records().deleteAll(key));
     indexed(kind, index).forEach(Document::forget);
+  }
+
+  /** Makes a write before all other changes, unless the request rolls back. */
+  void removeAtCommit(Function<Tenant, Answer<?>> removal) {
+    removals.add(removal);
   }
 
   private <T extends Entity> Stream<Document<T>> indexed(Kind<T> kind, String index) {
@@ -183,6 +190,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
 
   /** Stores all changes: in one transaction if they fit. */
   void flush() {
+    removals.forEach(removal -> records.write(removal).orElseThrow());
     List<Document<?>> changed = new ArrayList<>(documents.values());
     changed.removeIf(document -> !document.isChanged());
     while (!changed.isEmpty()) {

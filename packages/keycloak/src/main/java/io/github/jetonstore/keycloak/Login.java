@@ -122,7 +122,7 @@ final class Login {
 
   private static AccessClaims claims(UserSessionData data, ClientModel client) {
     UserSessionData.Client part = data.clients.get(client.getId());
-    return AccessClaims.of(data.user, client.getClientId())
+    return AccessClaims.of(data.user, ClientNames.of(client))
         .withSession(data.id)
         .withFamily(part.mirror == null ? "" : part.mirror.id)
         .withPosition(part.origin(data));

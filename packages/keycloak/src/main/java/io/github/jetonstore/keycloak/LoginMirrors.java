@@ -42,7 +42,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   static final String REVOKED = "its session or client was revoked";
 
   /** Leaves room in a transaction for one more family. Further ones wait for the next write. */
-  private static final int STEPS_MAX = 28;
+  private static final int STEPS_MAX = 26;
 
   private static final int IP_BYTES_MAX = 64;
 
@@ -80,7 +80,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
 
   @Override
   public List<Step<?>> steps(
-      UserSessionData before, UserSessionData after, Supplier<Step<?>> record) {
+      UserSessionData before, UserSessionData after, Supplier<List<Step<?>>> record) {
     List<Step<?>> steps = new ArrayList<>();
     List<Step<?>> later = new ArrayList<>();
     if (after != null) {
@@ -92,7 +92,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       }
     }
     // The record comes before all that depends on its version, so a conflict shows as one.
-    steps.add(record.get());
+    steps.addAll(record.get());
     steps.addAll(later);
     if (before != null) {
       endUnused(before, after, steps);
@@ -110,6 +110,11 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         later.add(Step.touchSession(new SessionChange(login.mirror.id)));
       }
       return false;
+    }
+    if (login.mirror != null) {
+      // An earlier revocation may have spared only the old name. The login was verified since.
+      login.clients.values().forEach(part -> part.origin = part.origin(login));
+      login.origin = Math.max(login.origin, store.origin());
     }
     boolean isTaken = isSidTaken || before != null && before.mirror != null;
     login.mirror = Mirror.of(isTaken ? login.id + "~" + randomHex(4) : login.id, timeouts);
@@ -134,7 +139,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
             && !isSessionNew
             && !old.isTooShort(timeouts)
             && !old.isTooLong(timeouts)
-            && old.client.equals(client.getClientId());
+            && old.client.equals(ClientNames.of(client));
     if (steps.size() > STEPS_MAX) {
       part.mirror = fits ? old : null;
     } else if (!fits) {
@@ -154,9 +159,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   private Step<?> createFamily(UserSessionData login, ClientModel client, Timeouts timeouts) {
     UserSessionData.Client part = login.clients.get(client.getId());
     Mirror mirror = part.mirror = Mirror.of(randomHex(16), timeouts);
+    part.origin = store.origin();
     OpaqueToken first = OpaqueToken.random();
     mirror.token = first.expose();
-    mirror.client = client.getClientId();
+    mirror.client = ClientNames.of(client);
     NewFamily family =
         new NewFamily(login.user, mirror.client)
             .id(mirror.id)
@@ -165,8 +171,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
             .payload(BackchannelLogouts.payload(part))
             .lifetime(mirror.lifetime())
             .idle(mirror.idle())
-            .authenticatedAt(part.origin(login));
-    if (!login.offline && (part.origin(login) == login.origin || mayBind(login, mirror.client))) {
+            .authenticatedAt(part.origin);
+    if (!login.offline && (store.origin() == login.origin || mayBind(login, mirror.client))) {
       family.session(login.mirror.id);
     }
     return Step.issue(family, first);

@@ -127,6 +127,6 @@ final class Logins {
 
   void revoke(RevokeWhere mirrors, String reason) {
     mirrors.reason(LoginMirrors.BY_KEYCLOAK + reason);
-    store.records().write(tenant -> tenant.revocations().revoke(mirrors)).orElseThrow();
+    store.removeAtCommit(tenant -> tenant.revocations().revoke(mirrors));
   }
 }

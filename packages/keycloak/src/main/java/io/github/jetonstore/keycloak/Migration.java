@@ -96,7 +96,7 @@ final class Migration {
     List<AuthenticatedClientSessionModel> parts =
         List.copyOf(row.getAuthenticatedClientSessions().values());
     List<AccessClaims> claims = new ArrayList<>(List.of(claims(data, "", data.started)));
-    parts.forEach(it -> claims.add(claims(data, it.getClient().getClientId(), it.getStarted())));
+    parts.forEach(it -> claims.add(claims(data, ClientNames.of(it.getClient()), it.getStarted())));
     List<Access> answers = Login.check(store.following(), claims);
     if (answers.get(0) instanceof Access.Denied denial) {
       return denial.cause() != RevocationCause.SUSPENSION;
@@ -149,7 +149,7 @@ final class Migration {
     if (left == 0) {
       LOG.info("All sessions have moved to Jeton");
     } else {
-      LOG.warnf("%d sessions can't move to Jeton yet, as while their users are suspended", left);
+      LOG.warnf("%d sessions can't move to Jeton yet: they are suspended, or have failed", left);
     }
   }
 

@@ -12,7 +12,6 @@ import io.github.jetonstore.Tenant;
 import java.util.List;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
-import org.keycloak.models.ClientModel;
 import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.RealmModel;
 
@@ -100,7 +99,7 @@ final class RevocationWatcher {
             job.realms()
                 .getRealmsStream()
                 .flatMap(RealmModel::getClientsStream)
-                .map(ClientModel::getClientId)
+                .map(ClientNames::of)
                 .distinct()
                 .toList());
   }

@@ -124,7 +124,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     if (tab.user == null || CommonClientSessionModel.Action.LOGGING_OUT.name().equals(tab.action)) {
       return false;
     }
-    AccessClaims user = AccessClaims.of(tab.user, client.getClientId()).withPosition(tab.origin);
+    AccessClaims user = AccessClaims.of(tab.user, ClientNames.of(client)).withPosition(tab.origin);
     // The browser's session may have ended before this login began, and that hides other causes.
     for (Access access : Login.check(store.following(), List.of(user, user.withSession(getId())))) {
       if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {

@@ -5,13 +5,16 @@ import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.RecordChange;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
+import io.github.jetonstore.Roots;
 import io.github.jetonstore.StoredRecord;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
+import org.keycloak.models.ClientModel;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.SingleUseObjectProvider;
 import org.keycloak.models.SingleUseObjectProviderFactory;
+import org.keycloak.protocol.oidc.utils.OAuth2CodeParser;
 
 /**
  * Codes, pushed requests and one-time proofs. Each call is in force when it returns: Keycloak uses
@@ -20,11 +23,13 @@ import org.keycloak.models.SingleUseObjectProviderFactory;
 public final class SingleUseObjects implements SingleUseObjectProvider {
   private static final String KIND = "keycloak:once";
 
+  private final KeycloakSession session;
   private final JetonStore store;
   private final SealedRecords records;
 
-  private SingleUseObjects(JetonStore store) {
-    this.store = store;
+  private SingleUseObjects(KeycloakSession session) {
+    this.session = session;
+    this.store = JetonProviderFactory.store(session);
     this.records = store.records();
   }
 
@@ -33,7 +38,7 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
       implements SingleUseObjectProviderFactory<SingleUseObjects> {
     @Override
     public SingleUseObjects create(KeycloakSession session) {
-      return new SingleUseObjects(store(session));
+      return new SingleUseObjects(session);
     }
   }
 
@@ -70,6 +75,13 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
   @Override
   public void put(String key, long lifespanSeconds, Map<String, String> notes) {
     NewRecord record = records.create(key(key), Content.of(notes), checked(lifespanSeconds));
+    ClientModel client = session.getContext().getClient();
+    if (key.startsWith(OAuth2CodeParser.CACHE_KEY_PREFIX)
+        && client != null
+        && lifespanSeconds <= SealedRecords.LIFETIME_MAX.toSeconds()) {
+      // Otherwise a revoked client's code would work again after the next single sign-on.
+      record.roots(Roots.NONE.withClient(ClientNames.of(client)));
+    }
     records.write(tenant -> tenant.records().put(record)).orElseThrow();
   }
 

@@ -6,6 +6,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import org.jboss.logging.Logger;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.RealmModel;
@@ -44,13 +45,9 @@ final class TimeoutSweep {
   private void sweep(String realmId, String timeouts) {
     RecordKey note = records.key(KIND, realmId);
     if (records.get(note).filter(it -> records.open(it, String.class).equals(timeouts)).isEmpty()) {
-      for (Kind<UserSessionData> kind : List.of(Logins.ONLINE, Logins.OFFLINE)) {
-        records
-            .all()
-            .find(records.key(kind.name(), Entity.ofRealm(realmId)))
-            .forEach(
-                stored ->
-                    Jobs.inRealm(keycloak, realmId, (job, realm) -> update(job, realm, stored)));
+      long failures = sweep(realmId, Logins.ONLINE) + sweep(realmId, Logins.OFFLINE);
+      if (failures > 0) {
+        return;
       }
       records
           .all()
@@ -58,6 +55,24 @@ final class TimeoutSweep {
           .orElseThrow();
     }
     swept.put(realmId, timeouts);
+  }
+
+  /** Returns how many logins have failed. None of them keeps the others from their timeouts. */
+  private long sweep(String realmId, Kind<UserSessionData> kind) {
+    long failures = 0;
+    Iterable<StoredRecord> all =
+        () -> records.all().find(records.key(kind.name(), Entity.ofRealm(realmId))).iterator();
+    for (StoredRecord stored : all) {
+      try {
+        Jobs.inRealm(keycloak, realmId, (job, realm) -> update(job, realm, stored));
+      } catch (RuntimeException e) {
+        if (failures++ == 0) {
+          Logger.getLogger(TimeoutSweep.class)
+              .warnf("A session of the realm %s can't get its timeouts yet: %s", realmId, e);
+        }
+      }
+    }
+    return failures;
   }
 
   /** Returns the login if it is stored again. */

@@ -184,6 +184,11 @@ final class UserSessionData extends Entity {
         .authenticatedAt(origin);
   }
 
+  @Override
+  boolean isYoungerThan(long position) {
+    return origin > position;
+  }
+
   /** Two tabs of a browser may log in at the same time, but not as two users. */
   @Override
   boolean replaces(Entity other) {

@@ -192,7 +192,7 @@ public final class UserSessions implements UserSessionProvider {
             ? transients.get(model.getId())
             : find(model.getRealm(), model.getId(), offline);
     if (!isTransient(model)
-        && check(model.getUser(), client.getClientId()) instanceof Access.Denied denial) {
+        && check(model.getUser(), ClientNames.of(client)) instanceof Access.Denied denial) {
       throw StoreErrors.denied(session, denial);
     }
     Login login =
@@ -330,7 +330,7 @@ public final class UserSessions implements UserSessionProvider {
     return store
         .following()
         .families()
-        .list(new FamilyFilter().client(client.getClientId()).attributes(attributes));
+        .list(new FamilyFilter().client(ClientNames.of(client)).attributes(attributes));
   }
 
   @Override
@@ -376,7 +376,7 @@ public final class UserSessions implements UserSessionProvider {
     // Each such revocation starts a sweep in the cluster.
     if (Stream.of(false, true)
         .anyMatch(offline -> families(realm, client, offline).findAny().isPresent())) {
-      logins.revoke(inRealm(realm).client(client.getClientId()), "the client was removed");
+      logins.revoke(inRealm(realm).client(ClientNames.of(client)), "the client was removed");
     }
   }
 
