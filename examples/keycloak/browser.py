@@ -3,6 +3,7 @@
 import html
 import json
 import re
+import time
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -27,8 +28,8 @@ class Browser:
     def __init__(self):
         self.cookies = {}
 
-    def open(self, url, form=None):
-        """The status, headers and text of an answer."""
+    def open(self, url, form=None, attempts=12):
+        """The status, headers and text of an answer. Status 503 means: try again."""
         data = None if form is None else urllib.parse.urlencode(form).encode()
         cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
         request = urllib.request.Request(url, data, {"Cookie": cookies})
@@ -37,6 +38,9 @@ class Browser:
         except urllib.error.HTTPError as error:
             answer = error
         with answer:
+            if answer.status == 503 and attempts > 1:
+                time.sleep(1)
+                return self.open(url, form, attempts - 1)
             for cookie in answer.headers.get_all("Set-Cookie") or []:
                 name, _, value = cookie.partition(";")[0].partition("=")
                 if value and "Max-Age=0" not in cookie:
