@@ -94,6 +94,8 @@ func TestALateRefreshIsStored(t *testing.T) {
 				stored.Store(it.PutRecord)
 			}
 			wrap(result, "response", &pb.PutRecordResponse{Version: 1})
+		case *pb.Operation_UpdateRecord:
+			wrap(result, "response", &pb.UpdateRecordResponse{Refusal: &pb.Refusal{Code: pb.Refusal_CODE_NOT_FOUND}})
 		case *pb.Operation_Acquire:
 			grant := &pb.LockGrant{Fence: 1, TtlMs: it.Acquire.TtlMs}
 			wrap(result, "response", &pb.AcquireResponse{Outcome: &pb.AcquireResponse_Granted{Granted: grant}})

@@ -50,10 +50,20 @@ class Shelf:
         return v1("PutRecordResponse")(position=9, version=version + 1)
 
     def on_update_record(self, it: Any) -> Any:
-        if self.record is None or it.version != self.record[0]:
+        if self.record is None:
+            return v1("UpdateRecordResponse")(refusal=v1("Refusal")(code=NOT_FOUND))
+        if it.version != self.record[0]:
             return v1("UpdateRecordResponse")(refusal=v1("Refusal")(code=VERSION_MISMATCH))
         self.record = (it.version + 1, it.value)
         return v1("UpdateRecordResponse")(position=9, version=it.version + 1)
+
+    def on_transact(self, it: Any) -> Any:
+        """A vault's put: it deletes the record, and creates it."""
+        self.record = None
+        if (put := self.on_put_record(it.then[1].put_record)) is None:
+            return None
+        answers = [{"delete_record": {"position": 9}}, {"put_record": put}]
+        return v1("TransactResponse")(position=9, done={"answers": answers})
 
     def on_acquire(self, it: Any) -> Any:
         if self.holder:

@@ -150,9 +150,9 @@ type Kept = Omit<UpstreamTokens, "expiresAt"> & {
 
 /** An entry as it was read. */
 interface Read {
-  readonly entry: Entry | undefined;
-  readonly version: bigint | undefined;
-  readonly created: bigint | undefined;
+  readonly entry?: Entry;
+  readonly version?: bigint;
+  readonly created?: bigint;
 }
 
 /** What the upstream server has issued, and the call that stores it in place of the entry that was refreshed. */
@@ -384,12 +384,7 @@ export class Vault {
     let after = entry?.fence ?? 0n;
     for (;;) {
       let cause: unknown;
-      const flight = {
-        ...left(),
-        secret: this.#flightSecret,
-        resultTtlMs: this.#failureMs,
-        after,
-      };
+      const flight = { ...left(), secret: this.#flightSecret, resultTtlMs: this.#failureMs, after };
       const { result, fence } = await this.#locks.singleFlight(
         this.#lock(key),
         flight,
@@ -456,8 +451,7 @@ export class Vault {
       if ((await older.#read(place)).entry === undefined) {
         continue;
       }
-      const waitMs = this.#refreshTimeoutMs;
-      const lease = await this.#acquire(place, { waitMs });
+      const lease = await this.#acquire(place, { waitMs: this.#refreshTimeoutMs });
       try {
         const unsaved = this.#shared.unsaved.get(this.#place(place));
         if (unsaved !== undefined) {
@@ -572,7 +566,7 @@ export class Vault {
   async #read(key: Digest, options?: CallOptions): Promise<Read> {
     const found = acceptedOr(await this.#records.get(this.#kind, key, options), "NOT_FOUND");
     if (found === undefined) {
-      return { entry: undefined, version: undefined, created: undefined };
+      return {};
     }
     const { value, version, createdPosition: created, roots } = found.record;
     const opened = this.#records.open(this.#kind, key, value, this.#opener);

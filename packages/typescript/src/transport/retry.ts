@@ -159,7 +159,7 @@ export class Retry {
 
   #hint(): string {
     return this.#unknown
-      ? "; whether it happened is unknown: repeat it under the same requestId, or read"
+      ? "; whether it happened is unknown: repeat it under the same requestId"
       : "";
   }
 

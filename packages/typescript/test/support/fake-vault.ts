@@ -30,7 +30,7 @@ export class FakeVault {
   }
 
   /** Answers as a node does. */
-  readonly answer = async ({ request }: Operation): Promise<Answer> => {
+  readonly answer = async ({ request }: Pick<Operation, "request">): Promise<Answer> => {
     if (this.isSilent) {
       return "silence";
     }
@@ -61,6 +61,27 @@ export class FakeVault {
         }
         const refused = fits ? undefined : refusal(Code.VERSION_MISMATCH);
         return { $case: "putRecord", value: { position, version: position, refusal: refused } };
+      }
+      case "updateRecord": {
+        // A vault only updates an entry that it has not found.
+        const value = { position, version: 0n, refusal: refusal(Code.NOT_FOUND) };
+        return { $case: "updateRecord", value };
+      }
+      case "transact": {
+        // A vault's put: it deletes the record, and creates it.
+        const put = await this.answer({ request: request.value.then[1]?.operation });
+        if (typeof put === "string" || put.$case !== "putRecord") {
+          return put;
+        }
+        const deleted = { position, existed: true, refusal: undefined };
+        const answers = [
+          { answer: { $case: "deleteRecord", value: deleted } } as const,
+          { answer: put },
+        ];
+        return {
+          $case: "transact",
+          value: { position, outcome: { $case: "done", value: { answers } } },
+        };
       }
       case "acquire": {
         const { lock, ttlMs, waitMs } = request.value;

@@ -115,8 +115,7 @@ final class Retry {
   }
 
   private String hint() {
-    return unknown
-        ? "; whether it had an effect is unknown: repeat it with the same request id, or read"
-        : "";
+    String hint = "; whether it had an effect is unknown: repeat it with the same request id";
+    return unknown ? hint : "";
   }
 }

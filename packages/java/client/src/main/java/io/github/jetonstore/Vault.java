@@ -163,7 +163,6 @@ public final class Vault {
     try (Lease lease = new Locks(scope).acquire(wanted).orElseThrow()) {
       VaultEntry entry = new VaultEntry(tokens, lease.fence(), roots);
       replace(name, Step.putRecord(record(key, entry)));
-      unsaved.remove(place(key));
       remember(key, entry, MonotonicClock.now());
     }
     mark();
@@ -171,12 +170,10 @@ public final class Vault {
 
   /** Forgets tokens. Other processes may use what they remember for another minute. */
   public void delete(String name) {
-    RecordKey key = key(name);
     try {
       replace(name);
-      unsaved.remove(place(key));
     } finally {
-      remember(key, VaultEntry.NONE, MonotonicClock.now());
+      remember(key(name), VaultEntry.NONE, MonotonicClock.now());
     }
   }
 
@@ -185,6 +182,7 @@ public final class Vault {
     Transaction transaction = new Transaction().then(Step.deleteRecord(key(name))).then(put);
     older.forEach(vault -> transaction.then(Step.deleteRecord(vault.key(name))));
     transaction.send(scope).orElseThrow();
+    unsaved.remove(place(key(name)));
   }
 
   /**
@@ -195,7 +193,7 @@ public final class Vault {
   private void move(String name, Lease lease) {
     for (Vault vault : older) {
       RecordKey old = vault.key(name);
-      if (read(old, scope).isEmpty()) {
+      if (found(records.get(old)).isEmpty()) {
         continue;
       }
       try (Lease held =
@@ -231,7 +229,7 @@ public final class Vault {
 
   private VaultEntry load(RecordKey key, Scope reading) {
     long askedAt = MonotonicClock.now();
-    VaultEntry entry = read(key, reading).map(this::open).orElse(VaultEntry.NONE);
+    VaultEntry entry = found(new Records(reading).get(key)).map(this::open).orElse(VaultEntry.NONE);
     remember(key, entry, askedAt);
     return entry;
   }
@@ -274,7 +272,7 @@ public final class Vault {
       Optional<StoredRecord> stored = readNewest(key);
       if (stored.isEmpty() && !older.isEmpty()) {
         move(name, lease);
-        stored = read(key, scope);
+        stored = found(records.get(key));
       }
       if (stored.isEmpty()) {
         tryOnce(hasCheckedSecret, this::checkSecret);
@@ -294,10 +292,7 @@ public final class Vault {
 
   /** This change is always refused. Unlike a read, it shows whether an entry is only suspended. */
   private void requireMissing(String name) {
-    Answer<Long> probe = records.update(new RecordChange(key(name)).ifVersion(1L << 62).value(""));
-    if (!probe.isRefusedWith(Code.NOT_FOUND)) {
-      probe.orElseThrow();
-    }
+    found(records.update(new RecordChange(key(name)).ifVersion(1L << 62).value("")));
     older.forEach(vault -> vault.requireMissing(name));
   }
 
@@ -352,7 +347,7 @@ public final class Vault {
     Answer<Long> put = new Records(scope.withTimeout(timeout)).put(record);
     if (put.isRefusedWith(Code.VERSION_MISMATCH, Code.ALREADY_EXISTS, Code.NOT_FOUND)) {
       unsaved.remove(place(key), made);
-      return read(key, scope).map(this::open);
+      return found(records.get(key)).map(this::open);
     }
     put.orElseThrow();
     unsaved.remove(place(key), made);
@@ -363,7 +358,7 @@ public final class Vault {
   /** First stores a response that is left over, since the stored refresh token is spent then. */
   private Optional<StoredRecord> readNewest(RecordKey key) {
     Optional.ofNullable(unsaved.get(place(key))).ifPresent(made -> save(key, made, SAVE));
-    return read(key, scope);
+    return found(records.get(key));
   }
 
   /** The last attempt of a closing client. All its attempts share the time of one call. */
@@ -384,10 +379,10 @@ public final class Vault {
   /** To a wrong secret the vault looks empty. That is no error: applications may share a tenant. */
   private void checkSecret() {
     List<RecordKey> markers = records.find(MARKERS).map(StoredRecord::key).toList();
-    if (!markers.isEmpty() && !isMarked(markers)) {
-      Log.warn(
-          "the vault's secret may be wrong: only other secrets have stored tokens in the tenant "
-              + scope.tenant());
+    boolean isOlder = older.stream().anyMatch(it -> markers.contains(it.key(MARKER)));
+    if (!markers.isEmpty() && !markers.contains(key(MARKER)) && !isOlder) {
+      String why = "only other secrets have stored tokens in the tenant " + scope.tenant();
+      Log.warn("the vault's secret may be wrong: " + why);
     }
   }
 
@@ -401,15 +396,8 @@ public final class Vault {
     }
   }
 
-  private boolean isMarked(List<RecordKey> markers) {
-    return markers.contains(key(MARKER)) || older.stream().anyMatch(it -> it.isMarked(markers));
-  }
-
-  private static Optional<StoredRecord> read(RecordKey key, Scope scope) {
-    Answer<StoredRecord> answer = new Records(scope).get(key);
-    return answer.isRefusedWith(Code.NOT_FOUND)
-        ? Optional.empty()
-        : Optional.of(answer.orElseThrow());
+  private static <T> Optional<T> found(Answer<T> it) {
+    return it.isRefusedWith(Code.NOT_FOUND) ? Optional.empty() : Optional.of(it.orElseThrow());
   }
 
   private VaultEntry open(StoredRecord stored) {
