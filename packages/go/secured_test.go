@@ -93,7 +93,7 @@ func TestALateRefreshIsStored(t *testing.T) {
 			if len(it.PutRecord.Value) > 0 { // Not the marker.
 				stored.Store(it.PutRecord)
 			}
-			wrap(result, "response", &pb.PutRecordResponse{Version: 1})
+			wrap(result, "response", &pb.PutRecordResponse{Position: 1, Version: 1})
 		case *pb.Operation_UpdateRecord:
 			wrap(result, "response", &pb.UpdateRecordResponse{Refusal: &pb.Refusal{Code: pb.Refusal_CODE_NOT_FOUND}})
 		case *pb.Operation_Acquire:
