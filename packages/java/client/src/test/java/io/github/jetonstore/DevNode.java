@@ -47,6 +47,12 @@ public final class DevNode implements AutoCloseable {
     return address;
   }
 
+  /** Lets the node stand still for so long, and returns at once. */
+  public void freeze(int seconds) throws IOException {
+    String script = "kill -STOP $0; echo; sleep " + seconds + "; kill -CONT $0";
+    new ProcessBuilder("sh", "-c", script, "" + process.pid()).start().getInputStream().read();
+  }
+
   @Override
   public void close() throws IOException {
     process.destroy();

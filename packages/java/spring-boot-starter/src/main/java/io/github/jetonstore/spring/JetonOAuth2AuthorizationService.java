@@ -84,6 +84,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   /** What has just expired can still be read, so that the client gets the right error. */
   private static final Duration AFTER_EXPIRY = Duration.ofMinutes(1);
 
+  /** How long a request waits for the outcome of a write that the cluster may have stored. */
+  private static final Duration REPEAT_FOR = Duration.ofSeconds(60);
+
   private static final String WRONG_SECRET =
       "the authorizations were stored with another secret: give all instances the same one. "
           + "To replace it, give [old, new] everywhere, and then [new, old]";
@@ -242,7 +245,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       }
       steps.then(Step.putRecord(record.indexKey(key.digest()).madeFrom(key)));
     }
-    TransactionResult done = tenant.transact(steps);
+    TransactionResult done = read.version > 0 ? settle(steps) : tenant.transact(steps);
     if (done instanceof TransactionResult.Stopped stopped) {
       return Optional.of(stopped.refusal());
     }
@@ -261,6 +264,19 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     read.refreshToken = refreshToken;
     read.hasAccessToken = access != null;
     return Optional.empty();
+  }
+
+  /** If a refresh or a code's exchange failed but was stored, its retry could count as theft. */
+  private TransactionResult settle(Transaction steps) {
+    Tenant named = tenant.withRequestId(Digest.of(OpaqueToken.random().expose()).expose());
+    try {
+      return named.transact(steps);
+    } catch (JetonException e) {
+      if (e.outcomeKnown() || !e.retriable()) {
+        throw e;
+      }
+      return named.withTimeout(REPEAT_FOR).transact(steps);
+    }
   }
 
   /** Keeps the ID token for a logout, both by itself and as the newest one of its login. */

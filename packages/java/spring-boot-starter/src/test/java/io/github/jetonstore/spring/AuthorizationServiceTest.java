@@ -35,6 +35,7 @@ import java.util.Set;
 import java.util.UUID;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
@@ -120,6 +121,19 @@ class AuthorizationServiceTest {
     assertEquals(expected, withoutMark(service.findByToken(value, null)), type);
     String other = type.equals("code") ? "state" : "code";
     assertNull(service.findByToken(value, new OAuth2TokenType(other)), type + " is no " + other);
+  }
+
+  @Test
+  @Tag("slow")
+  void aRefreshOutlastsAnOutageThatBeginsBeforeItsWrite() throws Exception {
+    String first = random();
+    String second = random();
+    service.save(authorization().token(new OAuth2RefreshToken(first, now, later)).build());
+    OAuth2Authorization read = service.findByToken(first, OAuth2TokenType.REFRESH_TOKEN);
+    node.freeze(8);
+    service.save(
+        OAuth2Authorization.from(read).token(new OAuth2RefreshToken(second, now, later)).build());
+    assertEquals(1, tenant.tokens().validate(second).orElseThrow().generation());
   }
 
   @Test
