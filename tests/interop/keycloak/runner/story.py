@@ -40,7 +40,7 @@ class Story:
     quick: bool = False
     # It waits for time limits or for a long series of responses, so it runs beside all others.
     waits: bool = False
-    # It stops nodes, so it runs alone.
+    # It stops nodes or changes the tenant, so it runs alone.
     disrupts: bool = False
     servers: int = 1
 

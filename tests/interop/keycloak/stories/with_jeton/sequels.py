@@ -57,3 +57,28 @@ def client_with_a_long_name(site):
     yield expect("count", realm.get(f"clients/{realm.name}/session-count")["count"], 1)
     site.deployment.jeton("revoke", f"--client={realm.name}")
     yield expect("after its revocation", app.refresh(tokens).outcome, REFUSED)
+
+
+@story()
+def offline_login_right_after_a_revocation(site):
+    realm = Realm(site)
+    browser, app = realm.browser(), realm.add_app(f"app-of-{realm.name}")
+    realm.shop.log_in(browser)
+    old = app.log_in(browser, scope=OFFLINE)
+    next_second()
+    next_second()
+    old = app.refresh(old)
+    site.deployment.jeton("revoke", f"--client={app.name}")
+    yield expect("revoked token", app.refresh(old).outcome, REFUSED)
+    new = app.log_in(browser, scope=OFFLINE)
+    yield expect("access tokens", [app.is_active(it) for it in (old, new)], [False, True])
+    yield expect("refreshes", [app.refresh(it).outcome for it in (old, new)], [REFUSED, OK])
+
+
+@story(disrupts=True)
+def tenant_allows_only_short_lifetimes(site):
+    shop, deployment = Realm(site).shop, site.deployment
+    deployment.stage.nodes.jeton("tenant", "set", deployment.name, "--lifetime-max=10m")
+    logins = [shop.log_in(), shop.log_in(scope=OFFLINE)]
+    yield expect("refreshes", [shop.refresh(it).outcome for it in logins], [OK] * 2)
+    deployment.stage.nodes.jeton("tenant", "set", deployment.name, "--lifetime-max=400d")

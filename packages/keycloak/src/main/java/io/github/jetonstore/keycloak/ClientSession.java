@@ -46,7 +46,10 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   /** Begins now, with this content. */
   ClientSession begin(UserSessionData.Client content) {
-    login.outwaitEndedTokens();
+    // An offline part begins after its tokens were made, so the redemption of its code has waited.
+    if (!document.last().offline) {
+      login.outwaitEndedTokens();
+    }
     login.attach(client, content.begin(userSession, login.requestOrigin()));
     return this;
   }

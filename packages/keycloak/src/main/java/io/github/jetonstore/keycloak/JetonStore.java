@@ -1,6 +1,7 @@
 package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.Answer;
+import io.github.jetonstore.JetonException;
 import io.github.jetonstore.Page;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
@@ -201,7 +202,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     }
   }
 
-  /** Documents that could not be stored because another request was faster. */
+  /** A write must be repeated, after these documents were read again. */
   private record Conflict(List<Document<?>> documents, Step<?> refused) {}
 
   private void resolve(List<Document<?>> changed, Conflict first) {
@@ -241,10 +242,19 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     for (int from = 0; from < steps.size(); from += STEPS_MAX) {
       Transaction transaction = new Transaction();
       steps.stream().skip(from).limit(STEPS_MAX).forEach(transaction::then);
-      TransactionResult result =
-          isRepeated
-              ? records.write(tenant -> tenant.transact(transaction))
-              : records.tenant().transact(transaction);
+      TransactionResult result;
+      try {
+        result =
+            isRepeated
+                ? records.write(tenant -> tenant.transact(transaction))
+                : records.tenant().transact(transaction);
+      } catch (JetonException e) {
+        if (!LifetimeLimit.isExceeded(e)) {
+          throw e;
+        }
+        JetonStoreFactory.running().lifetimeLimit().lower();
+        return new Conflict(List.of(), null);
+      }
       if (result instanceof TransactionResult.Stopped stopped
           && CONFLICTS.contains(stopped.refusal().code())) {
         return new Conflict(List.copyOf(part), stopped.step());

@@ -47,6 +47,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
   private SealedRecords records;
   private StoreCheck check;
   private Migration migration;
+  private LifetimeLimit lifetimeLimit;
 
   /** The factory of this server. Null: the server has not started yet. */
   static JetonStoreFactory running() {
@@ -63,6 +64,10 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
 
   Migration migration() {
     return migration;
+  }
+
+  LifetimeLimit lifetimeLimit() {
+    return lifetimeLimit;
   }
 
   Executor background() {
@@ -98,6 +103,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
     records = new SealedRecords(tenant, keyring);
     check = new StoreCheck(client, tenant, settings, keyring);
     migration = new Migration(records, settings.importsSessions());
+    lifetimeLimit = new LifetimeLimit(tenant);
     running = this;
   }
 
@@ -117,6 +123,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
     TimeoutSweep timeouts = new TimeoutSweep(keycloak, records);
     Runnable sweep =
         () -> {
+          lifetimeLimit.raise();
           migration.sweep(keycloak);
           timeouts.run();
           swept.complete(null);

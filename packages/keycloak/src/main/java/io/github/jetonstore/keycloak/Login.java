@@ -73,13 +73,11 @@ final class Login {
     document.change(data -> data.detach(client));
   }
 
-  /**
-   * Keycloak accepts tokens from the second before a client session began. So that none of an ended
-   * one returns, this waits until they are older.
-   */
+  /** Waits until a new part revives no token of an ended one. Call it before tokens are made. */
   void outwaitEndedTokens() {
     long ms =
-        Math.min(2_000, (document.last().endedTokensAt + 2) * 1_000L - Time.currentTimeMillis());
+        Math.min(
+            2_000, document.last().endedTokensReturnUntil() * 1_000 - Time.currentTimeMillis());
     try {
       Thread.sleep(Math.max(0, ms));
     } catch (InterruptedException e) {
@@ -116,7 +114,7 @@ final class Login {
         return verify();
       }
     }
-    document.removeIf(it -> it.offline && !named.isEmpty() && it.clients.isEmpty());
+    document.removeIf(it -> it.isDeserted() && it.endedTokensReturnUntil() <= Entity.now());
     return document.value() != null;
   }
 

@@ -74,7 +74,11 @@ final class Logins {
   /** An online and an offline session share their sid, whose end would end the tokens of both. */
   private boolean isLast(RealmModel realm, Document<UserSessionData> document) {
     UserSessionData data = document.last();
-    return document.origin() > 0 && document(realm, data.id, !data.offline) == null;
+    if (document.origin() == 0) {
+      return false;
+    }
+    Document<UserSessionData> twin = document(realm, data.id, !data.offline);
+    return twin == null || twin.value().isDeserted();
   }
 
   /** The active ones among logins from a listing. They can't be changed. */

@@ -37,7 +37,7 @@ final class Mirror {
   }
 
   private static long lifetimeMaxS() {
-    return JetonStoreFactory.running().check().loginLifetimeMaxS();
+    return JetonStoreFactory.running().lifetimeLimit().seconds();
   }
 
   Duration lifetime() {

@@ -12,8 +12,10 @@ import java.util.Map;
 import java.util.Objects;
 import org.keycloak.models.ClientModel;
 import org.keycloak.models.KeycloakSession;
+import org.keycloak.models.RealmModel;
 import org.keycloak.models.SingleUseObjectProvider;
 import org.keycloak.models.SingleUseObjectProviderFactory;
+import org.keycloak.protocol.oidc.utils.OAuth2Code;
 import org.keycloak.protocol.oidc.utils.OAuth2CodeParser;
 
 /**
@@ -100,10 +102,21 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
       if (stored == null) {
         return null;
       }
+      if (key.startsWith(OAuth2CodeParser.CACHE_KEY_PREFIX)) {
+        outwaitEndedOfflineTokens(OAuth2Code.deserializeCode(notes(stored)).getUserSessionId());
+      }
       Answer<Boolean> deleted = records.write(tenant -> tenant.records().delete(stored));
       if (!deleted.isRefusedWith(Refusal.Code.VERSION_MISMATCH)) {
         return SealedRecords.found(deleted).isPresent() ? notes(stored) : null;
       }
+    }
+  }
+
+  private void outwaitEndedOfflineTokens(String sid) {
+    RealmModel realm = session.getContext().getRealm();
+    if (store.follow(Logins.OFFLINE, realm, sid) != null
+        && session.sessions().getOfflineUserSession(realm, sid) instanceof UserSession offline) {
+      offline.login().outwaitEndedTokens();
     }
   }
 

@@ -2,17 +2,14 @@ package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.JetonClient;
 import io.github.jetonstore.JetonException;
-import io.github.jetonstore.NewFamily;
 import io.github.jetonstore.Pepper;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
 import io.github.jetonstore.RefusedException;
 import io.github.jetonstore.Revocations;
 import io.github.jetonstore.Tenant;
-import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
-import java.util.UUID;
 import java.util.stream.Stream;
 import org.jboss.logging.Logger;
 import org.keycloak.models.KeycloakSessionFactory;
@@ -29,7 +26,7 @@ final class StoreCheck {
   private final Settings settings;
   private final Keyring keyring;
   private volatile String problem = "the cluster has not answered yet";
-  private volatile long loginLifetimeMaxS;
+  private volatile boolean hasLevel;
 
   StoreCheck(JetonClient client, Tenant tenant, Settings settings, Keyring keyring) {
     this.client = client;
@@ -43,17 +40,12 @@ final class StoreCheck {
     return problem;
   }
 
-  /** A lifetime that the tenant allows for sessions and families. */
-  long loginLifetimeMaxS() {
-    return loginLifetimeMaxS;
-  }
-
   /** Returns false if there is a problem that waiting doesn't solve. */
   boolean run(KeycloakSessionFactory keycloak) {
     try {
-      if (loginLifetimeMaxS == 0) {
+      if (!hasLevel) {
         checkLevel();
-        loginLifetimeMaxS = findLifetimeMaxS();
+        hasLevel = true;
       }
       keyring.load(() -> oldestSecret(keycloak));
       report(null);
@@ -84,22 +76,6 @@ final class StoreCheck {
     if (level < LEVEL_MIN) {
       throw new IllegalStateException(
           "the cluster has level " + level + ": upgrade all nodes to release 0.2.0 or later");
-    }
-  }
-
-  /** The role auth-server can't read the tenant's settings, so this tries shorter and shorter. */
-  private long findLifetimeMaxS() {
-    for (long seconds = SealedRecords.LIFETIME_MAX.toSeconds(); ; seconds = seconds * 3 / 4) {
-      // Its session doesn't exist, so the family is never created.
-      NewFamily probe = new NewFamily("keycloak", "keycloak").session(UUID.randomUUID().toString());
-      try {
-        tenant.tokens().issue(probe.lifetime(Duration.ofSeconds(seconds)));
-        return seconds;
-      } catch (JetonException e) {
-        if (!e.reason().equals("INVALID_REQUEST") || seconds < Entity.SLACK_S) {
-          throw e;
-        }
-      }
     }
   }
 

@@ -122,6 +122,16 @@ final class UserSessionData extends Entity {
     clients.values().forEach(Client::forgetOldChains);
   }
 
+  /** Until when a new part would revive ended tokens: Keycloak allows them to be a second older. */
+  long endedTokensReturnUntil() {
+    return endedTokensAt + 2L;
+  }
+
+  /** Whether it is an offline session whose last client has left. */
+  boolean isDeserted() {
+    return offline && clients.isEmpty() && endedTokensAt > 0;
+  }
+
   void detach(String client) {
     Client ended = clients.remove(client);
     endedTokensAt = Math.max(endedTokensAt, ended == null ? 0 : ended.timestamp);
