@@ -27,10 +27,12 @@ def spared_session_gets_longer_timeouts(site):
 def code_of_a_revoked_client(site):
     realm = Realm(site)
     browser, app = realm.browser(), realm.add_app(f"app-of-{realm.name}")
-    old = app.authorize(browser, scope=OFFLINE)
-    site.deployment.jeton("revoke", f"--client={app.name}")
-    yield expect("new login", app.log_in(browser).outcome, OK)
-    yield expect("old code", app.redeem(old).outcome, REFUSED)
+    for more in ([], [f"--subject={realm.user_id()}"], ["--attribute=offline=false"]):
+        old = app.authorize(browser, scope=OFFLINE)
+        site.deployment.jeton("revoke", f"--client={app.name}", *more)
+        new = app.log_in(browser)
+        yield expect(f"old code {more}", app.redeem(old).outcome, REFUSED)
+        yield expect(f"new login {more}", app.refresh(new).outcome, OK)
 
 
 @story()

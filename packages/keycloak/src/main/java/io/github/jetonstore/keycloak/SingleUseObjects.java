@@ -5,17 +5,13 @@ import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.RecordChange;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
-import io.github.jetonstore.Roots;
 import io.github.jetonstore.StoredRecord;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
-import org.keycloak.models.ClientModel;
 import org.keycloak.models.KeycloakSession;
-import org.keycloak.models.RealmModel;
 import org.keycloak.models.SingleUseObjectProvider;
 import org.keycloak.models.SingleUseObjectProviderFactory;
-import org.keycloak.protocol.oidc.utils.OAuth2Code;
 import org.keycloak.protocol.oidc.utils.OAuth2CodeParser;
 
 /**
@@ -77,13 +73,6 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
   @Override
   public void put(String key, long lifespanSeconds, Map<String, String> notes) {
     NewRecord record = records.create(key(key), Content.of(notes), checked(lifespanSeconds));
-    ClientModel client = session.getContext().getClient();
-    if (key.startsWith(OAuth2CodeParser.CACHE_KEY_PREFIX)
-        && client != null
-        && lifespanSeconds <= SealedRecords.LIFETIME_MAX.toSeconds()) {
-      // Otherwise a revoked client's code would work again after the next single sign-on.
-      record.roots(Roots.NONE.withClient(ClientNames.of(client)));
-    }
     records.write(tenant -> tenant.records().put(record)).orElseThrow();
   }
 
@@ -102,21 +91,13 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
       if (stored == null) {
         return null;
       }
-      if (key.startsWith(OAuth2CodeParser.CACHE_KEY_PREFIX)) {
-        outwaitEndedOfflineTokens(OAuth2Code.deserializeCode(notes(stored)).getUserSessionId());
-      }
+      boolean isCode = key.startsWith(OAuth2CodeParser.CACHE_KEY_PREFIX);
+      Map<String, String> notes =
+          isCode ? Redemption.prepare(session, notes(stored)) : notes(stored);
       Answer<Boolean> deleted = records.write(tenant -> tenant.records().delete(stored));
       if (!deleted.isRefusedWith(Refusal.Code.VERSION_MISMATCH)) {
-        return SealedRecords.found(deleted).isPresent() ? notes(stored) : null;
+        return SealedRecords.found(deleted).isPresent() ? notes : null;
       }
-    }
-  }
-
-  private void outwaitEndedOfflineTokens(String sid) {
-    RealmModel realm = session.getContext().getRealm();
-    if (store.follow(Logins.OFFLINE, realm, sid) != null
-        && session.sessions().getOfflineUserSession(realm, sid) instanceof UserSession offline) {
-      offline.login().outwaitEndedTokens();
     }
   }
 
