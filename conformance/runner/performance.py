@@ -56,10 +56,16 @@ class Performance:
                     await self._step(filled(step, self._known))
                 except Failed as failure:
                     log = (await self._driver(step)).log[-8:]
-                    lines = [f"step {number}: {json.dumps(step)}", *map(str, failure.args), *log]
+                    lines = [f"step {number}: {json.dumps(step)}", *map(str, failure.args)]
+                    lines += [*self._later_responses(), *log]
                     raise Failed("\n".join(f"    {line[:400]}" for line in lines)) from None
         finally:
             await self._clean_up()
+
+    def _later_responses(self) -> list[str]:
+        """A step often fails because an earlier one has failed in the background."""
+        done = {name: it for name, it in self._later.items() if it.done() and not it.cancelled()}
+        return [f"`{name}` got {json.dumps(it.result())}" for name, it in done.items()]
 
     async def _clean_up(self) -> None:
         self._upstream.stop()
@@ -134,7 +140,7 @@ class Performance:
             case "proxy":
                 for proxy in [self._proxies[step["only"]]] if "only" in step else self._proxies:
                     proxy.switch(step["mode"])
-                    proxy.delay_s = step.get("delay_ms", 0) / 1000
+                    proxy.delay(step.get("delay_ms", 0) / 1000, step.get("nth"))
             case "replace_cluster":
                 node = self._replacement = await self._nodes.enter_async_context(Node())
                 await node.command(step["command"])

@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import itertools
 from asyncio import StreamReader, StreamWriter
+from collections.abc import Iterator
 
 BAD_GATEWAY = (
     b"HTTP/1.1 502 Bad Gateway\r\ncontent-length: 11\r\nconnection: close\r\n\r\nBad Gateway"
@@ -16,7 +18,7 @@ class Proxy:
     def __init__(self, node: str) -> None:
         self.address = ""
         self.mode = "pass"
-        self.delay_s = 0.0
+        self._delays_s: Iterator[float] = iter(())
         self.node = node
         self._writers: set[StreamWriter] = set()
 
@@ -32,6 +34,10 @@ class Proxy:
             for writer in self._writers:
                 writer.transport.abort()
         self.mode = mode
+
+    def delay(self, seconds: float, nth: int | None) -> None:
+        """Delays all responses from now on, or only the nth."""
+        self._delays_s = iter([0.0] * (nth - 1) + [seconds]) if nth else itertools.repeat(seconds)
 
     def stop(self) -> None:
         self.switch("cut")
@@ -64,8 +70,8 @@ class Proxy:
     ) -> None:
         with contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
-                if is_delayed and self.delay_s:
-                    await asyncio.sleep(self.delay_s)
+                if is_delayed and (seconds := next(self._delays_s, 0)):
+                    await asyncio.sleep(seconds)
                 if self.mode in modes:
                     writer.write(data)
                     await writer.drain()

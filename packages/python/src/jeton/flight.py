@@ -81,7 +81,7 @@ async def join(
     deadline = monotonic() + timeout
 
     async def landed(wait: float) -> Landed | None:
-        return await await_landing(tenant, lock, secret, after, wait, deadline - monotonic())
+        return await await_landing(tenant, lock, secret, after, wait, deadline)
 
     while True:
         left = deadline - monotonic()
@@ -108,7 +108,7 @@ async def join(
 
 
 async def await_landing(
-    tenant: Tenant, lock: str, secret: bytes, after: int, wait: float, timeout: float
+    tenant: Tenant, lock: str, secret: bytes, after: int, wait: float, deadline: float
 ) -> Landed | None:
     """The result of a later flight than `after`. None: no caller works, or the wait is over."""
     ends, pace = monotonic() + wait, wait + tenant._core.settings.attempt_timeout
@@ -117,7 +117,8 @@ async def await_landing(
         left = max(0.0, ends - monotonic())
         return m.AwaitRequest(lock=lock, after_fence=after, wait_ms=ms(left)).encode()
 
-    answer = await tenant._ask(m.AWAIT, m.AwaitRequest(), max(0.001, timeout), pace=pace, rest=rest)
+    timeout = max(0.001, deadline - monotonic())
+    answer = await tenant._ask(m.AWAIT, m.AwaitRequest(), timeout, pace=pace, rest=rest)
     seen = unwrap(unless_refused(answer, lambda: answer.landed))
     if seen is None:
         given(answer.flying or answer.grounded, "outcome")

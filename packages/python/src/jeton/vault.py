@@ -352,17 +352,17 @@ class Vault:
                 raise Refused(lease)
             # Results that are older than the grant that is kept are ignored.
             after = (await self._read(wanted.name, deadline)).fence
-            refreshed = await self._await_refresh(lock, after, _left(deadline) * 0.9)
+            refreshed = await self._await_refresh(lock, after, _left(deadline) * 0.9, deadline)
             if grant := self._usable(await self._read(wanted.name, deadline), wanted, refreshed):
                 return grant
         raise DeadlineExceeded("no process refreshed the token before the deadline")
 
-    async def _await_refresh(self, lock: str, after: int, wait: float) -> int | None:
+    async def _await_refresh(self, lock: str, after: int, wait: float, end: float) -> int | None:
         """Waits until another caller has refreshed: then the record has the grant, under its fence.
 
         Raises `RefreshFailed` if it has failed, now or a moment ago.
         """
-        seen = await flight.await_landing(self._tenant, lock, self._flights, after, wait, wait + 1)
+        seen = await flight.await_landing(self._tenant, lock, self._flights, after, wait, end)
         if seen is None:
             return None
         if (failed := json.loads(seen.result).get("failed")) is not None:
@@ -385,7 +385,7 @@ class Vault:
                 kept = await self._read(name, deadline)
             if kept.grant is None:
                 await self._check_secret()
-            refreshed = await self._await_refresh(lease.lock, max(0, kept.fence - 1), 0.0)
+            refreshed = await self._await_refresh(lease.lock, max(0, kept.fence - 1), 0.0, deadline)
             return self._usable(kept, wanted, refreshed) or await self._renew(wanted, kept, lease)
         finally:
             if self._memory.running.get(name) is lease:
