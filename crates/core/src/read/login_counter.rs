@@ -11,6 +11,8 @@
 //! While nothing is due, the counts are exact for the state that was read last. Nothing is stored:
 //! after a start, all rows are read once.
 
+mod active_rows;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,6 +30,7 @@ use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRows;
 use crate::{limits, session};
+use active_rows::{Active, ActiveRows};
 
 /// Tenants without the clients that have no family any more are only forgotten beyond this number.
 const IDLE_OWNERS_MAX: usize = 10_000;
@@ -37,7 +40,7 @@ const IDLE_OWNERS_MAX: usize = 10_000;
 pub struct LoginCounter {
     tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
-    active: BTreeMap<u64, Active>,
+    active: ActiveRows,
     /// Tenants, for their sessions, and their clients, each with its number.
     owners: BTreeMap<(TenantId, Option<ClientId>), u32>,
     /// Keys of written rows that were not evaluated since.
@@ -50,14 +53,6 @@ pub struct LoginCounter {
     restores: BTreeMap<TenantId, Option<Position>>,
     /// Predicates whose rows were already walked, by their key.
     predicates: BTreeSet<Vec<u8>>,
-}
-
-/// A family or session that only expiry can end without a write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Active {
-    /// When it ends by itself, in Unix seconds, rounded up.
-    ends_s: u32,
-    owner: u32,
 }
 
 /// Rows to evaluate, in the order of their keys.
@@ -136,15 +131,11 @@ impl LoginCounter {
     /// Returns what is active at `now`, in whole seconds, for each tenant.
     pub fn count(&mut self, now: UnixMs, position: Position) -> BTreeMap<TenantId, ActiveLogins> {
         let now_s = (now.0 / 1_000) as u32;
-        let (mut known, mut active) = (vec![0_u64; self.owners.len()], vec![0; self.owners.len()]);
-        for row in self.active.values() {
-            known[row.owner as usize] += 1;
-            active[row.owner as usize] += u64::from(row.ends_s > now_s);
-        }
+        let rows = self.active.count(now_s, self.owners.len());
         let at = UnixMs(u64::from(now_s) * 1_000);
         let mut tenants = BTreeMap::new();
         for ((tenant, client), owner) in &self.owners {
-            let count = active[*owner as usize];
+            let count = rows[*owner as usize].active;
             let logins = tenants.entry(tenant.clone()).or_insert_with(|| ActiveLogins {
                 position,
                 at,
@@ -163,6 +154,7 @@ impl LoginCounter {
             logins.clients.sort_by_key(|(_, count)| Reverse(*count));
             logins.clients.truncate(limits::COUNTED_CLIENTS_MAX);
         }
+        let known: Vec<_> = rows.iter().map(|rows| rows.known).collect();
         let idle = known.iter().filter(|known| **known == 0).count();
         if idle > IDLE_OWNERS_MAX.max(known.len() / 2) {
             self.forget_idle(&known);
@@ -183,7 +175,7 @@ impl LoginCounter {
             }
             stays
         });
-        self.active.values_mut().for_each(|row| row.owner = numbers[row.owner as usize]);
+        self.active.renumber(&numbers);
     }
 
     fn owner(&mut self, tenant: &TenantId, client: Option<&ClientId>) -> u32 {
@@ -348,11 +340,7 @@ impl LoginCounter {
             let ends_s = u32::try_from(ends_at.0.div_ceil(1_000)).unwrap_or(u32::MAX);
             Active { ends_s, owner }
         });
-        let old = match active {
-            Some(active) => self.active.insert(hash, active),
-            None => self.active.remove(&hash),
-        };
-        (old, active)
+        (self.active.set(hash, active), active)
     }
 }
 

@@ -1,0 +1,144 @@
+//! The active families and sessions, and their number for each owner.
+//!
+//! There may be millions, so neither a change nor a count looks at all of them. The numbers follow
+//! each change. Only once in a period, a count reads all rows to find those that end within it.
+
+use std::collections::BTreeMap;
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+
+/// A table that grows moves all its rows, while writes wait. So there are many small ones.
+const TABLES: usize = 1_024;
+const PERIOD_S: u32 = 600;
+
+/// A family or session that only expiry can end without a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Active {
+    /// When it ends by itself, in Unix seconds, rounded up.
+    pub(super) ends_s: u32,
+    pub(super) owner: u32,
+}
+
+/// The rows of one owner.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct OwnerRows {
+    pub(super) known: u64,
+    /// Those that have not expired.
+    pub(super) active: u64,
+}
+
+/// Rows by the hash of their key.
+#[derive(Default)]
+pub(super) struct ActiveRows {
+    tables: Vec<HashTable<(u64, Active)>>,
+    tally: Tally,
+}
+
+/// The numbers at `at_s`, and how they will fall until `until_s`.
+#[derive(Default)]
+struct Tally {
+    at_s: u32,
+    until_s: u32,
+    owners: Vec<OwnerRows>,
+    /// By second and owner.
+    ending: BTreeMap<(u32, u32), u64>,
+}
+
+impl ActiveRows {
+    /// Adds, changes or removes a row. Returns what it was before.
+    pub(super) fn set(&mut self, hash: u64, new: Option<Active>) -> Option<Active> {
+        self.tables.resize_with(TABLES, HashTable::new);
+        // A table itself uses the lowest and the highest bits.
+        let table = &mut self.tables[(hash >> 32) as usize % TABLES];
+        let old = match (table.entry(hash, |row| row.0 == hash, |row| row.0), new) {
+            (Entry::Occupied(row), Some(new)) => {
+                Some(std::mem::replace(&mut row.into_mut().1, new))
+            }
+            (Entry::Occupied(row), None) => Some(row.remove().0.1),
+            (Entry::Vacant(place), Some(new)) => {
+                place.insert((hash, new));
+                None
+            }
+            (Entry::Vacant(_), None) => None,
+        };
+        old.inspect(|old| self.tally.add(*old, -1));
+        new.inspect(|new| self.tally.add(*new, 1));
+        old
+    }
+
+    /// The rows of each of this many owners.
+    pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerRows] {
+        if !(self.tally.at_s..self.tally.until_s).contains(&now_s) {
+            self.begin_period(now_s);
+        }
+        let tally = &mut self.tally;
+        while let Some(ended) = tally.ending.first_entry().filter(|it| it.key().0 <= now_s) {
+            let ((_, owner), rows) = ended.remove_entry();
+            tally.owners[owner as usize].active -= rows;
+        }
+        tally.at_s = now_s;
+        tally.owners.resize(owners, OwnerRows::default());
+        &tally.owners
+    }
+
+    /// Gives each owner a new number.
+    pub(super) fn renumber(&mut self, numbers: &[u32]) {
+        for (_, row) in self.tables.iter_mut().flatten() {
+            row.owner = numbers[row.owner as usize];
+        }
+        self.begin_period(self.tally.at_s);
+    }
+
+    fn begin_period(&mut self, at_s: u32) {
+        self.tally = Tally { at_s, until_s: at_s.saturating_add(PERIOD_S), ..Tally::default() };
+        self.tables.iter().flatten().for_each(|(_, row)| self.tally.add(*row, 1));
+    }
+}
+
+impl Tally {
+    fn add(&mut self, Active { ends_s, owner }: Active, rows: i64) {
+        let add = |count: &mut u64| *count = count.wrapping_add_signed(rows);
+        if self.owners.len() <= owner as usize {
+            self.owners.resize(owner as usize + 1, OwnerRows::default());
+        }
+        add(&mut self.owners[owner as usize].known);
+        if ends_s > self.at_s {
+            add(&mut self.owners[owner as usize].active);
+            if ends_s < self.until_s {
+                add(self.ending.entry((ends_s, owner)).or_default());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn counts_are_those_of_a_look_at_all_rows_wherever_the_clock_goes(
+            steps in proptest::collection::vec(
+                (0_u64..8, proptest::option::of((0_u32..12, 0_u32..3)), 0_u32..12),
+                1..40,
+            ),
+        ) {
+            let (mut rows, mut model) = (ActiveRows::default(), [None; 8]);
+            let seconds = |quarters| quarters * PERIOD_S / 4;
+            for (hash, new, now) in steps {
+                let new = new.map(|(ends, owner)| Active { ends_s: seconds(ends), owner });
+                let old = std::mem::replace(&mut model[hash as usize], new);
+                prop_assert_eq!(rows.set(hash, new), old);
+                let mut expected = [OwnerRows::default(); 3];
+                for row in model.iter().flatten() {
+                    expected[row.owner as usize].known += 1;
+                    expected[row.owner as usize].active += u64::from(row.ends_s > seconds(now));
+                }
+                prop_assert_eq!(rows.count(seconds(now), 3), expected);
+            }
+        }
+    }
+}
