@@ -64,6 +64,10 @@ pub struct NodeConfig {
     pub keeps_times: bool,
 }
 
+/// A base file of this size takes seconds to write and to read. So it gets an index file, and the
+/// members take turns at writing the next one.
+pub(crate) const LARGE_BASE_BYTES: u64 = 64 << 20;
+
 /// The priority of a node that has no other setting, or whose release has none.
 pub(crate) const PRIORITY_DEFAULT: u32 = 1;
 

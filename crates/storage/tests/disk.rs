@@ -148,3 +148,23 @@ fn what_nobody_may_write_can_be_read() {
         assert!(RealDisk.open_to_read(file).unwrap().read_at(&mut bytes, 0).unwrap() > 0);
     }
 }
+
+#[test]
+fn a_discarded_file_stays_whole_for_its_readers_and_its_other_names() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, link, content) = (dir.path().join("a"), dir.path().join("b"), vec![7; 9 << 20]);
+    let create = || RealDisk.create_new(&path).unwrap().write_at(&content, 0).unwrap();
+    create();
+    let reader = RealDisk.open(&path).unwrap();
+    RealDisk.discard(&path).unwrap();
+    assert!(reader.read_all().unwrap() == content);
+
+    create();
+    std::fs::hard_link(&path, &link).unwrap();
+    RealDisk.discard(&path).unwrap();
+    assert!(RealDisk.open(&link).unwrap().read_all().unwrap() == content);
+
+    RealDisk.discard(&link).unwrap();
+    assert!(RealDisk.list(dir.path()).unwrap().is_empty());
+    assert_eq!(RealDisk.discard(&link).unwrap_err().kind(), ErrorKind::NotFound);
+}

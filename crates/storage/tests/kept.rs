@@ -93,7 +93,7 @@ fn opens_whole(kept: &Kept) -> tempfile::TempDir {
         assert_eq!((report.findings, report.rebuilt), (vec![], false));
         assert_eq!(report.applied.expect("a place").index, kept.applied);
         let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("rows");
-        assert_eq!((all.len() as u64, report.rows), (kept.rows, kept.rows));
+        assert_eq!((all.len() as u64, report.rows), (kept.rows, Some(kept.rows)));
         for (kind, rows) in kept.kinds {
             let found = all.iter().filter(|(key, _)| inspect::kind_name(key) == *kind).count();
             assert_eq!(found, *rows, "{kind}");

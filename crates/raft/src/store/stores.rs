@@ -17,7 +17,7 @@ use jeton_storage::state::{State, StateOptions};
 use super::apply_watch::ApplyWatch;
 use super::skipped_commands::SkippedCommands;
 use super::yielded::Yielded;
-use crate::config::NodeConfig;
+use crate::config::{LARGE_BASE_BYTES, NodeConfig};
 use crate::host::random::random;
 use crate::host::worker;
 use crate::types::errors::{StartError, boxed};
@@ -66,6 +66,8 @@ pub(crate) async fn open(
             memory_bytes: config.state_memory_bytes,
             overlay_bytes_max: config.overlay_bytes_max,
             checkpoint_bytes: config.checkpoint_bytes,
+            earlier_percent: dir.stamped().map_or(0, |stamp| (stamp.node % 7 * 4) as usize),
+            indexed_bytes_min: Some(LARGE_BASE_BYTES),
         };
         let (state, report) =
             State::open(disk, &state_dir, options).map_err(boxed(StartError::State))?;

@@ -24,7 +24,7 @@ pub use real::RealDisk;
 
 /// Large files are synced after this many written bytes. A sync of the log may have to wait for all
 /// that a disk was given before, and callers wait for the log.
-pub(crate) const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
+pub(crate) const UNSYNCED_BYTES_MAX: u64 = 512 << 10;
 
 /// Directories and names. Calls return a plain `io::Result`; the caller adds the context.
 pub trait Disk: Any + fmt::Debug + Send + Sync {
@@ -106,6 +106,15 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// # Errors
     /// The operating system's error.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
+    /// As [`Disk::remove`], for a file that no other program reads. It may take longer, because it
+    /// frees a large file in steps: all syncs of a file system can wait for one such step.
+    ///
+    /// # Errors
+    /// The operating system's error.
+    fn discard(&self, path: &Path) -> io::Result<()> {
+        self.remove(path)
+    }
 
     /// Removes a directory and everything in it. A crash may leave any part of it.
     ///

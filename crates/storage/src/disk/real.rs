@@ -5,7 +5,7 @@
 
 use std::fs::{File, OpenOptions, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,10 @@ static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
 /// Time between attempts to open a file while too many are open.
 const FILES_PAUSE: Duration = Duration::from_millis(20);
+
+/// A discarded file is freed in pieces of this size, with a pause after each.
+const FREED_BYTES: u64 = 4 << 20;
+const FREED_PAUSE: Duration = Duration::from_millis(2);
 
 /// Opens a file or directory, and waits while the process or the machine has too many open files.
 /// This is temporary, not a failure of the disk.
@@ -50,7 +54,7 @@ fn is_out_of_files(error: &io::Error) -> bool {
 fn create(path: &Path, mode: u32) -> io::Result<Arc<dyn DiskFile>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).mode(mode);
-    Ok(Arc::new(RealFile(patiently(|| options.open(path))?)))
+    Ok(RealFile::in_use(patiently(|| options.open(path))?))
 }
 
 /// The file system of the machine.
@@ -59,6 +63,33 @@ pub struct RealDisk;
 
 #[derive(Debug)]
 struct RealFile(File);
+
+impl RealFile {
+    /// A shared lock keeps [`Disk::discard`] from emptying the file while it is open. Where locks
+    /// fail, they fail there, too.
+    fn in_use(file: File) -> Arc<dyn DiskFile> {
+        let _ = file.try_lock_shared();
+        Arc::new(Self(file))
+    }
+}
+
+/// Empties a removed file from its end, unless it is still open elsewhere or has another name.
+fn free_in_steps(file: &File, dir: &Path) -> io::Result<()> {
+    let found = file.metadata()?;
+    if found.len() <= FREED_BYTES || found.nlink() > 0 || file.try_lock().is_err() {
+        return Ok(());
+    }
+    // Otherwise a power cut could bring the name back, with half of the content.
+    RealDisk.sync_dir(dir)?;
+    for pieces in (0..found.len().div_ceil(FREED_BYTES)).rev() {
+        if file.set_len(pieces * FREED_BYTES).and_then(|()| file.sync_data()).is_err() {
+            // Closing the file frees the rest.
+            break;
+        }
+        std::thread::sleep(FREED_PAUSE);
+    }
+    Ok(())
+}
 
 #[allow(clippy::disallowed_methods, reason = "this is the seam that the others go through")]
 impl Disk for RealDisk {
@@ -105,11 +136,11 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = patiently(|| OpenOptions::new().read(true).write(true).open(path))?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(RealFile::in_use(file))
     }
 
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RealFile(patiently(|| File::open(path))?)))
+        Ok(RealFile::in_use(patiently(|| File::open(path))?))
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -126,6 +157,15 @@ impl Disk for RealDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         std::fs::remove_file(path)
+    }
+
+    fn discard(&self, path: &Path) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(path);
+        self.remove(path)?;
+        match (file, path.parent()) {
+            (Ok(file), Some(dir)) => free_in_steps(&file, dir),
+            _ => Ok(()),
+        }
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {

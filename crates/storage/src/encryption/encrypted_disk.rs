@@ -143,6 +143,10 @@ impl Disk for EncryptedDisk {
         self.below.remove(path)
     }
 
+    fn discard(&self, path: &Path) -> io::Result<()> {
+        self.below.discard(path)
+    }
+
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.below.remove_dir_all(dir)
     }

@@ -221,7 +221,10 @@ impl Spare {
     pub fn run(&self) {
         let mut work = self.work.lock();
         loop {
-            if let Some(sequence) = work.unneeded.pop_front() {
+            // Removals take a while, and writes may wait for the next segment.
+            let creates_first =
+                work.wanted.is_some() && !work.stop && self.check_room().is_ok() && !self.full();
+            if let Some(sequence) = work.unneeded.pop_front_if(|_| !creates_first) {
                 drop(work);
                 self.remove_one(sequence);
                 work = self.work.lock();
@@ -271,11 +274,15 @@ impl Spare {
         }
     }
 
-    fn create(&self, sequence: u64) -> Result<SegmentFile, LogError> {
+    fn check_room(&self) -> Result<(), LogError> {
         let left_free = self.left_free.get().map_or(0, |bytes| bytes.load(Ordering::Acquire));
         let needed = self.segment_bytes.saturating_add(left_free);
         disk::check_room(self.disk.as_ref(), &self.dir, needed)
-            .map_err(LogError::io("make the next segment in", &self.dir))?;
+            .map_err(LogError::io("make the next segment in", &self.dir))
+    }
+
+    fn create(&self, sequence: u64) -> Result<SegmentFile, LogError> {
+        self.check_room()?;
         segment::create(self.disk.as_ref(), &self.dir, sequence, self.segment_bytes)
     }
 
@@ -290,7 +297,7 @@ impl Spare {
             return;
         }
         let path = segment::path(&self.dir, sequence);
-        if let Err(error) = self.disk.remove(&path).and_then(|()| self.disk.sync_dir(&self.dir)) {
+        if let Err(error) = self.disk.discard(&path).and_then(|()| self.disk.sync_dir(&self.dir)) {
             self.work.lock().keeps_old = true;
             tracing::warn!(
                 file = %path.display(),

@@ -14,6 +14,9 @@ use super::record::{self, Kind};
 use super::segment::{self, FIRST_RECORD, SegmentFile};
 use super::spare::Spare;
 
+/// The unit in which the system caches files.
+const PAGE_BYTES: usize = 4096;
+
 /// One write requested by a caller.
 #[derive(Debug)]
 pub enum Op {
@@ -197,6 +200,13 @@ impl Writer {
         }
         let offset = self.tail.at as u64;
         let mut waited = false;
+        let end = self.end();
+        // A new page is written whole, with the zeros that it has anyway. If the system no longer
+        // has it in memory, it would otherwise read it from the disk first.
+        let padded = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
+        if padded > end.max(self.tail.at.next_multiple_of(PAGE_BYTES)) {
+            self.buffer.resize(padded - self.tail.at, 0);
+        }
         while let Err(error) = self.tail.file.write_at(&self.buffer, offset) {
             let path = segment::path(&self.dir, self.tail.sequence);
             let error = LogError::io("write", &path)(error);
@@ -211,8 +221,8 @@ impl Writer {
         if waited {
             self.spare.found_space();
         }
-        self.bytes += self.buffer.len() as u64;
-        self.tail.at += self.buffer.len();
+        self.bytes += (end - self.tail.at) as u64;
+        self.tail.at = end;
         self.buffer.clear();
         self.dirty = true;
         Ok(())

@@ -7,17 +7,20 @@
 use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use jeton_core::tables::digest::row_digest;
 
-use super::error::{RowsError, StateError};
+use super::directory::Directory;
+use super::error::StateError;
 use super::files::{base_path, remove_later};
-use super::frames::{Frame, FrameRows, Frames};
+use super::frame::{Frame, FrameRows};
+use super::frames::{self, Frames};
 use super::marker::Marker;
 use super::memory::Memory;
 use super::packed::Row;
-use super::row_file::{BASE_FRAME_BYTES, Head, Kind, Reader, Writer, check_frame};
+use super::row_file::{BASE_FRAME_BYTES, Head, Kind, Reader, Writer};
 use super::sorted::Sorted;
 use crate::disk::{Disk, DiskFile, tmp_path};
 
@@ -30,6 +33,13 @@ pub struct BaseInfo {
     pub path: PathBuf,
     /// Length of the file.
     pub bytes: u64,
+}
+
+impl BaseInfo {
+    pub(super) fn of(base: &Reader) -> Self {
+        let (marker, path) = (base.head().marker.clone(), base.path().to_owned());
+        Self { marker, path, bytes: base.file_bytes() }
+    }
 }
 
 /// Reads the rows of a base file in order of key.
@@ -81,9 +91,7 @@ impl BaseReader {
 
 /// Reads the description of a base from its head.
 pub(super) fn info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateError> {
-    let reader = Reader::open(disk, path, Kind::Base)?;
-    let (marker, bytes) = (reader.head().marker.clone(), reader.file_bytes());
-    Ok(BaseInfo { marker, path: path.to_owned(), bytes })
+    Ok(BaseInfo::of(&Reader::open(disk, path, Kind::Base)?))
 }
 
 /// Writes the base at `marker`, from an older base and the changes since. Calls `go_on` for each
@@ -98,7 +106,7 @@ pub(super) fn write(
     go_on: &dyn Fn() -> Result<bool, StateError>,
 ) -> Result<Option<Frames>, StateError> {
     let path = base_path(dir, marker.index);
-    let mut making = BaseBuilder::new(disk, &path, marker, Some(Arc::clone(memory)))?;
+    let mut making = BaseBuilder::new(disk, &path, marker)?;
     match making.write(older, changes, go_on) {
         Ok(true) => {}
         Ok(false) => return making.writer.abandon().map(|()| None),
@@ -108,7 +116,7 @@ pub(super) fn write(
         }
     }
     let (file, info, frames) = making.finish(&path, marker)?;
-    Ok(Some(Frames::of(file, info, frames, Arc::clone(memory))))
+    Ok(Some(Frames::of(file, info, frames, memory)))
 }
 
 /// Writes the base at `marker` from pages of rows, with newer changes above them. An empty page is
@@ -121,7 +129,7 @@ pub(super) fn write_pages(
     changes: &Sorted,
 ) -> Result<(), StateError> {
     let path = base_path(dir, marker.index);
-    let mut making = BaseBuilder::new(disk, &path, marker, None)?;
+    let mut making = BaseBuilder::new(disk, &path, marker)?;
     let mut news = changes.from(b"").peekable();
     loop {
         let page = next_page()?;
@@ -138,15 +146,12 @@ pub(super) fn write_pages(
 }
 
 /// A finished base: its file, its description and its frames.
-type FinishedBase = (Arc<dyn DiskFile>, BaseInfo, Vec<Frame>);
+type FinishedBase = (Arc<dyn DiskFile>, BaseInfo, Directory<Frame>);
 
 struct BaseBuilder<'d> {
     writer: Writer<'d>,
-    frames: Vec<Frame>,
-    open: Option<FrameRows>,
-    /// Cache for frames with recently read rows. They will probably be read again, and
-    /// decompressing each of them would cost more than everything else.
-    memory: Option<Arc<Memory>>,
+    frames: Directory<Frame>,
+    open: FrameRows,
     /// The open frame contains recently read rows.
     wanted: bool,
     /// The key of the current row.
@@ -154,22 +159,16 @@ struct BaseBuilder<'d> {
 }
 
 impl<'d> BaseBuilder<'d> {
-    fn new(
-        disk: &'d dyn Disk,
-        path: &Path,
-        marker: &Marker,
-        memory: Option<Arc<Memory>>,
-    ) -> Result<Self, StateError> {
+    fn new(disk: &'d dyn Disk, path: &Path, marker: &Marker) -> Result<Self, StateError> {
         let head = Head { marker: marker.clone(), previous: None };
         let writer = Writer::create(disk, path, Kind::Base, &head)?;
-        let (frames, key) = (Vec::new(), Vec::new());
-        Ok(Self { writer, frames, open: None, memory, wanted: false, key })
+        let (frames, key) = (Directory::default(), Vec::new());
+        Ok(Self { writer, frames, open: FrameRows::default(), wanted: false, key })
     }
 
     /// Finishes the file, if the digest of its rows is correct.
     fn finish(self, path: &Path, marker: &Marker) -> Result<FinishedBase, StateError> {
-        let sum = self.frames.iter().fold(0_u128, |sum, frame| sum.wrapping_add(frame.digest));
-        if let Err(error) = marker.check(sum) {
+        if let Err(error) = marker.check(frames::digest(&self.frames)) {
             self.writer.abandon()?;
             return Err(error);
         }
@@ -188,24 +187,24 @@ impl<'d> BaseBuilder<'d> {
     ) -> Result<bool, StateError> {
         let mut news = changes.from(b"").peekable();
         let frames = older.frames();
-        for (nth, frame) in frames.iter().enumerate() {
+        for at in frames.from(b"") {
             if !go_on()? {
                 return Ok(false);
             }
-            let end = frames.get(nth + 1).map(|next| &*next.edge);
-            let inside = |row: &Row<'_>| end.is_none_or(|end| row.cmp_key(end).is_lt());
+            let (frame, end) = (&frames[at], frames.end(at));
+            let wanted = frame.used.load(Ordering::Relaxed) && frame.cached.read().is_some();
+            let inside = |row: &Row<'_>| row.is_before(end);
             let changed = news.peek().is_some_and(inside);
-            if !changed && self.open.is_none() && frame.is_well_sized() {
-                let stored = older.stored(frame)?;
-                check_frame(&stored)?;
-                let at = self.writer.push_frame(&stored, frame.rows)?;
-                self.frames.push(frame.moved(at));
+            if !changed && self.open.is_empty() && frame.summary.is_well_sized() {
+                let mut summary = frame.summary.clone();
+                summary.place.at = self.writer.push_frame(&older.stored(frame)?, summary.rows)?;
+                self.frames.insert(frames.edge(at).into(), Frame::new(summary, wanted));
                 continue;
             }
-            let (rows, wanted) = older.peek(frame)?;
+            let rows = older.peek(frame)?;
             // The new frame also contains the rest of the previous one, so it is wanted if either
             // was.
-            self.wanted = wanted || self.wanted && self.open.is_some();
+            self.wanted = wanted || self.wanted && !self.open.is_empty();
             self.merge(rows.rows_from(0), &mut news, &inside)?;
             // Close the frame here, so that the following frames can be copied as they are.
             if self.writer.open_bytes() >= BASE_FRAME_BYTES / 2 {
@@ -229,13 +228,13 @@ impl<'d> BaseBuilder<'d> {
         news: &mut Peekable<impl Iterator<Item = Row<'n>>>,
         inside: &dyn Fn(&Row<'_>) -> bool,
     ) -> Result<(), StateError> {
-        let mut olds = olds.peekable();
+        let (mut olds, mut key) = (olds.peekable(), Vec::new());
         while let Some(new) = news.next_if(|new| inside(new)) {
-            let key = new.key();
-            while let Some(old) = olds.next_if(|old| old.cmp_key(&key).is_lt()) {
+            let key = new.key_in(&mut key);
+            while let Some(old) = olds.next_if(|old| old.cmp_key(key).is_lt()) {
                 self.push(&old)?;
             }
-            olds.next_if(|old| old.cmp_key(&key).is_eq());
+            olds.next_if(|old| old.cmp_key(key).is_eq());
             self.push(&new)?;
         }
         olds.try_for_each(|old| self.push(&old))
@@ -243,24 +242,15 @@ impl<'d> BaseBuilder<'d> {
 
     fn push(&mut self, row: &Row<'_>) -> Result<(), StateError> {
         let Some(value) = row.value else { return Ok(()) };
-        self.key.clear();
-        row.push_rest(0, &mut self.key);
-        let key = &self.key;
-        self.open.get_or_insert_with(|| FrameRows::new(key)).add(key, value);
+        self.open.add(row.key_in(&mut self.key), value);
         self.writer.add(row);
         if self.writer.open_bytes() >= BASE_FRAME_BYTES { self.close() } else { Ok(()) }
     }
 
     fn close(&mut self) -> Result<(), StateError> {
-        let memory = self.memory.as_ref().filter(|memory| self.wanted && !memory.is_short());
-        let held = memory.map(|memory| Ok::<_, RowsError>((self.writer.open_rows()?, memory)));
-        let held = held.transpose()?;
-        if let (Some(place), Some(open)) = (self.writer.close_frame()?, self.open.take()) {
-            let frame = Frame::new(open, place);
-            if let Some((rows, memory)) = held {
-                frame.hold(rows, memory);
-            }
-            self.frames.push(frame);
+        let closed = self.writer.close_frame()?;
+        if let Some((edge, summary)) = closed.and_then(|place| self.open.finish(place)) {
+            self.frames.insert(edge, Frame::new(summary, self.wanted));
         }
         Ok(())
     }

@@ -9,9 +9,8 @@ use jeton_core::tables::{ReadTables, Tables, TablesError};
 use super::State;
 use super::error::RowsError;
 use super::frames::Reach;
-use super::layers::Layers;
+use super::layers::{Layers, Writes};
 use super::marker::Marker;
-use super::overlay::Writes;
 use super::view::tables_error;
 
 /// All values of one byte, allocated once.

@@ -10,6 +10,7 @@ use super::base::{self, BaseInfo};
 use super::error::StateError;
 use super::layers::Frozen;
 use super::marker::Marker;
+use super::recovery::damage;
 use super::row_file::disk_error;
 use super::sorted::Sorted;
 use super::{State, base_bytes, files, redo};
@@ -20,6 +21,12 @@ pub type Synced<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>
 
 /// Fewer bytes of changes than this are not worth a new base, however small the state is.
 const CHANGES_MIN: usize = 32 << 20;
+/// Redo files may grow to the uncompressed size of their base, within these bounds. The upper one
+/// keeps a start short.
+const REDO_BYTES: (usize, usize) = (256 << 20, 768 << 20);
+/// They may always reach one part in this many of the base. Otherwise each write would cost more
+/// with every row that the state gains.
+const REDO_PART_MIN: usize = 8;
 
 impl State {
     /// Makes the current state durable and frees the overlay. Returns the marker of the state on
@@ -50,9 +57,15 @@ impl State {
         written.map_err(|error| self.stopped_by(error))?;
         *durable = Some(frozen.marker.clone());
         self.inner.checkpointed.store(frozen.marker.index, Ordering::Release);
+        self.inner.redo_bytes.fetch_add(redo::bytes(&frozen), Ordering::AcqRel);
         // Until the merge ends, readers find these writes in the frozen overlay.
         let changes = Arc::clone(self.layers().changes());
-        Sorted::merge(&changes, frozen.overlay.writes());
+        Sorted::merge(&changes, frozen.overlay.from(b""));
+        // A base that is being built needs the rows that these writes replace.
+        let base = Some(self.layers()).filter(|it| !it.is_sealed()).map(|it| Arc::clone(it.base()));
+        if let Some(base) = base {
+            base.thin_out(&frozen.overlay, &changes.read());
+        }
         // From here on, readers find the frozen writes among the changes.
         let thawed = self.inner.layers.write().thaw();
         self.count_memory();
@@ -73,9 +86,22 @@ impl State {
         if layers.marker().map(|marker| marker.index) <= based {
             return false;
         }
-        let worth = (layers.base().raw_bytes() / 3).max(CHANGES_MIN);
-        layers.changes_bytes() >= worth.min(self.inner.options.memory_bytes / 3)
-            || self.inner.lonely.load(Ordering::Acquire)
+        drop(layers);
+        self.base_due_percent() >= 100 || self.inner.lonely.load(Ordering::Acquire)
+    }
+
+    /// How much has changed since the last base, in percent of what is worth a new one.
+    #[must_use]
+    pub fn base_due_percent(&self) -> usize {
+        let layers = self.layers();
+        let (raw, changes) = (layers.base().raw_bytes(), layers.changes_bytes());
+        // Changes that have only taken the place of cached rows cost no memory.
+        let grown = changes.saturating_sub(layers.base().replaced_bytes());
+        let redo = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
+        let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
+        percent(grown, (raw / 3).max(CHANGES_MIN))
+            .max(percent(changes, self.inner.options.memory_bytes / 4))
+            .max(percent(redo, raw.clamp(REDO_BYTES.0, REDO_BYTES.1).max(raw / REDO_PART_MIN)))
     }
 
     /// Whether changes come faster than checkpoints and base files take them out of memory. Then
@@ -132,33 +158,41 @@ impl State {
         }
         tracing::debug!(bytes, "the disk is nearly full: the older base file is deleted");
         self.remove_second_way()?;
-        self.count_spared()
+        self.measure_files()
     }
 
     /// Removes the files with rows from before the newest base, durably. Until the next base, the
     /// state can't be rebuilt if that one is damaged.
     ///
     /// # Errors
-    /// Those of the disk. The store continues.
+    /// Those of the disk. The store continues, unless the newest base can't be read.
     pub fn remove_older_files(&self) -> Result<(), StateError> {
         let _building = self.inner.building.lock();
         let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
+        self.check_rest_of_base().map_err(|error| self.stopped_by(error))?;
         for (path, _) in self.second_way()? {
             self.inner.lonely.store(true, Ordering::Release);
             files::remove(disk, &path)?;
         }
         disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
-        self.count_spared()
+        self.measure_files()
     }
 
     /// Removes all files that the newest base makes unnecessary, and with them the second way to
     /// the state.
     fn remove_second_way(&self) -> Result<(), StateError> {
+        self.check_rest_of_base()?;
         self.inner.lonely.store(true, Ordering::Release);
         for (path, _) in self.second_way()? {
             files::remove_later(self.inner.place.disk.as_ref(), &path);
         }
         Ok(())
+    }
+
+    /// A base must have been read whole before it becomes the only way to the state.
+    fn check_rest_of_base(&self) -> Result<(), StateError> {
+        let base = Arc::clone(self.layers().base());
+        Ok(base.check_next(usize::MAX)?)
     }
 
     fn second_way(&self) -> Result<Vec<(PathBuf, u64)>, StateError> {
@@ -167,10 +201,14 @@ impl State {
         files::second_way(place.disk.as_ref(), &place.dir, newest.marker.index)
     }
 
-    /// Records how many bytes could be freed by deleting the second way to the state.
-    pub(super) fn count_spared(&self) -> Result<(), StateError> {
+    /// Records how many bytes could be freed by deleting the second way to the state, and how many
+    /// a start would read beside the base.
+    pub(super) fn measure_files(&self) -> Result<(), StateError> {
         let bytes = self.second_way()?.iter().map(|(_, bytes)| bytes).sum();
         self.inner.spared_bytes.store(bytes, Ordering::Release);
+        let (place, base) = (&self.inner.place, self.base().map(|base| base.marker.index));
+        let bytes = files::redo_bytes(place.disk.as_ref(), &place.dir, base)?;
+        self.inner.redo_bytes.store(bytes, Ordering::Release);
         Ok(())
     }
 
@@ -200,14 +238,19 @@ impl State {
         )?;
         let Some(made) = made else { return Ok(false) };
         let replaced = self.inner.layers.write().rebase(made);
+        let base = Arc::clone(self.layers().base());
+        base.take_cached_from(&older);
         // This frees hundreds of thousands of rows. No reader or writer waits for it here.
         drop((replaced, sealed, older));
+        self.count_memory();
+        // Only now, so that the rows in use are never in memory twice.
+        base.warm_up(|| matches!(go_on(), Ok(true)))?;
         self.inner.lonely.store(false, Ordering::Release);
         if self.inner.outdated.swap(false, Ordering::AcqRel) {
             self.remove_second_way()?;
         }
         files::remove_outdated(place.disk.as_ref(), &place.dir)?;
-        self.count_spared()?;
+        self.measure_files()?;
         self.count_memory();
         Ok(true)
     }
@@ -246,6 +289,10 @@ impl State {
     pub(super) fn stopped_by(&self, error: StateError) -> StateError {
         if !error.is_disk_full() {
             self.inner.gate.stop(&error);
+        }
+        if damage(&error).is_some() {
+            let base = Arc::clone(self.layers().base());
+            base.distrust();
         }
         error
     }

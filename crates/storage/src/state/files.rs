@@ -3,11 +3,13 @@
 //! ```text
 //!   base-<index>         a whole state; the highest counts, the one before it is kept for damage
 //!   redo-<index>         what changed between two checkpoints; those since the older base are kept
+//!   index-<index>.tmp    where the frames of the newest base are, if that is large
 //!   incoming-<index>     a base that is being received
-//!   *.tmp                unfinished; removed at open
+//!   other *.tmp          unfinished; removed at open
 //!   rows-000001/         sled, of releases up to format 2: see `import`
 //! ```
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::error::StateError;
@@ -20,6 +22,7 @@ use crate::encryption::outdated_files;
 pub(super) struct Found {
     pub(super) redos: Vec<u64>,
     pub(super) bases: Vec<u64>,
+    pub(super) indexes: Vec<u64>,
     pub(super) incoming: Vec<u64>,
     pub(super) generations: Vec<u64>,
     pub(super) unfinished: Vec<String>,
@@ -33,6 +36,12 @@ pub(super) fn base_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("base-{index:020}"))
 }
 
+/// Release 0.2.0 removes a file with this ending at its start. With another, it would leave the
+/// names in an index on the disk, even after an erasure or a change of keys.
+pub(super) fn index_path(dir: &Path, index: u64) -> PathBuf {
+    dir.join(format!("index-{index:020}.tmp"))
+}
+
 pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("incoming-{index:020}"))
 }
@@ -41,8 +50,11 @@ pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
 pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found, StateError> {
     let mut found = Found::default();
     for name in disk.list(dir).map_err(disk_error("list", dir))? {
-        if name.ends_with(".tmp") {
-            found.unfinished.push(name);
+        if let Some(stem) = name.strip_suffix(".tmp") {
+            match stem.strip_prefix("index-").and_then(|number| number.parse().ok()) {
+                Some(number) => found.indexes.push(number),
+                None => found.unfinished.push(name),
+            }
             continue;
         }
         let Some((kind, number)) = name.split_once('-') else { continue };
@@ -62,10 +74,11 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found, StateError> {
     Ok(found)
 }
 
-/// Removes files that no start needs: all bases but the newest two, and the redo files that lead to
-/// the older of them.
+/// Removes the files that no start needs after a new base: earlier indexes, all bases but the
+/// newest two, and the redo files that lead to the older of them.
 pub(super) fn remove_outdated(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
     let found = find(disk, dir)?;
+    found.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
     let Some(older) = found.bases.len().checked_sub(2).map(|at| found.bases[at]) else {
         return Ok(());
     };
@@ -86,13 +99,21 @@ pub(super) fn second_way(
     let bases = found.bases.iter().filter(|base| **base < newest).map(|base| base_path(dir, *base));
     let redos = found.redos.iter().filter(|redo| **redo <= newest);
     let paths = bases.chain(redos.map(|redo| redo_path(dir, *redo)));
-    let length = |path: &Path| disk.open(path)?.len();
-    paths
-        .map(|path| match length(&path) {
-            Ok(bytes) => Ok((path, bytes)),
-            Err(error) => Err(disk_error("measure", &path)(error)),
-        })
-        .collect()
+    paths.map(|path| length(disk, &path).map(|bytes| (path, bytes))).collect()
+}
+
+/// Bytes of the redo files that a start reads after this base.
+pub(super) fn redo_bytes(
+    disk: &dyn Disk,
+    dir: &Path,
+    base: Option<u64>,
+) -> Result<u64, StateError> {
+    let later = find(disk, dir)?.redos.into_iter().filter(|redo| Some(*redo) > base);
+    later.map(|redo| length(disk, &redo_path(dir, redo))).sum()
+}
+
+fn length(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
+    disk.open(path).and_then(|file| file.len()).map_err(disk_error("measure", path))
 }
 
 /// Whether files of this state are encrypted otherwise than new ones. Removes received bases and
@@ -119,7 +140,9 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), StateError> {
 /// Removes a file that is no longer needed. A failure is only logged, because the next start
 /// removes the file.
 pub(super) fn remove_later(disk: &dyn Disk, path: &Path) {
-    if let Err(error) = remove(disk, path) {
+    if let Err(error) = disk.discard(path)
+        && error.kind() != ErrorKind::NotFound
+    {
         let path = path.display();
         tracing::warn!(%path, %error, "a file that is no longer needed could not be removed");
     }

@@ -1,5 +1,8 @@
 //! A filter that shows which keys may exist. It stores a few bits of each key in one word, so a
 //! lookup of a missing key usually costs one memory access instead of a search or a disk read.
+//! Index files store filters, so the choice of bits must never change.
+
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -8,9 +11,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const KEYS_PER_16_WORDS: usize = 85;
 
 /// A Bloom filter of keys, with all bits of a key in one word.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Filter {
-    words: Box<[u64]>,
+    words: Arc<[u64]>,
 }
 
 /// The hash of a key that the filter uses.
@@ -19,35 +22,36 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 }
 
 impl Filter {
-    /// Creates an empty filter for this many keys.
-    pub(super) fn with_room(keys: usize) -> Self {
-        Self { words: vec![0; keys * 16 / KEYS_PER_16_WORDS + 1].into() }
-    }
-
     /// Creates a filter of the keys with these hashes.
     pub(super) fn of(hashes: &[u64]) -> Self {
-        let mut filter = Self::with_room(hashes.len());
-        hashes.iter().for_each(|hash| filter.add(*hash));
-        filter
+        let mut words = vec![0; hashes.len() * 16 / KEYS_PER_16_WORDS + 1];
+        for hash in hashes {
+            let (word, bits) = place(*hash, words.len());
+            words[word] |= bits;
+        }
+        Self::from_words(words.into())
     }
 
-    pub(super) fn add(&mut self, hash: u64) {
-        let (word, bits) = self.place(hash);
-        self.words[word] |= bits;
+    pub(super) fn from_words(words: Arc<[u64]>) -> Self {
+        Self { words }
+    }
+
+    pub(super) fn words(&self) -> &[u64] {
+        &self.words
     }
 
     /// Returns false only if the key does not exist.
     pub(super) fn may_have(&self, hash: u64) -> bool {
-        let (word, bits) = self.place(hash);
+        let (word, bits) = place(hash, self.words.len());
         self.words.get(word).is_some_and(|word| word & bits == bits)
     }
+}
 
-    /// The upper half of the hash selects the word, the lower half its bits.
-    fn place(&self, hash: u64) -> (usize, u64) {
-        let word = ((hash >> 32) as usize * self.words.len()) >> 32;
-        let bits = (0..4).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
-        (word, bits)
-    }
+/// The upper half of the hash selects one of the words, the lower half its bits.
+fn place(hash: u64, words: usize) -> (usize, u64) {
+    let word = ((hash >> 32) as usize * words) >> 32;
+    let bits = (0..4).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
+    (word, bits)
 }
 
 #[cfg(test)]

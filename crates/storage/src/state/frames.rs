@@ -1,26 +1,29 @@
 //! The rows of a base file, read frame by frame on demand and cached while there is memory.
 //!
 //! A base never changes. Every frame has a checksum, which is compared at each read. In addition,
-//! the whole file is read at open. So damage is found then, or by the first read that meets it.
+//! the whole file is read at open, or [soon after](super::base_index). So damage is found then, or
+//! by the first read that meets it.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use jeton_core::tables::digest::row_digest;
 use parking_lot::Mutex;
 
 use super::base::BaseInfo;
+use super::directory::{Directory, Place};
 use super::error::{RowsError, StateError};
-use super::filter::{Filter, hash};
-use super::first_keys::Edges;
+use super::files::remove_later;
+use super::filter::hash;
+use super::frame::{CachedRows, Frame, FrameRows};
 use super::memory::Memory;
 use super::packed::{Packed, Row};
 use super::page::Page;
-use super::row_file::{BASE_FRAME_BYTES, FramePlace, Reader, packed, read_frame, rows_in_frame};
-use crate::disk::DiskFile;
+use super::row_file::{Reader, check_frame, packed, read_frame, rows_in_frame};
+use super::sorted::Sorted;
+use crate::disk::{Disk, DiskFile};
 
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,159 +33,68 @@ pub(super) enum Reach {
     Memory,
 }
 
-/// Memory of a cached frame in addition to its bytes.
-const HELD_COST: usize = 64;
-
-/// A frame with no more rows is not split, however large they are.
-const FEW_ROWS: u64 = 64;
-
-/// The rows of a cached frame.
-struct CachedRows {
-    rows: Arc<Packed>,
-    memory: Arc<Memory>,
-}
-
-impl CachedRows {
-    fn new(rows: Arc<Packed>, memory: &Arc<Memory>) -> Self {
-        memory.take(rows.bytes() + HELD_COST);
-        Self { rows, memory: Arc::clone(memory) }
-    }
-}
-
-impl Drop for CachedRows {
-    fn drop(&mut self) {
-        self.memory.give_back(self.rows.bytes() + HELD_COST);
-    }
-}
-
-/// Summary of a frame's rows, collected while they are written or read.
-pub(super) struct FrameRows {
-    edge: Box<[u8]>,
-    hashes: Vec<u64>,
-    digest: u128,
-}
-
-impl FrameRows {
-    /// An empty summary; `first` is the key of the first row to come.
-    pub(super) fn new(first: &[u8]) -> Self {
-        Self { edge: first.into(), hashes: Vec::new(), digest: 0 }
-    }
-
-    /// Adds one row.
-    pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.hashes.push(hash(key));
-        self.digest = self.digest.wrapping_add(row_digest(key, value));
-    }
-}
-
-/// Information about a frame that is available without reading it.
-pub(super) struct Frame {
-    /// The first key.
-    pub(super) edge: Box<[u8]>,
-    pub(super) place: FramePlace,
-    pub(super) rows: u64,
-    /// Filter for the keys that the frame may contain.
-    keys: Arc<Filter>,
-    /// Wrapping sum of its rows' digests.
-    pub(super) digest: u128,
-    held: Mutex<Option<CachedRows>>,
-    /// Whether its rows were read since the last check by eviction.
-    used: AtomicBool,
-}
-
-impl Frame {
-    /// A frame of rows that were just written or read.
-    pub(super) fn new(rows: FrameRows, place: FramePlace) -> Self {
-        let FrameRows { edge, hashes, digest } = rows;
-        let (rows, keys) = (hashes.len() as u64, Arc::new(Filter::of(&hashes)));
-        let (held, used) = (Mutex::new(None), AtomicBool::new(false));
-        Self { edge, place, rows, keys, digest, held, used }
-    }
-
-    /// Caches its rows.
-    pub(super) fn hold(&self, rows: Packed, memory: &Arc<Memory>) {
-        *self.held.lock() = Some(CachedRows::new(Arc::new(rows), memory));
-    }
-
-    /// The same frame at another position, in another file.
-    pub(super) fn moved(&self, at: u64) -> Self {
-        let held = self.held.lock();
-        let shared =
-            held.as_ref().map(|held| CachedRows::new(Arc::clone(&held.rows), &held.memory));
-        Self {
-            edge: self.edge.clone(),
-            place: FramePlace { at, ..self.place },
-            rows: self.rows,
-            keys: Arc::clone(&self.keys),
-            digest: self.digest,
-            held: Mutex::new(shared),
-            used: AtomicBool::new(false),
-        }
-    }
-
-    /// Whether the frame has a normal size, so that it can be copied unchanged. Frames of other
-    /// releases may have another size, and so may frames that lost many rows. A frame that is large
-    /// because one of its few rows is would only get the same size again.
-    pub(super) fn is_well_sized(&self) -> bool {
-        let is_small_enough = self.place.raw <= BASE_FRAME_BYTES * 4 || self.rows <= FEW_ROWS;
-        self.place.raw >= BASE_FRAME_BYTES / 4 && is_small_enough
-    }
-}
+/// A read drops at most this many other frames, so that it never takes long.
+const DROPPED_BY_READ_MAX: usize = 64;
 
 /// The rows of one base file; empty before there is a base.
+#[derive(Default)]
 pub(super) struct Frames {
     file: Option<(Arc<dyn DiskFile>, BaseInfo)>,
-    frames: Vec<Frame>,
-    edges: Edges,
+    frames: Directory<Frame>,
+    raw_bytes: usize,
     memory: Arc<Memory>,
-    /// Indexes of the cached frames. Eviction checks the first one next.
-    held: Mutex<VecDeque<usize>>,
+    /// The cached frames. Eviction checks the first one next.
+    held: Mutex<VecDeque<Place>>,
+    /// Bytes of cached rows that were dropped because the changes replace them.
+    replaced_bytes: AtomicUsize,
+    /// The first frame that has not been read since the start.
+    unchecked: Mutex<Option<Place>>,
+    index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
+    is_distrusted: AtomicBool,
+}
+
+/// Wrapping sum of the digests of all rows in these frames.
+pub(super) fn digest(frames: &Directory<Frame>) -> u128 {
+    frames.parts().fold(0, |sum, frame| sum.wrapping_add(frame.summary.digest))
 }
 
 impl Frames {
-    /// Creates an instance without a base.
-    pub(super) fn none(memory: Arc<Memory>) -> Self {
-        let (frames, edges, held) = (Vec::new(), Edges::default(), Mutex::default());
-        Self { file: None, frames, edges, memory, held }
-    }
-
-    /// The frames of a base that was just written or read.
+    /// The frames of a base that was just written.
     pub(super) fn of(
         file: Arc<dyn DiskFile>,
         info: BaseInfo,
-        frames: Vec<Frame>,
-        memory: Arc<Memory>,
+        frames: Directory<Frame>,
+        memory: &Arc<Memory>,
     ) -> Self {
-        let is_held = |at: &usize| frames[*at].held.lock().is_some();
-        let held = Mutex::new((0..frames.len()).filter(is_held).collect());
-        let edges = Edges::of(frames.iter().map(|frame| &*frame.edge));
-        Self { file: Some((file, info)), frames, edges, memory, held }
+        let raw_bytes = frames.parts().map(|frame| frame.summary.place.raw).sum();
+        let (file, memory) = (Some((file, info)), Arc::clone(memory));
+        Self { file, frames, raw_bytes, memory, ..Self::default() }
     }
 
-    /// Reads a whole base, passes each row to `each`, and checks the end of the file and the
-    /// digest.
+    /// The frames of an open base, if they have its digest.
+    pub(super) fn of_file(
+        reader: &Reader,
+        frames: Directory<Frame>,
+        memory: &Arc<Memory>,
+    ) -> Result<Self, StateError> {
+        reader.head().marker.check(digest(&frames))?;
+        Ok(Self::of(Arc::clone(reader.file()), BaseInfo::of(reader), frames, memory))
+    }
+
+    /// Reads a whole base, passes each row's key and digest to `each`, and checks the end of the
+    /// file and the sum of the digests.
     pub(super) fn read(
         mut reader: Reader,
         memory: &Arc<Memory>,
-        each: &mut dyn FnMut(&Bytes, &Bytes),
+        mut each: impl FnMut(&[u8], u128),
     ) -> Result<Self, StateError> {
-        let (mut frames, mut sum) = (Vec::new(), 0_u128);
-        while let Some(page) = reader.next_rows()? {
-            let Some((first, _)) = page.first() else { continue };
-            let mut rows = FrameRows::new(first);
-            for (key, value) in &page {
-                let Some(value) = value else { continue };
-                rows.add(key, value);
-                each(key, value);
+        let (mut frames, mut rows) = (Directory::default(), FrameRows::default());
+        while reader.visit_rows(|_, key, value| each(key, rows.add(key, value.unwrap_or(&[]))))? {
+            if let Some((edge, summary)) = rows.finish(reader.place()) {
+                frames.insert(edge, Frame::new(summary, false));
             }
-            sum = sum.wrapping_add(rows.digest);
-            frames.push(Frame::new(rows, reader.place()));
         }
-        let marker = reader.head().marker.clone();
-        marker.check(sum)?;
-        let (path, bytes) = (reader.path().to_owned(), reader.file_bytes());
-        let info = BaseInfo { marker, path, bytes };
-        Ok(Self::of(Arc::clone(reader.file()), info, frames, Arc::clone(memory)))
+        Self::of_file(&reader, frames, memory)
     }
 
     /// The same base after its file was renamed.
@@ -197,66 +109,145 @@ impl Frames {
         self.file.as_ref().map(|(_, info)| info)
     }
 
-    pub(super) fn frames(&self) -> &[Frame] {
+    pub(super) fn frames(&self) -> &Directory<Frame> {
         &self.frames
     }
 
     /// Uncompressed size of its rows, in bytes.
     pub(super) fn raw_bytes(&self) -> usize {
-        self.frames.iter().map(|frame| frame.place.raw).sum()
+        self.raw_bytes
+    }
+
+    /// The same base, whose frames [`Frames::check_next`] has yet to read.
+    pub(super) fn unchecked(self) -> Self {
+        Self { unchecked: Mutex::new(self.frames.find(b"")), ..self }
+    }
+
+    pub(super) fn is_unchecked(&self) -> bool {
+        self.unchecked.lock().is_some()
+    }
+
+    /// Compares the checksums of about this many more bytes.
+    pub(super) fn check_next(&self, mut bytes: usize) -> Result<(), RowsError> {
+        let Some(first) = *self.unchecked.lock() else { return Ok(()) };
+        let mut rest = self.frames.from(self.frames.edge(first));
+        while bytes > 0
+            && let Some(at) = rest.next()
+        {
+            bytes = bytes.saturating_sub(self.stored(&self.frames[at])?.len());
+        }
+        *self.unchecked.lock() = rest.next();
+        Ok(())
+    }
+
+    pub(super) fn may_get_index(&self) -> bool {
+        self.index_file.get().is_none() && !self.is_distrusted.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn note_index(&self, disk: Arc<dyn Disk>, path: PathBuf) {
+        self.index_file.get_or_init(|| (disk, path));
+        if self.is_distrusted.load(Ordering::SeqCst) {
+            self.distrust();
+        }
+    }
+
+    /// Makes the next start read and check all rows.
+    pub(super) fn distrust(&self) {
+        self.is_distrusted.store(true, Ordering::SeqCst);
+        if let Some((disk, path)) = self.index_file.get() {
+            remove_later(disk.as_ref(), path);
+        }
+    }
+
+    /// Reads a frame from the file. `open` must check it.
+    fn fetch<T>(
+        &self,
+        frame: &Frame,
+        open: impl FnOnce(Bytes) -> Result<T, RowsError>,
+    ) -> Result<T, RowsError> {
+        let Some((file, _)) = &self.file else { return Err(RowsError::Damaged("no base")) };
+        let stored = read_frame(file.as_ref(), frame.summary.place);
+        stored.and_then(open).inspect_err(|_| self.distrust())
     }
 
     /// The frame's bytes as stored in the file.
     pub(super) fn stored(&self, frame: &Frame) -> Result<Bytes, RowsError> {
-        let Some((file, _)) = &self.file else { return Err(RowsError::Damaged("no base")) };
-        read_frame(file.as_ref(), frame.place)
+        self.fetch(frame, |stored| check_frame(&stored).map(|()| stored))
     }
 
-    /// Returns the frame's rows, and whether to keep them in memory: true if they are cached and
-    /// were read since this base was written. Rows read from the file here are not cached.
-    pub(super) fn peek(&self, frame: &Frame) -> Result<(Arc<Packed>, bool), RowsError> {
-        let held = frame.held.lock().as_ref().map(|held| Arc::clone(&held.rows));
-        match held {
-            Some(rows) => Ok((rows, frame.used.load(Ordering::Relaxed))),
-            None => Ok((self.unpack(frame)?, false)),
+    /// A copy of the frame's rows, which is not cached. Replaced rows may be missing.
+    pub(super) fn peek(&self, frame: &Frame) -> Result<Packed, RowsError> {
+        let cached = frame.cached.read().as_ref().map(|cached| cached.rows.clone());
+        cached.map_or_else(|| self.fetch(frame, |stored| packed(&rows_in_frame(&stored)?)), Ok)
+    }
+
+    /// Calls `read` with the frame's rows, and caches them while there is memory.
+    fn with_rows<T>(
+        &self,
+        at: Place,
+        reach: Reach,
+        read: impl FnOnce(&Packed) -> T,
+    ) -> Result<T, RowsError> {
+        let frame = &self.frames[at];
+        frame.used.store(true, Ordering::Relaxed);
+        if let Some(cached) = &*frame.cached.read() {
+            return Ok(read(&cached.rows));
+        }
+        if reach == Reach::Memory {
+            return Err(RowsError::Waits);
+        }
+        // Without the lock, so that nobody waits for the disk on behalf of another thread.
+        let cached = CachedRows::new(self.peek(frame)?, &self.memory);
+        let found = read(&cached.rows);
+        self.hold(at, cached);
+        self.make_room(DROPPED_BY_READ_MAX);
+        Ok(found)
+    }
+
+    fn hold(&self, at: Place, cached: CachedRows) {
+        let earlier = self.frames[at].cached.write().replace(cached);
+        if earlier.is_none() {
+            self.held.lock().push_back(at);
         }
     }
 
-    fn unpack(&self, frame: &Frame) -> Result<Arc<Packed>, RowsError> {
-        Ok(Arc::new(packed(&rows_in_frame(&self.stored(frame)?)?)?))
-    }
-
-    /// Returns the frame's rows and caches them while there is memory.
-    fn load(&self, at: usize, reach: Reach) -> Result<Arc<Packed>, RowsError> {
-        let frame = &self.frames[at];
-        frame.used.store(true, Ordering::Relaxed);
-        let rows = {
-            // Locked while another thread reads the frame from the disk.
-            let mut held = match reach {
-                Reach::Disk => frame.held.lock(),
-                Reach::Memory => frame.held.try_lock().ok_or(RowsError::Waits)?,
+    /// Takes over the cached frames of the base before, where they have the same rows.
+    pub(super) fn take_cached_from(&self, older: &Self) {
+        let held = std::mem::take(&mut *older.held.lock());
+        for old in held {
+            let Some(at) = self.frames.find(older.frames.edge(old)) else { return };
+            let (old, new) = (&older.frames[old], &self.frames[at]);
+            let is_same = |cached: &mut CachedRows| {
+                (old.summary.digest, cached.rows.len() as u64)
+                    == (new.summary.digest, new.summary.rows)
             };
-            if let Some(held) = held.as_ref() {
-                return Ok(Arc::clone(&held.rows));
+            if let Some(cached) = old.cached.write().take_if(is_same) {
+                new.used.store(false, Ordering::Relaxed);
+                self.hold(at, cached);
             }
-            if reach == Reach::Memory {
-                return Err(RowsError::Waits);
-            }
-            let rows = self.unpack(frame)?;
-            *held = Some(CachedRows::new(Arc::clone(&rows), &self.memory));
-            rows
-        };
-        self.held.lock().push_back(at);
-        self.make_room();
-        Ok(rows)
+        }
     }
 
-    /// Drops cached frames that were not read lately, if memory is short.
-    pub(super) fn make_room(&self) {
+    /// Caches the frames of a new base whose rows were in use in the old one.
+    pub(super) fn warm_up(&self, go_on: impl Fn() -> bool) -> Result<(), RowsError> {
+        for at in self.frames.from(b"").take_while(|_| go_on()) {
+            let frame = &self.frames[at];
+            if frame.used.load(Ordering::Relaxed) && frame.cached.read().is_none() {
+                if self.memory.has_room(frame.summary.place.raw) {
+                    self.with_rows(at, Reach::Disk, |_| ())?;
+                }
+                frame.used.store(false, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops up to `most` cached frames that were not read lately, if memory is short.
+    pub(super) fn make_room(&self, mut most: usize) {
         // At most two rounds: the first one may only reset the `used` flags.
         let rounds = 2 * self.held.lock().len();
         for _ in 0..rounds {
-            if !self.memory.is_short() {
+            if most == 0 || self.memory.has_room(0) {
                 return;
             }
             let Some(at) = self.held.lock().pop_front() else { return };
@@ -264,22 +255,33 @@ impl Frames {
             if frame.used.swap(false, Ordering::Relaxed) {
                 self.held.lock().push_back(at);
             } else {
-                *frame.held.lock() = None;
+                *frame.cached.write() = None;
+                most -= 1;
             }
         }
     }
 
-    fn frame_of(&self, key: &[u8]) -> usize {
-        self.edges.part_of(key, |at| &self.frames[at].edge)
+    /// Drops cached rows that `changes` replace, so that a row in use is in memory only once.
+    /// `written` is their newest part. The next base must contain all of these changes.
+    pub(super) fn thin_out(&self, written: &Sorted, changes: &Sorted) {
+        let (mut rows, mut key) = (written.from(b"").peekable(), Vec::new());
+        while let Some(at) = rows.peek().and_then(|row| self.frames.find(row.key_in(&mut key))) {
+            let end = self.frames.end(at);
+            let writes = std::iter::from_fn(|| rows.next_if(|row| row.is_before(end))).count();
+            let freed = self.frames[at].thin_out(writes, changes);
+            self.replaced_bytes.fetch_add(freed, Ordering::Relaxed);
+        }
+    }
+
+    /// The memory that [`Frames::thin_out`] has freed.
+    pub(super) fn replaced_bytes(&self) -> usize {
+        self.replaced_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn get(&self, key: &[u8], reach: Reach) -> Result<Option<Bytes>, RowsError> {
-        let at = self.frame_of(key);
-        if !self.frames.get(at).is_some_and(|frame| frame.keys.may_have(hash(key))) {
-            return Ok(None);
-        }
-        let rows = self.load(at, reach)?;
-        Ok(rows.get(key).flatten().map(Bytes::copy_from_slice))
+        let may_have = |at: &Place| self.frames[*at].summary.keys.may_have(hash(key));
+        let Some(at) = self.frames.find(key).filter(may_have) else { return Ok(None) };
+        self.with_rows(at, reach, |rows| rows.get(key).flatten().map(Bytes::copy_from_slice))
     }
 
     /// Returns a page of up to `rows_max` rows with `from <= key < to`, ascending.
@@ -291,13 +293,14 @@ impl Frames {
         reach: Reach,
     ) -> Result<Page, RowsError> {
         let mut page = Page::of(rows_max, []);
-        for (at, frame) in self.frames.iter().enumerate().skip(self.frame_of(from)) {
-            if page.is_full() || *frame.edge >= *to {
+        for at in self.frames.from(from) {
+            if page.is_full() || self.frames.edge(at) >= to {
                 break;
             }
-            let rows = self.load(at, reach)?;
-            let found = rows.rows_from(rows.find(from).unwrap_or_else(|at| at));
-            page.fill(found.take_while(|row| row.cmp_key(to).is_lt()).map(Row::to_write));
+            self.with_rows(at, reach, |rows| {
+                let found = rows.rows_from(rows.find(from).unwrap_or_else(|at| at));
+                page.fill(found.take_while(|row| row.cmp_key(to).is_lt()).map(Row::to_write));
+            })?;
         }
         Ok(page)
     }
@@ -305,8 +308,10 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::path::Path;
 
+    use jeton_core::tables::digest::row_digest;
     use jeton_core::tables::{ReadTables as _, Tables as _};
 
     use super::*;
@@ -340,9 +345,43 @@ mod tests {
                 let (key, value) = row(number * 4_999 % ROWS);
                 assert_eq!(state.view().get(&key).unwrap().unwrap(), value, "round {round}");
             }
-            assert!(!state.inner.memory.is_short());
+            assert!(state.inner.memory.has_room(0));
             let held = state.layers().base().held.lock().len();
             assert!((1..40).contains(&held), "{held} frames of 16 KiB are in memory");
         }
+    }
+
+    #[test]
+    fn replaced_rows_leave_memory_unless_the_base_that_is_being_built_needs_them() {
+        let disk = Arc::new(MemDisk::new());
+        let (state, _) = State::open(disk, Path::new("/state"), StateOptions::default()).unwrap();
+        let (mut model, mut index) = (BTreeMap::new(), 0);
+        let mut write = |every: usize| {
+            index += 1;
+            let mut changes = state.begin().unwrap();
+            for number in (0..=255).step_by(every) {
+                let (key, value) = (vec![0x50, number], vec![index as u8; 300]);
+                model.insert(Bytes::from(key.clone()), Bytes::from(value.clone()));
+                changes.put(key, value);
+            }
+            let digests = model.iter().map(|(key, value)| row_digest(key, value));
+            let rows = digests.fold(0, u128::wrapping_add);
+            changes.commit(Marker { index, rows, opaque: Bytes::new() });
+            state.checkpoint(&|_| Ok(())).unwrap();
+            Vec::from_iter(model.clone())
+        };
+        let all = || state.view().scan(&[0x50], &[0x51], 999).unwrap();
+        let rows = write(1);
+        state.build_base().unwrap();
+        assert_eq!(all(), rows);
+        assert_eq!(write(2), all());
+        let freed = state.layers().base().replaced_bytes();
+        assert!(freed > 100 * 300, "{freed}");
+
+        let marker = state.marker().unwrap();
+        state.inner.layers.write().seal(&marker);
+        let rows = write(1);
+        state.build_base().unwrap();
+        assert_eq!(all(), rows);
     }
 }

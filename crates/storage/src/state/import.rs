@@ -14,7 +14,6 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 
 use super::base::{self, BaseReader};
 use super::error::{RowsError, StateError};
@@ -98,7 +97,7 @@ fn take_over(
     let mut index = stored.as_ref().map(|marker| marker.index);
     let newest = found.bases.last().copied();
     // A checkpoint may have been interrupted, so the rows may contain any part of it.
-    let changes = RwLock::new(Sorted::default());
+    let mut changes = Sorted::default();
     let mut marker = stored;
     for redo in found.redos.iter().rev() {
         let head = match redo::head(disk, dir, *redo) {
@@ -107,14 +106,15 @@ fn take_over(
             Err(error) if damage(&error).is_some() => continue,
             Err(error) => return Err(error),
         };
-        match redo::merge(disk, dir, *redo, &changes) {
-            Ok(()) => {
+        match redo::read(disk, dir, &[*redo]) {
+            Ok(read) => {
+                changes = read;
                 index = Some(head.marker.index);
                 findings.push(Finding::CheckpointFinished { index: head.marker.index });
                 marker = Some(head.marker);
                 break;
             }
-            Err(error) => {
+            Err((_, error)) => {
                 let Some(why) = damage(&error) else { return Err(error) };
                 findings.push(Finding::RedoDamaged { index: *redo, why });
             }
@@ -135,7 +135,6 @@ fn take_over(
     if newest == index && BaseReader::verify(disk, &path).is_ok() {
         return Ok(());
     }
-    let changes = changes.into_inner();
     let mut from = Vec::new();
     let mut page = || {
         let page = kept.page(&from, PAGE_ROWS)?;
@@ -250,7 +249,7 @@ mod tests {
     fn open(disk: &MemDisk, kept: &TestRows) -> Result<OpenReport, StateError> {
         let place = Location { disk: Arc::new(disk.clone()), dir: DIR.into() };
         let open_kept: OpenKept<'_> = &|_| Ok(Box::new(kept.clone()));
-        recover(&place, &Arc::new(Memory::new(1 << 20)), open_kept).map(|found| found.report)
+        recover(&place, &Arc::new(Memory::new(1 << 20)), open_kept, false).map(|found| found.report)
     }
 
     /// Checks what any later start finds.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use super::error::StateError;
-use super::files::{Found, base_path, find, incoming_path, redo_path, remove_later};
+use super::files::{Found, base_path, find, incoming_path, index_path, redo_path, remove};
 use super::layers::Layers;
 use super::marker::Marker;
 use super::recovery::LoadedBase;
@@ -90,7 +90,9 @@ impl State {
         let marker = self.switch(file, loaded).map_err(|error| self.stopped_by(error))?;
         *durable = Some(marker.clone());
         self.inner.checkpointed.store(marker.index, Ordering::Release);
-        self.clean_up_below(marker.index);
+        if let Err(error) = self.clean_up_below(marker.index) {
+            tracing::warn!(%error, "replaced files could not be removed yet");
+        }
         Ok(marker)
     }
 
@@ -123,26 +125,22 @@ impl State {
         self.inner.lonely.store(true, Ordering::Release);
         self.inner.outdated.store(false, Ordering::Release);
         self.inner.spared_bytes.store(0, Ordering::Release);
+        self.inner.redo_bytes.store(0, Ordering::Release);
         drop(old);
         self.count_memory();
         Ok(marker)
     }
 
-    fn clean_up_below(&self, index: u64) {
-        let place = &self.inner.place;
-        let disk = place.disk.as_ref();
-        match find(disk, &place.dir) {
-            Ok(Found { redos, bases, incoming, .. }) => {
-                let redos = redos.into_iter().map(|redo| redo_path(&place.dir, redo));
-                let incoming = incoming.into_iter().filter(|older| *older <= index);
-                let incoming = incoming.map(|older| incoming_path(&place.dir, older));
-                let bases = bases.into_iter().filter(|older| *older < index);
-                let bases = bases.map(|older| base_path(&place.dir, older));
-                redos.chain(incoming).chain(bases).for_each(|path| remove_later(disk, &path));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "replaced files could not be removed yet");
-            }
-        }
+    /// Removes the replaced files at once, not in steps: consensus waits for this.
+    fn clean_up_below(&self, index: u64) -> Result<(), StateError> {
+        let (disk, dir) = (self.inner.place.disk.as_ref(), &self.inner.place.dir);
+        let Found { redos, bases, indexes, incoming, .. } = find(disk, dir)?;
+        let indexes = indexes.into_iter().map(|older| index_path(dir, older));
+        let redos = redos.into_iter().map(|redo| redo_path(dir, redo));
+        let incoming = incoming.into_iter().filter(|older| *older <= index);
+        let incoming = incoming.map(|older| incoming_path(dir, older));
+        let bases = bases.into_iter().filter(|older| *older < index);
+        let bases = bases.map(|older| base_path(dir, older));
+        indexes.chain(redos).chain(incoming).chain(bases).try_for_each(|path| remove(disk, &path))
     }
 }

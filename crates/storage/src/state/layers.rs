@@ -12,7 +12,8 @@
 //! base is built from the sealed changes, while new changes collect above them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use jeton_core::tables::PINNED_END;
@@ -22,16 +23,19 @@ use super::error::RowsError;
 use super::frames::{Frames, Reach};
 use super::gaps::Gaps;
 use super::marker::Marker;
-use super::overlay::{Overlay, Writes, span};
 use super::packed::Row;
 use super::page::Page;
 use super::sorted::{Sorted, Write};
 use super::touched::Touched;
 
+/// The writes of one entry; `None` is a removal.
+pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;
+
 /// An overlay that accepts no more writes, while a checkpoint writes it to a redo file.
-#[derive(Debug)]
 pub(super) struct Frozen {
-    pub(super) overlay: Overlay,
+    pub(super) overlay: Sorted,
+    /// The size of that file, once it was estimated.
+    pub(super) file_bytes: OnceLock<u64>,
     /// Marker of the state when the overlay was frozen.
     pub(super) marker: Marker,
 }
@@ -45,7 +49,10 @@ pub(super) struct Sealed {
 
 /// All layers, under one lock.
 pub(super) struct Layers {
-    active: Overlay,
+    /// Recent writes that are in the log, but not in any redo file yet.
+    active: Sorted,
+    /// Number of writes to the active overlay. Repeated writes of one key all count.
+    writes_since_freeze: usize,
     frozen: Option<Arc<Frozen>>,
     /// Changes of the checkpoints since the sealed ones, or since the base.
     changes: Arc<RwLock<Sorted>>,
@@ -78,7 +85,8 @@ impl Layers {
     ) -> Self {
         debug_assert!(pinned.keys().all(|key| is_pinned(key)));
         Self {
-            active: Overlay::default(),
+            active: Sorted::default(),
+            writes_since_freeze: 0,
             frozen: None,
             changes: Arc::new(RwLock::new(changes)),
             sealed: None,
@@ -123,6 +131,10 @@ impl Layers {
         Arc::clone(sealed)
     }
 
+    pub(super) fn is_sealed(&self) -> bool {
+        self.sealed.is_some()
+    }
+
     /// Replaces the base by one that includes the sealed changes. Returns the old parts, so that
     /// the caller frees them outside the lock.
     pub(super) fn rebase(&mut self, base: Frames) -> (Option<Arc<Sealed>>, Arc<Frames>) {
@@ -139,9 +151,8 @@ impl Layers {
         self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
     }
 
-    /// Number of writes to the active overlay. Repeated writes of one key all count.
     pub(super) fn writes_since_freeze(&self) -> usize {
-        self.active.taken()
+        self.writes_since_freeze
     }
 
     /// Merges the writes of an entry. From here on, readers see them.
@@ -149,6 +160,7 @@ impl Layers {
         self.touched.get_mut().add(writes.keys().map(|key| &**key));
         let gaps = self.gaps.get_mut();
         for (key, value) in &writes {
+            self.active.put(key, value.as_deref());
             if value.is_some() {
                 gaps.filled(key);
             }
@@ -161,7 +173,7 @@ impl Layers {
                 self.pinned_bytes -= old.map_or(0, |old| pinned_bytes(key, &old));
             }
         }
-        self.active.merge(writes);
+        self.writes_since_freeze += writes.len();
         self.marker = Some(marker);
     }
 
@@ -170,9 +182,9 @@ impl Layers {
     pub(super) fn freeze(&mut self) -> Option<Arc<Frozen>> {
         assert!(self.frozen.is_none(), "one overlay is frozen at a time");
         let marker = self.marker.clone()?;
-        let next = self.active.next();
-        let overlay = std::mem::replace(&mut self.active, next);
-        let frozen = Arc::new(Frozen { overlay, marker });
+        let overlay = std::mem::take(&mut self.active);
+        self.writes_since_freeze = 0;
+        let frozen = Arc::new(Frozen { overlay, file_bytes: OnceLock::new(), marker });
         self.frozen = Some(Arc::clone(&frozen));
         Some(frozen)
     }
@@ -192,10 +204,10 @@ impl Layers {
             return Ok(self.pinned.get(key).cloned());
         }
         if let Some(write) = self.active.get(key) {
-            return Ok(write);
+            return Ok(write.map(Bytes::copy_from_slice));
         }
         if let Some(write) = self.frozen.as_ref().and_then(|frozen| frozen.overlay.get(key)) {
-            return Ok(write);
+            return Ok(write.map(Bytes::copy_from_slice));
         }
         if let Some(write) = self.changes.read().get(key) {
             return Ok(write.map(Bytes::copy_from_slice));
@@ -270,20 +282,19 @@ impl<'a> CommittedRows<'a> {
         let unpinned = from.max(end.as_slice());
         let to_pinned = to.min(end.as_slice());
         let pager = |read: ReadPage<'a>| Pager::new(read, unpinned, to, rows_hint);
-        let mut pagers = vec![pager(Box::new(|from, to, most| {
-            Ok(page_of_overlay(&layers.active, from, to, most))
-        }))];
+        let mut pagers =
+            vec![pager(Box::new(|from, to, most| Ok(page_of(&layers.active, from, to, most))))];
         if let Some(frozen) = &layers.frozen {
             pagers.push(pager(Box::new(|from, to, most| {
-                Ok(page_of_overlay(&frozen.overlay, from, to, most))
+                Ok(page_of(&frozen.overlay, from, to, most))
             })));
         }
         pagers.push(pager(Box::new(|from, to, most| {
-            Ok(page_of_changes(&layers.changes.read(), from, to, most))
+            Ok(page_of(&layers.changes.read(), from, to, most))
         })));
         if let Some(sealed) = &layers.sealed {
             pagers.push(pager(Box::new(|from, to, most| {
-                Ok(page_of_changes(&sealed.changes, from, to, most))
+                Ok(page_of(&sealed.changes, from, to, most))
             })));
         }
         pagers.push(pager(Box::new(move |from, to, most| layers.base.page(from, to, most, reach))));
@@ -318,13 +329,13 @@ impl<'a> CommittedRows<'a> {
     }
 }
 
-fn page_of_overlay(overlay: &Overlay, from: &[u8], to: &[u8], rows_max: usize) -> Page {
-    let found = overlay.range(from, to).map(|(key, value)| (key.clone(), value.clone()));
-    Page::of(rows_max, found)
+fn span<'k>(from: &'k [u8], to: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
+    // `BTreeMap::range` panics if the range is inverted.
+    (Bound::Included(from), Bound::Excluded(to.max(from)))
 }
 
-fn page_of_changes(changes: &Sorted, from: &[u8], to: &[u8], rows_max: usize) -> Page {
-    let found = changes.from(from).take_while(|row| row.cmp_key(to).is_lt());
+fn page_of(writes: &Sorted, from: &[u8], to: &[u8], rows_max: usize) -> Page {
+    let found = writes.from(from).take_while(|row| row.cmp_key(to).is_lt());
     Page::of(rows_max, found.map(Row::to_write))
 }
 

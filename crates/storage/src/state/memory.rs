@@ -38,9 +38,9 @@ impl Memory {
         self.frames.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Whether cached frames should be dropped.
-    pub(super) fn is_short(&self) -> bool {
+    /// Whether this many more bytes of frames may be cached.
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
         let left = self.bytes_max.saturating_sub(self.rest.load(Ordering::Relaxed));
-        self.frames.load(Ordering::Relaxed) > left.max(self.bytes_max / FRAMES_LEAST)
+        self.frames.load(Ordering::Relaxed) + bytes <= left.max(self.bytes_max / FRAMES_LEAST)
     }
 }

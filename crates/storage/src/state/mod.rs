@@ -56,13 +56,15 @@
 mod backpressure;
 mod backup;
 mod base;
+mod base_index;
 mod changes;
 mod checkpoint;
 mod checkpointer;
+mod directory;
 mod error;
 mod files;
 mod filter;
-mod first_keys;
+mod frame;
 mod frames;
 mod gaps;
 mod import;
@@ -70,7 +72,6 @@ mod install;
 mod layers;
 mod marker;
 mod memory;
-mod overlay;
 mod packed;
 mod page;
 mod recovery;
@@ -100,9 +101,8 @@ pub use view::View;
 
 use crate::disk::Disk;
 use backpressure::Gate;
-use layers::Layers;
+use layers::{Layers, Writes};
 use memory::Memory;
-use overlay::Writes;
 use sled_rows::SledRows;
 
 /// Minimum for the overlays, even with little memory, so that some large entries fit.
@@ -112,7 +112,7 @@ const OVERLAY_BYTES_LEAST: usize = 16 << 20;
 /// writes since the last checkpoint; this many take about a second.
 pub const CHECKPOINT_WRITES: usize = 150_000;
 
-/// Memory limits of the state, in bytes.
+/// The limits of the state. Sizes are in bytes.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
     /// Approximate memory of the state. Rows that don't fit are read from the base file on demand.
@@ -124,11 +124,23 @@ pub struct StateOptions {
     /// A checkpoint is due when the overlays reach this size. Default 64 MiB, less if there is
     /// little memory. More than half of `overlay_bytes_max` makes no sense.
     pub checkpoint_bytes: usize,
+    /// Checkpoints are due earlier by this many percent. With different values, the nodes of a
+    /// cluster don't make theirs at the same moments. Default 0.
+    pub earlier_percent: usize,
+    /// A base of this size gets an index file, so that a start need not read it. Default `None`:
+    /// opening reads and checks all rows.
+    pub indexed_bytes_min: Option<u64>,
 }
 
 impl Default for StateOptions {
     fn default() -> Self {
-        Self { memory_bytes: 1 << 30, overlay_bytes_max: 256 << 20, checkpoint_bytes: 64 << 20 }
+        Self {
+            memory_bytes: 1 << 30,
+            overlay_bytes_max: 256 << 20,
+            checkpoint_bytes: 64 << 20,
+            earlier_percent: 0,
+            indexed_bytes_min: None,
+        }
     }
 }
 
@@ -171,6 +183,8 @@ struct Inner {
     left_free: Arc<AtomicU64>,
     /// Bytes of files that are deleted if the next base needs their space.
     spared_bytes: AtomicU64,
+    /// Approximate bytes of the redo files that continue the base.
+    redo_bytes: AtomicU64,
     /// An entry is being applied.
     writing: AtomicBool,
     /// Set if the writer's own thread makes the checkpoints, because there is no other thread.
@@ -201,7 +215,8 @@ impl State {
         let place = Location { disk, dir: dir.to_owned() };
         let memory = Arc::new(Memory::new(options.memory_bytes));
         let open_kept: import::OpenKept<'_> = &|dir| Ok(Box::new(SledRows::open(dir)?));
-        let recovered = recovery::recover(&place, &memory, open_kept)?;
+        let uses_index = options.indexed_bytes_min.is_some();
+        let recovered = recovery::recover(&place, &memory, open_kept, uses_index)?;
         let recovery::Recovered { loaded, changes, lonely, report } = recovered;
         let marker = loaded.marker;
         let layers = Layers::new(loaded.base, changes, loaded.pinned, marker.clone());
@@ -221,11 +236,12 @@ impl State {
             checkpointed,
             left_free: Arc::default(),
             spared_bytes: AtomicU64::new(0),
+            redo_bytes: AtomicU64::new(0),
             writing: AtomicBool::new(false),
             inline: Mutex::new(None),
         };
         let state = Self { inner: Arc::new(inner) };
-        state.count_spared()?;
+        state.measure_files()?;
         state.count_memory();
         Ok((state, report))
     }
@@ -335,8 +351,10 @@ impl State {
     /// Passes the overlays' size to the gate, and whether a checkpoint is due.
     fn note_overlays(&self, layers: &Layers) {
         let bytes = layers.bytes();
-        let due = bytes >= self.inner.options.checkpoint_bytes
-            || layers.writes_since_freeze() >= CHECKPOINT_WRITES;
+        let options = &self.inner.options;
+        let earlier = |limit: usize| limit - limit / 100 * options.earlier_percent;
+        let due = bytes >= earlier(options.checkpoint_bytes)
+            || layers.writes_since_freeze() >= earlier(CHECKPOINT_WRITES);
         self.inner.gate.set(bytes, due);
     }
 
@@ -350,10 +368,12 @@ impl State {
         // Count the next overlay too: it grows while this one is written.
         let overlays = overlays.max(self.inner.options.checkpoint_bytes);
         self.inner.memory.set_rest(changes, overlays + layers.pinned_bytes());
-        layers.base().make_room();
         let spared = self.inner.spared_bytes.load(Ordering::Acquire);
         let needed = base_bytes(&layers).saturating_sub(spared);
         self.inner.left_free.store(needed, Ordering::Release);
+        let base = Arc::clone(layers.base());
+        drop(layers);
+        base.make_room(usize::MAX);
     }
 }
 

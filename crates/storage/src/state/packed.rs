@@ -1,30 +1,24 @@
-//! Rows in one piece of memory, in order of key. Large tables consist of such pieces.
+//! A few kilobytes of rows, in order of key. All tables in memory consist of such pieces.
 //!
 //! ```text
-//!   count u32 ‖ length of prefix u16 ‖ prefix ‖ tag of each row u8
-//!         ‖ end of each row (u16; u32 in a large one) ‖ rows
-//!   row = length of the key's rest u16 ‖ rest ‖ value      the length's top bit: a removal
+//!   slots   for each row, in order of key: the first four bytes of its key's rest, and its offset
+//!   bytes   the prefix of all keys ‖ rows in any order ‖ room for more
+//!   row   = length of the key's rest u16 ‖ length of the value u32 ‖ rest ‖ value
 //! ```
 //!
-//! A tag is one byte of the hash of a key's rest. All tags are next to each other. So finding a key
-//! reads few cache lines, while a binary search would touch two lines at each step.
-//!
-//! A row costs five bytes in addition to its key's rest and its value. The piece is a single
-//! allocation. Numbers have native byte order, because these bytes never leave the process. A piece
-//! never changes.
+//! A search compares slots, which lie side by side, and usually reads only the row that it finds.
+//! Numbers have native byte order, because these bytes never leave the process.
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
-/// Bit of the count: ends have four bytes.
-const WIDE: u32 = 1 << 31;
-/// Bit of the key length: the row was removed.
-const REMOVED: u16 = 1 << 15;
 /// Longest key, far longer than any key of the state machine.
-pub(super) const KEY_BYTES_MAX: usize = (REMOVED - 1) as usize;
-const HEAD_BYTES: usize = 4 + 2;
+pub(super) const KEY_BYTES_MAX: usize = (1 << 15) - 1;
+/// In place of a value's length: the row was removed.
+const REMOVED: u32 = u32::MAX;
+/// Bytes of a row before its key's rest.
+const LENGTHS_BYTES: usize = 2 + 4;
 
 /// A row, or its removal if `value` is `None`. Its key is stored in two parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +37,19 @@ impl<'r> Row<'r> {
         [self.head, self.tail].concat()
     }
 
-    pub(super) fn key_len(&self) -> usize {
+    /// Its key in one piece, without a new allocation.
+    pub(super) fn key_in<'b>(&self, buffer: &'b mut Vec<u8>) -> &'b [u8] {
+        buffer.clear();
+        self.push_rest(0, buffer);
+        buffer
+    }
+
+    /// Whether its key is below `end`, if there is one.
+    pub(super) fn is_before(&self, end: Option<&[u8]>) -> bool {
+        end.is_none_or(|end| self.cmp_key(end).is_lt())
+    }
+
+    fn key_len(&self) -> usize {
         self.head.len() + self.tail.len()
     }
 
@@ -59,7 +65,7 @@ impl<'r> Row<'r> {
     }
 
     /// Appends its key without the first `skipped` bytes.
-    pub(super) fn push_rest(&self, skipped: usize, to: &mut Vec<u8>) {
+    fn push_rest(&self, skipped: usize, to: &mut Vec<u8>) {
         let of_tail = skipped.saturating_sub(self.head.len());
         to.extend_from_slice(&self.head[skipped.min(self.head.len())..]);
         to.extend_from_slice(&self.tail[of_tail..]);
@@ -77,167 +83,149 @@ impl<'r> Row<'r> {
         }
     }
 
-    /// Approximate bytes of the row in a piece.
+    /// Bytes of the row in a piece whose keys share no prefix.
     pub(super) fn cost(&self) -> usize {
-        4 + self.key_len() + self.value.map_or(0, <[u8]>::len)
+        LENGTHS_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
+    }
+
+    fn stored_value_len(&self) -> [u8; 4] {
+        self.value.map_or(REMOVED, |value| value.len() as u32).to_ne_bytes()
     }
 }
 
 /// Some rows and removals in ascending order of key.
-pub(super) struct Packed(Box<[u8]>);
-
-/// The numbers at the beginning of [`Packed`] rows.
-#[derive(Clone, Copy)]
-struct Layout {
-    count: usize,
-    /// Whether the end of a row takes four bytes instead of two.
-    wide: bool,
+#[derive(Clone, Default)]
+pub(super) struct Packed {
+    slots: Vec<Slot>,
+    bytes: Vec<u8>,
     /// The length of the prefix that all keys share.
     prefix: usize,
 }
 
+#[derive(Clone, Copy)]
+struct Slot {
+    hint: u32,
+    at: u32,
+}
+
 impl Packed {
-    /// Packs rows.
-    ///
-    /// # Panics
-    /// If a key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
-    pub(super) fn of(rows: &[Row<'_>]) -> Self {
+    /// Packs rows, and leaves room for this many more bytes.
+    pub(super) fn of(rows: &[Row<'_>], room: usize) -> Self {
         debug_assert!(rows.windows(2).all(|pair| pair[0].cmp_key(&pair[1].key()).is_lt()));
+        let first = rows.first().map(Row::key).unwrap_or_default();
         let prefix = match rows {
-            [first, .., last] => common(first, last),
+            [_, .., last] => common_prefix(&first, &last.key()),
             _ => 0,
         };
-        let body: usize = rows.iter().map(|row| row.cost() - 2 - prefix).sum();
-        let wide = body > usize::from(u16::MAX);
-        let ends = rows.len() * if wide { 4 } else { 2 };
-        let mut out = Vec::with_capacity(HEAD_BYTES + prefix + rows.len() + ends + body);
-        let count = u32::try_from(rows.len()).expect("a piece has few rows");
-        out.extend_from_slice(&(count | if wide { WIDE } else { 0 }).to_ne_bytes());
-        out.extend_from_slice(&u16::try_from(prefix).expect("below a key's").to_ne_bytes());
-        if let Some(first) = rows.first() {
-            out.extend_from_slice(&first.key()[..prefix]);
-        }
-        let tags = out.len();
-        out.resize(tags + rows.len(), 0);
-        let mut end = 0;
-        for row in rows {
-            end += row.cost() - 2 - prefix;
-            if wide {
-                out.extend_from_slice(&u32::try_from(end).expect("below 4 GiB").to_ne_bytes());
-            } else {
-                out.extend_from_slice(&u16::try_from(end).expect("summed above").to_ne_bytes());
-            }
-        }
-        for (nth, row) in rows.iter().enumerate() {
-            assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
-            let rest = u16::try_from(row.key_len() - prefix).expect("below the limit");
-            let removed = if row.value.is_none() { REMOVED } else { 0 };
-            out.extend_from_slice(&(rest | removed).to_ne_bytes());
-            let at = out.len();
-            row.push_rest(prefix, &mut out);
-            out[tags + nth] = tag(&out[at..]);
-            out.extend_from_slice(row.value.unwrap_or_default());
-        }
-        Self(out.into_boxed_slice())
+        let body: usize = rows.iter().map(|row| row.cost() - prefix).sum();
+        let mut bytes = Vec::with_capacity(prefix + body + room);
+        bytes.extend_from_slice(&first[..prefix]);
+        let mut packed = Self { slots: Vec::new(), bytes, prefix };
+        packed.slots = rows.iter().map(|row| packed.append(row)).collect();
+        packed
     }
 
-    fn head(&self) -> Layout {
-        let count = u32::from_ne_bytes(self.0[..4].try_into().expect("four bytes"));
-        let prefix = u16::from_ne_bytes(self.0[4..6].try_into().expect("two bytes"));
-        Layout { count: (count & !WIDE) as usize, wide: count & WIDE != 0, prefix: prefix.into() }
+    /// # Panics
+    /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
+    fn append(&mut self, row: &Row<'_>) -> Slot {
+        assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
+        let at = self.bytes.len();
+        self.bytes.extend_from_slice(&((row.key_len() - self.prefix) as u16).to_ne_bytes());
+        self.bytes.extend_from_slice(&row.stored_value_len());
+        row.push_rest(self.prefix, &mut self.bytes);
+        let hint = sort_hint(&self.bytes[at + LENGTHS_BYTES..]);
+        self.bytes.extend_from_slice(row.value.unwrap_or_default());
+        Slot { hint, at: u32::try_from(at).expect("a piece is far below 4 GiB") }
+    }
+
+    /// Writes a row or its removal. Returns `false`, and changes nothing, if it doesn't fit.
+    pub(super) fn try_put(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
+        let (row, new, found) = (Row::new(key, value), value.unwrap_or_default(), self.find(key));
+        if let Ok(nth) = found
+            && let (rest, Some(old)) = self.stored(self.slots[nth])
+            && new.len() <= old.len()
+        {
+            let value_at = LENGTHS_BYTES + rest.len();
+            let stored = &mut self.bytes[self.slots[nth].at as usize..];
+            stored[2..LENGTHS_BYTES].copy_from_slice(&row.stored_value_len());
+            stored[value_at..][..new.len()].copy_from_slice(new);
+            return true;
+        }
+        let room = self.bytes.capacity() - self.bytes.len();
+        if !key.starts_with(&self.bytes[..self.prefix]) || row.cost() - self.prefix > room {
+            return false;
+        }
+        let slot = self.append(&row);
+        match found {
+            Ok(nth) => self.slots[nth] = slot,
+            Err(nth) => self.slots.insert(nth, slot),
+        }
+        true
     }
 
     /// Number of rows and removals.
     pub(super) fn len(&self) -> usize {
-        self.head().count
+        self.slots.len()
     }
 
     /// Bytes of memory.
     pub(super) fn bytes(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Start and end of the row at index `at`.
-    fn span(&self, head: Layout, at: usize) -> (usize, usize) {
-        let Layout { count, wide, prefix } = head;
-        let ends = HEAD_BYTES + prefix + count;
-        let rows = ends + count * if wide { 4 } else { 2 };
-        let end = |at: usize| {
-            if wide {
-                let end = &self.0[ends + 4 * at..ends + 4 * at + 4];
-                u32::from_ne_bytes(end.try_into().expect("four bytes")) as usize
-            } else {
-                let end = &self.0[ends + 2 * at..ends + 2 * at + 2];
-                usize::from(u16::from_ne_bytes(end.try_into().expect("two bytes")))
-            }
-        };
-        (rows + if at == 0 { 0 } else { end(at - 1) }, rows + end(at))
-    }
-
-    /// The row at index `at`, which must be below [`Packed::len`].
-    pub(super) fn row(&self, at: usize) -> Row<'_> {
-        let head = self.head();
-        let (tail, value) = self.rest(head, at);
-        Row { head: &self.0[HEAD_BYTES..HEAD_BYTES + head.prefix], tail, value }
+        self.bytes.capacity() + self.slots.capacity() * size_of::<Slot>()
     }
 
     /// The row's key without the prefix, and its value.
-    fn rest(&self, head: Layout, at: usize) -> (&[u8], Option<&[u8]>) {
-        let (from, to) = self.span(head, at);
-        let row = &self.0[from..to];
-        let rest = u16::from_ne_bytes(row[..2].try_into().expect("two bytes"));
-        let (tail, value) = row[2..].split_at(usize::from(rest & !REMOVED));
-        (tail, (rest & REMOVED == 0).then_some(value))
+    fn stored(&self, slot: Slot) -> (&[u8], Option<&[u8]>) {
+        let row = self.bytes[slot.at as usize..].split_first_chunk::<LENGTHS_BYTES>();
+        let (&[a, b, value_len @ ..], row) = row.expect("a slot leads to a row");
+        let (rest, value) = row.split_at(u16::from_ne_bytes([a, b]).into());
+        let value_len = u32::from_ne_bytes(value_len);
+        (rest, (value_len != REMOVED).then(|| &value[..value_len as usize]))
     }
 
     /// All rows and removals from index `at` on.
     pub(super) fn rows_from(&self, at: usize) -> impl Iterator<Item = Row<'_>> {
-        (at..self.len()).map(|at| self.row(at))
+        self.slots[at..].iter().map(|slot| {
+            let (tail, value) = self.stored(*slot);
+            Row { head: &self.bytes[..self.prefix], tail, value }
+        })
     }
 
     /// The index of a key, or the index where it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let head = self.head();
-        let prefix = &self.0[HEAD_BYTES..HEAD_BYTES + head.prefix];
-        let (start, rest) = key.split_at(prefix.len().min(key.len()));
-        match prefix.cmp(start) {
-            Ordering::Less => return Err(head.count),
-            Ordering::Greater => return Err(0),
-            Ordering::Equal => {}
+        let (start, rest) = key.split_at(self.prefix.min(key.len()));
+        match self.bytes[..self.prefix].cmp(start) {
+            Ordering::Less => Err(self.len()),
+            Ordering::Greater => Err(0),
+            Ordering::Equal => self.find_rest(rest),
         }
-        let (mut low, mut high) = (0, head.count);
-        while low < high {
-            let middle = low.midpoint(high);
-            match self.rest(head, middle).0.cmp(rest) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Greater => high = middle,
-                Ordering::Equal => return Ok(middle),
-            }
-        }
-        Err(low)
+    }
+
+    fn find_rest(&self, rest: &[u8]) -> Result<usize, usize> {
+        let hint = sort_hint(rest);
+        self.slots.binary_search_by(|slot| {
+            slot.hint.cmp(&hint).then_with(|| self.stored(*slot).0.cmp(rest))
+        })
     }
 
     /// The value of a key. `Some(None)`: the piece contains its removal. `None`: the piece does not
     /// contain the key.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let head = self.head();
-        let tags = HEAD_BYTES + head.prefix;
-        let rest = key.strip_prefix(&self.0[HEAD_BYTES..tags])?;
-        let alike = memchr::memchr_iter(tag(rest), &self.0[tags..tags + head.count]);
-        let mut alike = alike.map(|at| self.rest(head, at));
-        alike.find_map(|(tail, value)| (tail == rest).then_some(value))
+        let (start, rest) = key.split_at_checked(self.prefix)?;
+        // The prefix comes last: most searches find nothing, and then need not fetch it.
+        let nth = self.find_rest(rest).ok().filter(|_| self.bytes.starts_with(start))?;
+        Some(self.stored(self.slots[nth]).1)
     }
 }
 
-/// The tag of a key's rest.
-fn tag(rest: &[u8]) -> u8 {
-    xxh3_64(rest) as u8
+/// The first four bytes as a number. Where two hints differ, they have the order of their bytes.
+pub(super) fn sort_hint(bytes: &[u8]) -> u32 {
+    let padded = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+    u32::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
 }
 
 /// Length of the common prefix of two keys.
-fn common(first: &Row<'_>, last: &Row<'_>) -> usize {
-    let (first, last) = (first.key(), last.key());
-    first.iter().zip(&last).take_while(|(a, b)| a == b).count()
+pub(super) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(a, b)| a == b).count()
 }
 
 #[cfg(test)]
@@ -252,11 +240,11 @@ mod tests {
 
     fn pack(rows: &Rows) -> Packed {
         let rows: Vec<_> = rows.iter().map(|(k, v)| Row::new(k, v.as_deref())).collect();
-        Packed::of(&rows)
+        Packed::of(&rows, 100)
     }
 
     fn rows() -> impl Strategy<Value = Rows> {
-        let key = (0_usize..4, proptest::collection::vec(0_u8..3, 0..4))
+        let key = (0_usize..4, proptest::collection::vec(0_u8..2, 0..7))
             .prop_map(|(same, rest)| [vec![7; same], rest].concat());
         let value = prop_oneof![
             8 => proptest::collection::vec(any::<u8>(), 0..9).prop_map(Some),
@@ -268,12 +256,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_are_found_as_they_were_packed(model in rows(), asked in rows()) {
-            let packed = pack(&model);
+        fn rows_are_found_as_they_were_written(mut model in rows(), asked in rows()) {
+            let mut packed = pack(&model);
+            let shortened = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
+            for (key, value) in shortened.chain(asked.clone()).collect::<Vec<_>>() {
+                if packed.try_put(&key, value.as_deref()) {
+                    model.insert(key, value);
+                }
+            }
             prop_assert_eq!(packed.len(), model.len());
             for (at, (key, value)) in model.iter().enumerate() {
-                prop_assert_eq!(packed.row(at).key(), key.clone());
-                prop_assert_eq!(packed.row(at).value, value.as_deref());
+                let row = packed.rows_from(at).next().unwrap();
+                prop_assert_eq!((&row.key(), row.value), (key, value.as_deref()));
                 prop_assert_eq!(packed.find(key), Ok(at));
             }
             for key in asked.keys() {
@@ -286,7 +280,7 @@ mod tests {
             }
             // Packing the rows again, with their keys in two parts, gives the same piece.
             let again: Vec<_> = packed.rows_from(0).collect();
-            prop_assert_eq!(&Packed::of(&again).0, &packed.0);
+            prop_assert_eq!(Packed::of(&again, 0).bytes, pack(&model).bytes);
         }
     }
 }

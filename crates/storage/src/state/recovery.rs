@@ -6,19 +6,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jeton_core::tables::PINNED_END;
 use jeton_core::tables::digest::row_digest;
-use parking_lot::RwLock;
 
 use super::error::{RowsError, StateError};
-use super::files::{self, Found, base_path, incoming_path, remove};
+use super::files::{self, Found, base_path, incoming_path, index_path, remove};
 use super::frames::Frames;
 use super::import::{self, OpenKept};
-use super::layers::is_pinned;
 use super::marker::Marker;
 use super::memory::Memory;
+use super::packed::Row;
 use super::row_file::{Kind, Reader, disk_error};
 use super::sorted::Sorted;
-use super::{Location, redo};
+use super::{Location, base_index, redo};
 use crate::disk::Disk;
 
 /// The result of opening the state.
@@ -28,8 +28,8 @@ pub struct OpenReport {
     pub applied: Option<Marker>,
     /// Something was damaged, and the state was rebuilt from other files.
     pub rebuilt: bool,
-    /// Number of rows.
-    pub rows: u64,
+    /// Number of rows. `None` if the base was opened by its index, so that they were not read.
+    pub rows: Option<u64>,
     /// Unusual findings, in the order of their discovery.
     pub findings: Vec<Finding>,
 }
@@ -85,6 +85,7 @@ pub(super) fn recover(
     place: &Location,
     memory: &Arc<Memory>,
     open_kept: OpenKept<'_>,
+    uses_index: bool,
 ) -> Result<Recovered, StateError> {
     let (disk, dir) = (place.disk.as_ref(), place.dir.as_path());
     disk.create_dir_all(dir).map_err(disk_error("create", dir))?;
@@ -97,7 +98,7 @@ pub(super) fn recover(
     import::run(disk, dir, open_kept, &mut findings)?;
     let found = files::find(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
-    let recovered = Recovery { disk, dir, memory, found, report }.run()?;
+    let recovered = Recovery { place, uses_index, disk, dir, memory, found, report }.run()?;
     for finding in &recovered.report.findings {
         tracing::warn!(?finding, "opening the state");
     }
@@ -105,6 +106,8 @@ pub(super) fn recover(
 }
 
 struct Recovery<'p> {
+    place: &'p Location,
+    uses_index: bool,
     disk: &'p dyn Disk,
     dir: &'p Path,
     memory: &'p Arc<Memory>,
@@ -139,12 +142,14 @@ impl Recovery<'_> {
     /// Builds the state from a base and the redo files after it.
     fn from(&mut self, base: Option<u64>) -> Result<(LoadedBase, Sorted), StateError> {
         let path = base.map(|base| base_path(self.dir, base));
-        let changes = RwLock::new(Sorted::default());
-        let last = self.follow(base, &changes);
-        let changes = changes.into_inner();
+        let (changes, last) = self.follow(base)?;
+        if let Some(mut loaded) = base.and_then(|base| self.by_index(base, &changes)) {
+            loaded.marker = last.or(loaded.marker);
+            return Ok((loaded, changes));
+        }
         let mut loaded = LoadedBase::read(self.disk, path.as_deref(), &changes, self.memory)?;
-        let Some(last) = last? else { return Ok((loaded, changes)) };
-        match last.check(loaded.digest) {
+        let (Some(last), Some(sums)) = (last, loaded.sums) else { return Ok((loaded, changes)) };
+        match last.check(sums.digest) {
             Ok(()) => {
                 loaded.marker = Some(last);
                 Ok((loaded, changes))
@@ -160,43 +165,58 @@ impl Recovery<'_> {
         }
     }
 
-    /// Merges the redo files that continue from `index`. Returns the marker of the last one.
-    fn follow(
-        &mut self,
-        mut index: Option<u64>,
-        changes: &RwLock<Sorted>,
-    ) -> Result<Option<Marker>, StateError> {
-        let mut last = None;
+    /// Opens a base by its index, if it has a usable one. Otherwise the caller reads the whole
+    /// base, which shows whether that is damaged, too.
+    fn by_index(&self, base: u64, changes: &Sorted) -> Option<LoadedBase> {
+        if !self.uses_index || !self.found.indexes.contains(&base) {
+            return None;
+        }
+        let frames = base_index::read(self.place, base, self.memory);
+        let loaded = frames.and_then(|frames| LoadedBase::of(frames, changes, None));
+        loaded.inspect_err(|error| tracing::warn!(%error, "the whole base file must be read")).ok()
+    }
+
+    /// Reads the redo files that continue from `index`, up to the first damaged one. Also returns
+    /// the marker of the last one.
+    fn follow(&mut self, mut index: Option<u64>) -> Result<(Sorted, Option<Marker>), StateError> {
+        let (mut chain, mut markers) = (Vec::new(), Vec::new());
         for redo in self.found.redos.clone() {
             if Some(redo) <= index {
                 continue;
             }
-            let merged = redo::head(self.disk, self.dir, redo).and_then(|head| {
-                let leads_on = redo::leads_on(&head, index);
-                if leads_on {
-                    redo::merge(self.disk, self.dir, redo, changes)?;
-                }
-                Ok(leads_on.then_some(head.marker))
-            });
-            match merged {
-                Ok(Some(marker)) => {
-                    index = Some(marker.index);
-                    last = Some(marker);
+            match redo::head(self.disk, self.dir, redo) {
+                Ok(head) if redo::leads_on(&head, index) => {
+                    index = Some(head.marker.index);
+                    chain.push(redo);
+                    markers.push(head.marker);
                 }
                 // A redo file that does not continue from here is useless, and so are those after
                 // it.
-                Ok(None) => break,
+                Ok(_) => break,
                 Err(error) => {
-                    let Some(why) = damage(&error) else { return Err(error) };
-                    let finding = Finding::RedoDamaged { index: redo, why };
-                    if !self.report.findings.contains(&finding) {
-                        self.report.findings.push(finding);
-                    }
+                    self.note_damaged_redo(redo, error)?;
                     break;
                 }
             }
         }
-        Ok(last)
+        loop {
+            match redo::read(self.disk, self.dir, &chain) {
+                Ok(changes) => return Ok((changes, markers[..chain.len()].last().cloned())),
+                Err((damaged, error)) => {
+                    self.note_damaged_redo(damaged, error)?;
+                    chain.retain(|redo| *redo < damaged);
+                }
+            }
+        }
+    }
+
+    /// Returns the error if it is no damage.
+    fn note_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
+        let finding = Finding::RedoDamaged { index, why: damage(&error).ok_or(error)? };
+        if !self.report.findings.contains(&finding) {
+            self.report.findings.push(finding);
+        }
+        Ok(())
     }
 
     fn done(mut self, loaded: LoadedBase, changes: Sorted) -> Result<Recovered, StateError> {
@@ -215,11 +235,15 @@ impl Recovery<'_> {
         for incoming in self.found.incoming.iter().filter(|index| Some(**index) <= applied) {
             remove(self.disk, &incoming_path(self.dir, *incoming))?;
         }
+        let used_index = used.filter(|_| loaded.sums.is_none());
+        for index in self.found.indexes.iter().filter(|index| Some(**index) != used_index) {
+            remove(self.disk, &index_path(self.dir, *index))?;
+        }
         let lonely = used.is_some_and(|used| !self.can_do_without(used));
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
         });
-        self.report.rows = loaded.rows;
+        self.report.rows = loaded.sums.map(|sums| sums.rows);
         self.report.applied.clone_from(&loaded.marker);
         Ok(Recovered { loaded, changes, lonely, report: self.report })
     }
@@ -241,55 +265,74 @@ impl Recovery<'_> {
     }
 }
 
-/// A base whose rows were all read, combined with the changes above it.
+/// An open base, combined with the changes above it.
 pub(super) struct LoadedBase {
     pub(super) base: Frames,
     pub(super) pinned: BTreeMap<Bytes, Bytes>,
     /// The marker of base and changes; `None` if there are neither.
     pub(super) marker: Option<Marker>,
-    /// Digest of the rows of base and changes.
-    digest: u128,
-    /// Number of rows of base and changes.
+    /// Of base and changes, if all rows were read.
+    sums: Option<Sums>,
+}
+
+/// The number and the digest of some rows.
+#[derive(Clone, Copy, Default)]
+struct Sums {
     rows: u64,
+    digest: u128,
+}
+
+impl Sums {
+    fn add(&mut self, digest: u128) {
+        (self.rows, self.digest) = (self.rows + 1, self.digest.wrapping_add(digest));
+    }
 }
 
 impl LoadedBase {
-    /// Reads the base at `path`, or none.
+    /// Reads the whole base at `path`, or none.
     pub(super) fn read(
         disk: &dyn Disk,
         path: Option<&Path>,
         changes: &Sorted,
         memory: &Arc<Memory>,
     ) -> Result<Self, StateError> {
-        let (mut digest, mut rows, mut pinned) = (0_u128, 0_u64, BTreeMap::new());
-        let mut news = changes.from(b"").peekable();
-        let mut each = |key: &Bytes, value: &Bytes| {
+        let (mut sums, mut news) = (Sums::default(), changes.from(b"").peekable());
+        let each = |key: &[u8], digest| {
             while news.next_if(|new| new.cmp_key(key).is_lt()).is_some() {}
-            if news.next_if(|new| new.cmp_key(key).is_eq()).is_some() {
-                return;
-            }
-            digest = digest.wrapping_add(row_digest(key, value));
-            rows += 1;
-            if is_pinned(key) {
-                // Copy the row: it is a slice of a far larger buffer.
-                pinned.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            if news.next_if(|new| new.cmp_key(key).is_eq()).is_none() {
+                sums.add(digest);
             }
         };
         let base = match path {
-            Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, memory, &mut each)?,
-            None => Frames::none(Arc::clone(memory)),
+            Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, memory, each)?,
+            None => Frames::default(),
         };
+        let mut key = Vec::new();
         for new in changes.from(b"") {
-            let Some(value) = new.value else { continue };
-            let key = new.key();
-            digest = digest.wrapping_add(row_digest(&key, value));
-            rows += 1;
-            if is_pinned(&key) {
-                pinned.insert(key.into(), Bytes::copy_from_slice(value));
+            if let Some(value) = new.value {
+                sums.add(row_digest(new.key_in(&mut key), value));
             }
         }
+        Self::of(base, changes, Some(sums))
+    }
+
+    /// Reads the pinned rows.
+    fn of(base: Frames, changes: &Sorted, sums: Option<Sums>) -> Result<Self, StateError> {
+        let (mut pinned, frames, end) = (BTreeMap::new(), base.frames(), [PINNED_END].as_slice());
+        let mut pin = |rows: &mut dyn Iterator<Item = Row<'_>>| {
+            for (key, value) in rows.take_while(|row| row.is_before(Some(end))).map(Row::to_write) {
+                match value {
+                    Some(value) => pinned.insert(key, value),
+                    None => pinned.remove(&key),
+                };
+            }
+        };
+        for at in frames.from(b"").take_while(|at| frames.edge(*at) < end) {
+            pin(&mut base.peek(&frames[at])?.rows_from(0));
+        }
+        pin(&mut changes.from(b""));
         let marker = base.info().map(|info| info.marker.clone());
-        Ok(Self { base, pinned, marker, digest, rows })
+        Ok(Self { base, pinned, marker, sums })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Files of sorted rows: the format of redo, base and backup files.
+//! Files of sorted rows: the format of redo, base, index and backup files.
 //!
 //! ```text
 //!   magic 8 ‖ version u16 ‖ crc u32        the start
@@ -46,8 +46,7 @@ pub(super) const BASE_FRAME_BYTES: usize = 16 << 10;
 /// No frame is larger than this: its last row has at most half a MiB, and a head less than two. A
 /// backup may come from an attacker, and must not take more memory than that.
 const FRAME_BYTES_MAX: usize = 4 << 20;
-/// A low level, because the rows are mostly digests and ids.
-const ZSTD_LEVEL: i32 = 1;
+const END_BYTES: usize = FRAME_HEAD_BYTES + 8 + 16;
 
 const HEAD: u8 = 1;
 const ROWS: u8 = 2;
@@ -62,6 +61,8 @@ pub(super) enum Kind {
     Base,
     /// The rows of a complete state that may leave the cluster.
     Backup,
+    /// The frames of a base.
+    Index,
 }
 
 impl Kind {
@@ -69,11 +70,22 @@ impl Kind {
         if self == Self::Base { BASE_FRAME_BYTES } else { FRAME_BYTES }
     }
 
+    /// The levels are low, because the rows are mostly digests and ids. A base is written and read
+    /// far more often than a backup.
+    fn zstd_level(self) -> Option<i32> {
+        match self {
+            Self::Redo | Self::Index => None,
+            Self::Base => Some(-1),
+            Self::Backup => Some(1),
+        }
+    }
+
     fn magic(self) -> [u8; 8] {
         match self {
             Self::Redo => *b"jetonred",
             Self::Base => *b"jetonbas",
             Self::Backup => *b"jetonbak",
+            Self::Index => *b"jetonidx",
         }
     }
 }
@@ -153,12 +165,8 @@ impl<'d> Writer<'d> {
         let tmp = tmp_path(path);
         let file = disk.open_or_create(&tmp).map_err(disk_error("create", &tmp))?;
         file.set_len(0).map_err(disk_error("empty", &tmp))?;
-        let squeezer = match kind {
-            Kind::Redo => None,
-            Kind::Base | Kind::Backup => {
-                Some(Compressor::new(ZSTD_LEVEL).map_err(disk_error("compress", &tmp))?)
-            }
-        };
+        let squeezer = kind.zstd_level().map(Compressor::new).transpose();
+        let squeezer = squeezer.map_err(disk_error("compress", &tmp))?;
         let mut writer = Self {
             disk,
             path: path.to_owned(),
@@ -193,11 +201,6 @@ impl<'d> Writer<'d> {
     pub(super) fn add(&mut self, row: &Row<'_>) {
         row.write_to(&mut self.frame);
         self.frame_rows += 1;
-    }
-
-    /// The rows added since the last frame was closed.
-    pub(super) fn open_rows(&self) -> Result<Packed, RowsError> {
-        packed(&self.frame)
     }
 
     /// Bytes of the rows added since the last frame was closed.
@@ -258,8 +261,7 @@ impl<'d> Writer<'d> {
 
     fn frame(&mut self, kind: u8, payload: &[u8]) -> Result<(), StateError> {
         let squeezed = match &mut self.squeezer {
-            // With level 1, valid parameters and a growing vector, this fails only if memory runs
-            // out.
+            // With valid parameters and a growing vector, this fails only if memory runs out.
             Some(squeezer) if kind == ROWS => {
                 Some(squeezer.compress(payload).map_err(disk_error("compress", &self.tmp))?)
             }
@@ -373,16 +375,35 @@ impl Reader {
         self.len
     }
 
+    /// The bytes at the place of the end frame, unchecked, and the file's length.
+    pub(super) fn last_frame(&self) -> Result<Bytes, StateError> {
+        let place = FramePlace { at: self.len - END_BYTES as u64, stored: END_BYTES, raw: 0 };
+        Ok([&read_frame(self.file.as_ref(), place)?[..], &self.len.to_be_bytes()].concat().into())
+    }
+
     /// Returns the next rows, in order of key; `None` after the last, and only if the whole file
     /// was intact.
     pub(super) fn next_rows(&mut self) -> Result<Option<Vec<Write>>, StateError> {
+        let mut rows = Vec::new();
+        let has_more = self.visit_rows(|frame, key, value| {
+            rows.push((frame.slice_ref(key), value.map(|value| frame.slice_ref(value))));
+        })?;
+        Ok(has_more.then_some(rows))
+    }
+
+    /// As [`Reader::next_rows`], but passes each row to `each`, after the frame that contains it.
+    /// Returns `false` after the last frame.
+    pub(super) fn visit_rows(
+        &mut self,
+        each: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
+    ) -> Result<bool, StateError> {
         if self.ended {
-            return Ok(None);
+            return Ok(false);
         }
         let before = self.hash.digest128();
         let (frame, payload) = self.frame()?;
         match frame {
-            ROWS => self.rows_of(&payload).map(Some),
+            ROWS => self.rows_of(&payload, each).map(|()| true),
             END => {
                 let expected = [self.rows.to_be_bytes().as_slice(), &before.to_be_bytes()].concat();
                 if payload != expected {
@@ -392,7 +413,7 @@ impl Reader {
                     return Err(self.damaged("bytes follow its end"));
                 }
                 self.ended = true;
-                Ok(None)
+                Ok(false)
             }
             _ => Err(self.damaged("a frame is of an unknown kind")),
         }
@@ -404,27 +425,31 @@ impl Reader {
         Ok(page.map(|rows| rows.filter_map(|(key, value)| Some((key, value?))).collect()))
     }
 
-    fn rows_of(&mut self, payload: &Bytes) -> Result<Vec<Write>, StateError> {
-        let (mut rows, mut rest) = (Vec::new(), &payload[..]);
+    fn rows_of(
+        &mut self,
+        payload: &Bytes,
+        mut each: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
+    ) -> Result<(), StateError> {
+        let (mut last, mut rest) = (self.last.as_deref(), &payload[..]);
         while !rest.is_empty() {
             let Some((key, value)) = take_row(&mut rest) else {
                 return Err(self.damaged("a row does not fit its frame"));
             };
-            let row = (payload.slice_ref(key), value.map(|value| payload.slice_ref(value)));
-            if row.0.len() > KEY_BYTES_MAX {
+            if key.len() > KEY_BYTES_MAX {
                 return Err(self.damaged("a key is longer than any may be"));
             }
-            if self.last.as_ref().is_some_and(|last| *last >= row.0) {
+            if last >= Some(key) {
                 return Err(self.damaged("its rows are out of order"));
             }
-            if self.kind != Kind::Redo && row.1.is_none() {
+            if self.kind != Kind::Redo && value.is_none() {
                 return Err(self.damaged("a whole state removes no rows"));
             }
-            self.last = Some(row.0.clone());
+            last = Some(key);
             self.rows += 1;
-            rows.push(row);
+            each(payload, key, value);
         }
-        Ok(rows)
+        self.last = last.map(Bytes::copy_from_slice);
+        Ok(())
     }
 
     fn check_start(&mut self) -> Result<(), StateError> {
@@ -556,7 +581,7 @@ pub(super) fn packed(payload: &[u8]) -> Result<Packed, RowsError> {
         let (key, value) = row.ok_or(RowsError::Damaged("a row does not fit its frame"))?;
         rows.push(Row::new(key, value));
     }
-    Ok(Packed::of(&rows))
+    Ok(Packed::of(&rows, 0))
 }
 
 /// Takes the next row or removal from the payload of a frame.

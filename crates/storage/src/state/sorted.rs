@@ -1,37 +1,30 @@
-//! All changes since the last base file, packed in memory in order of key.
+//! Writes in memory, in order of key: an overlay, or all changes since the last base file.
 //!
-//! A sorted batch of writes is merged part by part. Each affected part is packed again beside the
-//! old one, and replaces it under a short lock. So readers don't wait for a merge, and at most one
-//! part is in memory twice.
+//! An overlay takes its writes one by one, into the room that its parts have left. The changes take
+//! a sorted batch: each affected part is packed again beside the old one, without room, and
+//! replaces it under a short lock. So readers don't wait for a merge. Either way, a write costs
+//! at most the copy of one part, however large the table is.
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::first_keys::Edges;
+use super::directory::{Directory, Place};
 use super::packed::{Packed, Row};
 
-/// A part larger than this is split.
-const PART_BYTES_MAX: usize = 24 << 10;
-/// Size of the parts after a split, in bytes.
-const PART_BYTES: usize = 14 << 10;
+/// A part whose rows take more is split.
+const PART_BYTES_MAX: usize = 8 << 10;
 /// Memory of a part in addition to its bytes.
 const PART_COST: usize = 128;
+/// Number of writes merged into one part at once.
+const BATCH_ROWS_MAX: usize = 1_024;
 
 /// A row, or `None` for its removal.
 pub(super) type Write = (Bytes, Option<Bytes>);
 
-struct Part {
-    /// The first key.
-    edge: Box<[u8]>,
-    rows: Packed,
-}
-
 /// Writes in order of key.
 #[derive(Default)]
 pub(super) struct Sorted {
-    /// The first part also contains keys below its edge.
-    parts: Vec<Part>,
-    edges: Edges,
+    parts: Directory<Packed>,
     bytes: usize,
 }
 
@@ -41,102 +34,108 @@ impl Sorted {
         self.bytes
     }
 
-    /// The value of a key. `Some(None)`: it was removed. `None`: the changes don't contain the key.
+    /// The value of a key. `Some(None)`: it was removed. `None`: the table doesn't contain the key.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.parts.get(self.part_of(key))?.rows.get(key)
-    }
-
-    fn part_of(&self, key: &[u8]) -> usize {
-        self.edges.part_of(key, |at| &self.parts[at].edge)
+        self.parts[self.parts.find(key)?].get(key)
     }
 
     /// All writes from a key on, in order.
-    pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = Row<'_>> {
-        let first = self.part_of(key);
-        let at =
-            self.parts.get(first).map_or(0, |part| part.rows.find(key).unwrap_or_else(|at| at));
-        let parts = self.parts.get(first..).unwrap_or_default().iter().enumerate();
-        parts.flat_map(move |(nth, part)| part.rows.rows_from(if nth == 0 { at } else { 0 }))
+    pub(super) fn from<'s>(&'s self, key: &'s [u8]) -> impl Iterator<Item = Row<'s>> {
+        self.parts.from(key).enumerate().flat_map(move |(nth, place)| {
+            let part = &self.parts[place];
+            part.rows_from(if nth == 0 { part.find(key).unwrap_or_else(|at| at) } else { 0 })
+        })
+    }
+
+    /// Writes a row, or its removal.
+    pub(super) fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let place = self.parts.find(key);
+        if let Some(part) = place.map(|place| &mut self.parts[place]) {
+            let before = part.bytes();
+            if part.try_put(key, value) {
+                self.bytes += part.bytes() - before;
+                return;
+            }
+        }
+        // The room grows with the part, so that small writes don't keep copying a large row.
+        let room = |bytes: usize| bytes.min(PART_BYTES_MAX / 2).max(bytes / 8);
+        let made = self.repack(place, &[Row::new(key, value)], room);
+        self.replace(place, made);
     }
 
     /// Merges writes, which must be in ascending order of key, while others read. Only one merge
     /// may run at a time.
-    pub(super) fn merge<'w>(
-        this: &RwLock<Self>,
-        writes: impl IntoIterator<Item = (&'w Bytes, &'w Option<Bytes>)>,
-    ) {
-        let rows = writes.into_iter().map(|(key, value)| Row::new(key, value.as_deref()));
+    pub(super) fn merge<'w>(this: &RwLock<Self>, rows: impl Iterator<Item = Row<'w>>) {
         let mut rows = rows.peekable();
-        let mut batch = Vec::new();
-        while let Some(first) = rows.next() {
-            let key = first.key();
-            let (at, made) = {
-                let sorted = this.read();
-                let at = sorted.part_of(&key);
-                let end = sorted.parts.get(at + 1).map(|next| &*next.edge);
-                batch.clear();
-                batch.push(first);
-                while batch.len() < BATCH_ROWS_MAX
-                    && let Some(row) =
-                        rows.next_if(|row| end.is_none_or(|end| row.cmp_key(end).is_lt()))
-                {
-                    batch.push(row);
-                }
-                let old = sorted.parts.get(at).map(|part| &part.rows);
-                (at, pack(old, &batch))
-            };
-            let replaced = this.write().replace(at, made);
-            // Free the old parts outside the lock.
+        let (mut batch, mut key) = (Vec::new(), Vec::new());
+        while let Some(first) = rows.peek() {
+            let sorted = this.read();
+            let place = sorted.parts.find(first.key_in(&mut key));
+            let end = place.and_then(|place| sorted.parts.end(place));
+            let inside = std::iter::from_fn(|| rows.next_if(|row| row.is_before(end)));
+            batch.clear();
+            batch.extend(inside.take(BATCH_ROWS_MAX));
+            let made = sorted.repack(place, &batch, |_| 0);
+            drop(sorted);
+            let replaced = this.write().replace(place, made);
+            // Free the old part outside the lock.
             drop(replaced);
         }
     }
 
-    fn replace(&mut self, at: usize, made: Vec<Part>) -> Vec<Part> {
-        let cost = |parts: &[Part]| -> usize {
-            parts.iter().map(|part| PART_COST + part.rows.bytes()).sum()
-        };
-        self.bytes += cost(&made);
-        let old = at..(at + 1).min(self.parts.len());
-        self.bytes -= cost(&self.parts[old.clone()]);
-        self.edges.replace(old.clone(), made.iter().map(|part| &*part.edge));
-        self.parts.splice(old, made).collect()
+    /// Merges newer rows into a copy of a part, which may become several. `room` says how much
+    /// room a part of some size gets.
+    fn repack(
+        &self,
+        place: Option<Place>,
+        newer: &[Row<'_>],
+        room: fn(usize) -> usize,
+    ) -> Vec<Packed> {
+        let Some(old) = place.map(|place| &self.parts[place]) else { return split(newer, room) };
+        let mut merged = Vec::with_capacity(old.len() + newer.len());
+        let (mut next, mut key) = (0, Vec::new());
+        for row in newer {
+            let found = old.find(row.key_in(&mut key));
+            let at = found.unwrap_or_else(|at| at);
+            merged.extend(old.rows_from(next).take(at - next));
+            merged.push(*row);
+            next = at + usize::from(found.is_ok());
+        }
+        merged.extend(old.rows_from(next));
+        split(&merged, room)
+    }
+
+    /// Returns the part that was replaced. Only an empty table has none.
+    fn replace(&mut self, place: Option<Place>, made: Vec<Packed>) -> Option<Packed> {
+        let cost = |part: &Packed| PART_COST + part.bytes();
+        self.bytes += made.iter().map(cost).sum::<usize>();
+        let mut made = made.into_iter();
+        let (first, mut old) = (made.next()?, None);
+        match place {
+            Some(place) => old = Some(std::mem::replace(&mut self.parts[place], first)),
+            None => self.parts.insert(Box::default(), first),
+        }
+        for part in made {
+            let edge = part.rows_from(0).next().expect("no part is empty").key();
+            self.parts.insert(edge.into(), part);
+        }
+        old.inspect(|old| self.bytes -= cost(old))
     }
 }
 
-/// Number of writes merged into one part at once. There are only more while there are few parts.
-const BATCH_ROWS_MAX: usize = 4_096;
-
-/// Merges newer rows into those of a part, and returns one or more parts.
-fn pack(old: Option<&Packed>, newer: &[Row<'_>]) -> Vec<Part> {
-    let mut merged = Vec::with_capacity(old.map_or(0, Packed::len) + newer.len());
-    let mut olds = old.into_iter().flat_map(|old| old.rows_from(0)).peekable();
-    for row in newer {
-        let key = row.key();
-        while let Some(old) = olds.next_if(|old| old.cmp_key(&key).is_lt()) {
-            merged.push(old);
-        }
-        olds.next_if(|old| old.cmp_key(&key).is_eq());
-        merged.push(*row);
-    }
-    merged.extend(olds);
-    let total: usize = merged.iter().map(Row::cost).sum();
-    let most = if total > PART_BYTES_MAX { PART_BYTES } else { usize::MAX };
-    let mut parts = Vec::new();
-    let (mut from, mut bytes) = (0, 0);
-    for (at, row) in merged.iter().enumerate() {
-        if bytes >= most {
-            parts.push(part(&merged[from..at]));
-            (from, bytes) = (at, 0);
-        }
+/// Packs rows into parts of similar size. A very large row gets a part of its own.
+fn split(rows: &[Row<'_>], room: fn(usize) -> usize) -> Vec<Packed> {
+    let total: usize = rows.iter().map(Row::cost).sum();
+    let share = total.div_ceil(total.div_ceil(PART_BYTES_MAX).max(1));
+    let (mut parts, mut from, mut bytes) = (Vec::new(), 0, 0);
+    for (at, row) in rows.iter().enumerate() {
         bytes += row.cost();
+        if bytes >= share || rows.get(at + 1).is_none_or(|next| next.cost() > PART_BYTES_MAX) {
+            parts.push(Packed::of(&rows[from..=at], room(bytes)));
+            (from, bytes) = (at + 1, 0);
+        }
     }
-    parts.push(part(&merged[from..]));
     parts
-}
-
-fn part(rows: &[Row<'_>]) -> Part {
-    let edge = rows.first().map(Row::key).unwrap_or_default().into();
-    Part { edge, rows: Packed::of(rows) }
 }
 
 #[cfg(test)]
@@ -152,8 +151,9 @@ mod tests {
     fn writes() -> impl Strategy<Value = Writes> {
         let key = (0_u16..600).prop_map(|key| Bytes::copy_from_slice(&key.to_be_bytes()));
         let value = prop_oneof![
-            Just(None),
-            (0_usize..900).prop_map(|len| Some(Bytes::from(vec![1; len]))),
+            20 => Just(None),
+            40 => (0_usize..900).prop_map(|len| Some(Bytes::from(vec![len as u8; len]))),
+            1 => Just(Some(Bytes::from(vec![1; 2 * PART_BYTES_MAX]))),
         ];
         proptest::collection::btree_map(key, value, 0..200)
     }
@@ -163,13 +163,18 @@ mod tests {
 
         #[test]
         fn merged_writes_are_the_newest_in_order(
-            batches in proptest::collection::vec(writes(), 1..8),
+            batches in proptest::collection::vec((writes(), any::<bool>()), 1..8),
             from in 0_u16..600,
         ) {
             let sorted = RwLock::new(Sorted::default());
             let mut model = Writes::new();
-            for batch in batches {
-                Sorted::merge(&sorted, &batch);
+            for (batch, one_by_one) in batches {
+                let rows = batch.iter().map(|(key, value)| Row::new(key, value.as_deref()));
+                if one_by_one {
+                    rows.rev().for_each(|row| sorted.write().put(&row.key(), row.value));
+                } else {
+                    Sorted::merge(&sorted, rows);
+                }
                 model.extend(batch);
                 let sorted = sorted.read();
                 let all: Vec<_> = sorted.from(b"").map(Row::to_write).collect();
@@ -184,10 +189,9 @@ mod tests {
                     let known = model.get(key.as_slice()).map(|value| value.as_deref());
                     prop_assert_eq!(sorted.get(&key), known);
                 }
-                let bytes: usize =
-                    sorted.parts.iter().map(|part| PART_COST + part.rows.bytes()).sum();
+                let bytes: usize = sorted.parts.parts().map(|part| PART_COST + part.bytes()).sum();
                 prop_assert_eq!(sorted.bytes(), bytes);
-                prop_assert!(sorted.parts.iter().all(|part| part.rows.len() > 0));
+                prop_assert!(sorted.parts.parts().all(|part| part.len() > 0));
             }
         }
     }

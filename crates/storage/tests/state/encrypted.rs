@@ -1,7 +1,7 @@
 //! What holds for a state in clear holds for an encrypted one.
 
 use crate::world::encrypted;
-use crate::{crash, damage};
+use crate::{crash, damage, indexes};
 
 #[test]
 fn power_cuts_lose_nothing() {
@@ -14,4 +14,10 @@ fn damage_is_noticed_and_made_good() {
     encrypted(damage::every_flipped_bit_of_a_base_is_noticed_and_made_good);
     encrypted(damage::every_flipped_bit_of_a_redo_is_noticed);
     encrypted(damage::damage_that_is_met_by_a_read_is_an_error_and_no_missing_row);
+}
+
+#[test]
+fn indexes_are_used_and_survive_power_cuts() {
+    encrypted(indexes::a_start_uses_the_index_and_checks_the_base_later);
+    encrypted(indexes::a_power_cut_at_any_call_loses_at_most_the_index);
 }

@@ -6,6 +6,7 @@ mod backups;
 mod crash;
 mod damage;
 mod encrypted;
+mod indexes;
 mod kill;
 mod layers;
 mod model;

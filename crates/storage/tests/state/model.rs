@@ -59,7 +59,8 @@ impl Node {
     fn new() -> Self {
         let world = World::default();
         let (state, report) = world.open().unwrap();
-        assert_eq!(report, OpenReport::default(), "nothing is out of the ordinary at first");
+        let empty = OpenReport { rows: Some(0), ..OpenReport::default() };
+        assert_eq!(report, empty, "nothing is out of the ordinary at first");
         Self { world, log: Log::default(), purged: 0, state: Some(state) }
     }
 
@@ -120,7 +121,7 @@ impl Node {
         let (state, report) = self.world.open().unwrap();
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert!(applied >= self.purged, "at {applied}, purged {}: {report:?}", self.purged);
-        assert_eq!(report.rows, self.log.rows(applied).len() as u64);
+        assert_eq!(report.rows, Some(self.log.rows(applied).len() as u64));
         self.log.compare(&state);
         self.log.replay(&state).unwrap();
         self.state = Some(state);
@@ -141,6 +142,19 @@ pub fn receive(world: &World, bytes: &[u8], file: &Path) -> std::io::Result<()> 
     let received = world.stored().open_or_create(file)?;
     received.set_len(0)?;
     received.write_at(bytes, 0)
+}
+
+/// A start reads only so many redo files at once.
+#[test]
+fn the_newest_of_very_many_redo_files_counts() {
+    let mut node = Node::new();
+    for number in 0..150_u8 {
+        let written = (vec![0x50, number % 100], Some(vec![number; 3_000]));
+        node.run(&Step::Entry(vec![written, (vec![0x50, number / 5], None)])).unwrap();
+        node.run(&Step::Checkpoint).unwrap();
+    }
+    node.purged = 150;
+    node.restart(0);
 }
 
 proptest! {

@@ -1,0 +1,185 @@
+//! Finds the part of a large table in which a key belongs, and touches little memory for that.
+//!
+//! Parts are kept in groups, so a new part moves only its neighbours. A search compares numbers
+//! that stand for the keys, and reads a key itself only if they are equal.
+
+use std::ops::{Index, IndexMut};
+
+use super::packed::{common_prefix, sort_hint};
+
+/// A group with more parts is split.
+const GROUP_PARTS_MAX: usize = if cfg!(test) { 4 } else { 128 };
+
+/// The first bytes of a key as numbers. Kind, tenant and the beginning of an identifier fit.
+type KeyStart = [u64; 4];
+
+fn key_start(key: &[u8]) -> KeyStart {
+    let mut bytes = [0; 32];
+    let len = key.len().min(bytes.len());
+    bytes[..len].copy_from_slice(&key[..len]);
+    std::array::from_fn(|nth| u64::from_be_bytes(bytes.as_chunks().0[nth]))
+}
+
+/// Where a part is, until another one is inserted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    group: usize,
+    nth: usize,
+}
+
+/// Parts in order of key. Each has the keys from its *edge* up to the next one's. The first part
+/// also has those below its edge.
+pub(super) struct Directory<T> {
+    /// Of each group's first edge.
+    starts: Vec<KeyStart>,
+    groups: Vec<Group<T>>,
+}
+
+struct Group<T> {
+    /// All keys that belong in this group begin with the same this many bytes.
+    shared: usize,
+    /// Of each edge, after those bytes.
+    hints: Vec<u32>,
+    edges: Vec<Box<[u8]>>,
+    parts: Vec<T>,
+}
+
+impl<T> Default for Directory<T> {
+    fn default() -> Self {
+        Self { starts: Vec::new(), groups: Vec::new() }
+    }
+}
+
+/// The last item that is at or before a key, or else the first. `is_before` decides for the items
+/// whose hint equals the key's.
+fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool) -> usize {
+    let (mut from, mut to) = (0, hints.len());
+    while from < to {
+        let middle = from.midpoint(to);
+        let order = hints[middle].cmp(hint);
+        if order.is_lt() || order.is_eq() && is_before(middle) {
+            from = middle + 1;
+        } else {
+            to = middle;
+        }
+    }
+    from.saturating_sub(1)
+}
+
+impl<T> Directory<T> {
+    /// The part in which a key belongs; `None` if there are no parts.
+    pub(super) fn find(&self, key: &[u8]) -> Option<Place> {
+        let group =
+            last_before(&self.starts, &key_start(key), |at| *self.groups[at].edges[0] <= *key);
+        let Group { shared, hints, edges, .. } = self.groups.get(group)?;
+        let nth = last_before(hints, &sort_hint(&key[*shared..]), |at| *edges[at] <= *key);
+        Some(Place { group, nth })
+    }
+
+    /// The part in which a key belongs, and all later ones.
+    pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = Place> + use<'_, T> {
+        std::iter::successors(self.find(key), |place| self.after(*place))
+    }
+
+    fn after(&self, Place { group, nth }: Place) -> Option<Place> {
+        if nth + 1 < self.groups[group].parts.len() {
+            return Some(Place { group, nth: nth + 1 });
+        }
+        (group + 1 < self.groups.len()).then_some(Place { group: group + 1, nth: 0 })
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = &T> {
+        self.groups.iter().flat_map(|group| &group.parts)
+    }
+
+    pub(super) fn edge(&self, place: Place) -> &[u8] {
+        &self.groups[place.group].edges[place.nth]
+    }
+
+    /// The next part's edge, if there is one.
+    pub(super) fn end(&self, place: Place) -> Option<&[u8]> {
+        self.after(place).map(|next| self.edge(next))
+    }
+
+    /// Adds a part. Its edge must be new, and above that of the first part.
+    pub(super) fn insert(&mut self, edge: Box<[u8]>, part: T) {
+        let Some(before) = self.find(&edge) else {
+            return self.insert_group(0, vec![edge], vec![part]);
+        };
+        debug_assert!(*self.edge(before) < *edge);
+        let (group, nth) = (&mut self.groups[before.group], before.nth + 1);
+        group.hints.insert(nth, sort_hint(&edge[group.shared..]));
+        group.edges.insert(nth, edge);
+        group.parts.insert(nth, part);
+        if group.parts.len() > GROUP_PARTS_MAX {
+            let half = group.parts.len() / 2;
+            let (edges, parts) = (group.edges.split_off(half), group.parts.split_off(half));
+            group.edges.shrink_to_fit();
+            group.parts.shrink_to_fit();
+            self.insert_group(before.group + 1, edges, parts);
+            self.renew_hints(before.group);
+        }
+    }
+
+    fn insert_group(&mut self, at: usize, edges: Vec<Box<[u8]>>, parts: Vec<T>) {
+        self.starts.insert(at, key_start(&edges[0]));
+        self.groups.insert(at, Group { shared: 0, hints: Vec::new(), edges, parts });
+        self.renew_hints(at);
+    }
+
+    fn renew_hints(&mut self, at: usize) {
+        // The first and the last group are open at one end, so their keys share nothing.
+        let shared = match &self.groups[at..] {
+            [group, next, ..] if at > 0 => common_prefix(&group.edges[0], &next.edges[0]),
+            _ => 0,
+        };
+        let group = &mut self.groups[at];
+        group.shared = shared;
+        group.hints = group.edges.iter().map(|edge| sort_hint(&edge[shared..])).collect();
+    }
+}
+
+impl<T> Index<Place> for Directory<T> {
+    type Output = T;
+
+    fn index(&self, place: Place) -> &T {
+        &self.groups[place.group].parts[place.nth]
+    }
+}
+
+impl<T> IndexMut<Place> for Directory<T> {
+    fn index_mut(&mut self, place: Place) -> &mut T {
+        &mut self.groups[place.group].parts[place.nth]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        let same = prop_oneof![Just(0_usize), Just(3), Just(31), Just(40)];
+        (same, vec(0_u8..2, 0..9)).prop_map(|(same, rest)| [vec![1; same], rest].concat())
+    }
+
+    proptest! {
+        #[test]
+        fn a_key_belongs_to_the_last_part_that_begins_at_or_before_it(
+            mut edges in btree_set(key(), 1..60).prop_map(Vec::from_iter).prop_shuffle(),
+            asked in vec(key(), 30),
+        ) {
+            let least = (0..edges.len()).min_by_key(|at| &edges[*at]).unwrap();
+            edges.swap(0, least);
+            let mut directory = Directory::default();
+            edges.iter().for_each(|edge| directory.insert(edge[..].into(), edge.clone()));
+            edges.sort();
+            for key in asked.iter().chain(&edges) {
+                let first = edges.partition_point(|edge| edge <= key).saturating_sub(1);
+                prop_assert!(directory.from(key).map(|at| &directory[at]).eq(&edges[first..]));
+            }
+        }
+    }
+}

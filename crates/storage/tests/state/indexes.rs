@@ -1,0 +1,133 @@
+//! A start from an index file finds the same rows, and damage stays as loud as without one.
+
+use std::path::{Path, PathBuf};
+
+use jeton_core::tables::ReadTables as _;
+use jeton_storage::state::{OpenReport, State, StateError, StateOptions};
+
+use crate::world::{DIR, Log, World, synced};
+
+fn key(number: u8) -> Vec<u8> {
+    vec![0x50, number]
+}
+
+/// Rows for several frames, and entries that change some of them.
+fn log(filler: u8) -> Log {
+    let mut log = Log::default();
+    log.push((0..40).map(|number| (key(number), Some(vec![filler; 1_000]))).collect());
+    for number in 0..3 {
+        let pinned = [(vec![0x10, number + 1], Some(vec![filler])), (vec![0x10, number], None)];
+        log.push(pinned.into_iter().chain([(key(number * 15), None)]).collect());
+    }
+    log
+}
+
+fn open(world: &World) -> (State, OpenReport) {
+    world.open_with(StateOptions { indexed_bytes_min: Some(0), ..StateOptions::default() }).unwrap()
+}
+
+/// Bases with indexes at 2 and 3, and a checkpoint after them.
+fn live(state: &State, log: &Log) -> Result<(), StateError> {
+    for index in 1..=4 {
+        log.apply(state, index)?;
+        state.checkpoint(&synced)?;
+        if matches!(index, 2 | 3) {
+            state.build_base()?;
+            assert!(state.base_needs_tending());
+            state.tend_base()?;
+        }
+    }
+    Ok(())
+}
+
+fn lived(log: &Log) -> World {
+    let world = World::default();
+    live(&open(&world).0, log).unwrap();
+    world
+}
+
+fn path(kind: &str) -> PathBuf {
+    Path::new(DIR).join(format!("{kind}-{:020}{}", 3, if kind == "index" { ".tmp" } else { "" }))
+}
+
+fn bits(world: &World, kind: &str) -> u64 {
+    world.disk.content(&path(kind)).unwrap().len() as u64 * 8
+}
+
+#[test]
+pub fn a_start_uses_the_index_and_checks_the_base_later() {
+    let log = log(1);
+    let world = lived(&log);
+    assert_eq!(world.files().iter().filter(|name| name.starts_with("index-")).count(), 1);
+    let (state, report) = open(&world);
+    assert_eq!(report, OpenReport { applied: Some(log.marker(4)), ..OpenReport::default() });
+    log.compare(&state);
+    assert!(state.base_needs_tending());
+    state.tend_base().unwrap();
+    assert!(!state.base_needs_tending());
+    assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(4));
+    log.compare(&state);
+}
+
+#[test]
+pub fn a_power_cut_at_any_call_loses_at_most_the_index() {
+    let log = log(1);
+    for calls in 0.. {
+        let world = World::default();
+        let (state, _) = open(&world);
+        world.disk.stop_after(calls);
+        let (ended, durable) = (live(&state, &log), state.checkpointed());
+        drop(state);
+        world.crash(calls);
+        let (state, report) = open(&world);
+        assert!(state.checkpointed() >= durable && report.findings.is_empty(), "call {calls}");
+        log.compare(&state);
+        if ended.is_ok() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn an_index_that_is_damaged_or_of_other_bytes_is_replaced() {
+    let log = log(1);
+    let world = lived(&log);
+    let check = || {
+        let (state, report) = open(&world);
+        assert_eq!((report.applied, report.rows), (Some(log.marker(4)), Some(38)));
+        log.compare(&state);
+        state.tend_base().unwrap();
+    };
+    for bit in (0..bits(&world, "index")).step_by(7) {
+        world.disk.flip_bit(&path("index"), bit);
+        check();
+    }
+    let foreign = lived(&self::log(2)).disk.content(&path("index")).unwrap();
+    world.disk.damage(&path("index"), |content| *content = foreign.clone());
+    check();
+}
+
+#[test]
+fn whoever_finds_a_damaged_base_makes_the_next_start_repair_it() {
+    let log = log(1);
+    let finders: [fn(&State) -> bool; 4] = [
+        |state| state.tend_base().is_err() && state.begin().is_err(),
+        |state| state.view().scan(&key(0), &key(99), 99).is_err(),
+        |state| state.build_base().is_err(),
+        |state| state.remove_older_files().is_err(),
+    ];
+    let mut found_later = 0;
+    for bit in (0..bits(&lived(&log), "base")).step_by(13) {
+        let world = lived(&log);
+        world.disk.flip_bit(&path("base"), bit);
+        let (mut state, mut report) = open(&world);
+        if !report.rebuilt {
+            assert!(finders[found_later % finders.len()](&state), "bit {bit}");
+            found_later += 1;
+            (state, report) = open(&world);
+        }
+        assert_eq!((report.rebuilt, report.applied), (true, Some(log.marker(4))), "bit {bit}");
+        log.compare(&state);
+    }
+    assert!(found_later > 30, "{found_later}");
+}
