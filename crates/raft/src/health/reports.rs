@@ -48,7 +48,8 @@ impl HealthMonitor {
             }
             let reported = match role {
                 Role::Leader => {
-                    self.evaluate_report(self.own_report());
+                    let answer = self.evaluate_report(self.own_report());
+                    self.compaction.turn.note_answer(answer.base_turn_taken);
                     self.log_absent_members(&mut absent);
                     true
                 }
@@ -73,6 +74,7 @@ impl HealthMonitor {
                             let cluster = answer.cluster.clone();
                             self.replica.liveness().note_leader(leader, cluster, Instant::now());
                             self.compare_with_majority(answer);
+                            self.compaction.turn.note_answer(answer.base_turn_taken);
                         }
                         Err(error) => {
                             tracing::debug!(%error, "the leader did not accept this node's report")
@@ -145,6 +147,7 @@ impl HealthMonitor {
             report,
             candidacy,
             chosen_term: chosen.unwrap_or(0),
+            wants_base_turn: self.compaction.turn.is_wanted(),
         }
     }
 
@@ -161,6 +164,7 @@ impl HealthMonitor {
         }
         let (agreed, dispute) = self.replica.note_digests(&report, &configs);
         self.replica.chosen().note_report(self.replica.id(), &leadership, report.chosen_term);
+        let base_turn_taken = self.compaction.turn.note_report(node, report.wants_base_turn);
         self.replica.liveness().note(report, now);
         let full = self.replica.liveness().recent_reports(now, |report| report.disk_full);
         self.space.note_reports(&full, &configs);
@@ -172,7 +176,8 @@ impl HealthMonitor {
             self.replica.peers().addresses().of(node).map(|member| member.peer_addr);
         let cluster = (node != self.replica.id()).then(|| self.cluster_health(&leadership));
         let clock = self.replica.stamps().to_send();
-        let answer = ReportAnswer { median, clock, agreed, known_address, cluster };
+        let answer =
+            ReportAnswer { median, clock, agreed, known_address, cluster, base_turn_taken };
         if let Some(position) = dispute {
             self.replica.fence(format!("no majority agrees on the state at position {position}"));
         }

@@ -14,11 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use jeton_storage::disk;
+use jeton_core::text::error_chain;
+use jeton_storage::{background, disk};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::base_turn::BaseTurn;
+use crate::config::LARGE_BASE_BYTES;
 use crate::host::worker;
 use crate::peer::index_in;
 use crate::replica::Replica;
@@ -30,6 +33,12 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Largest log that is kept for members that are behind; less if the disk has not twice as much
 /// room for it. A member that needs older entries receives the base instead.
 const LAGGARDS_LOG_BYTES: u64 = 1024 * 1024 * 1024;
+/// A new member must apply the log since the base, so that log should not be larger than this.
+const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
+/// It may always reach one part in this many of the base.
+const REPLAYED_LOG_PART_MIN: u64 = 8;
+/// A base that is this overdue no longer waits for its turn.
+const OVERDUE_PERCENT: u64 = 140;
 /// How long a requested base waits for the next segment, and for the entries before it.
 const SEAL_TIME: Duration = Duration::from_secs(5);
 const SEAL_PAUSE: Duration = Duration::from_millis(20);
@@ -38,6 +47,7 @@ const SEAL_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Compaction {
     replica: Arc<Replica>,
     space: Arc<DiskSpace>,
+    pub(crate) turn: BaseTurn,
     bases: AtomicU64,
     /// Microseconds that building base files took.
     base_micros: AtomicU64,
@@ -46,7 +56,13 @@ pub(crate) struct Compaction {
 impl Compaction {
     pub(crate) fn new(replica: &Arc<Replica>, space: &Arc<DiskSpace>) -> Arc<Self> {
         let (replica, space) = (Arc::clone(replica), Arc::clone(space));
-        Arc::new(Self { replica, space, bases: 0.into(), base_micros: 0.into() })
+        Arc::new(Self {
+            replica,
+            space,
+            turn: BaseTurn::default(),
+            bases: 0.into(),
+            base_micros: 0.into(),
+        })
     }
 
     /// How many base files were built since the start, and how long that took.
@@ -71,6 +87,7 @@ impl Compaction {
                 return;
             }
             if let Err(error) = self.tidy_storage().await {
+                let error = error_chain(&error);
                 tracing::error!(%error, "the state can't be made durable");
                 self.replica.fail("its state can't be made durable");
                 // A node that can't write must not delay the others: it stops taking part.
@@ -115,22 +132,53 @@ impl Compaction {
         // Checkpoints run on a thread of the storage, which keeps the error that stops them.
         self.replica.state().check().map_err(io::Error::other)?;
         self.purge().await?;
-        // A new base is worth writing once the log since the last one, or the memory, outweighs it.
-        // Earlier if the log needs the room.
-        let (base, bytes) =
-            self.replica.state().base().map_or((0, 0), |base| (base.marker.index, base.bytes));
-        let worth = match self.replica.log().full() {
-            true => self.replica.config().segment_bytes,
-            false => self.replica.config().base_bytes_min.max(bytes),
-        };
-        let wanted = self.replica.state().wants_base() || self.log_is_outdated();
-        if self.replica.log().bytes_since(base) < worth && !wanted {
+        self.tend_base().await?;
+        if !self.is_time_for_base() {
             return Ok(());
         }
-        match self.rebase().await {
+        let built = self.rebase().await;
+        self.turn.give_back();
+        match built {
             // The log or the state has logged it.
             Err(error) if disk::is_full(&error) => Ok(()),
             other => other,
+        }
+    }
+
+    /// A new base is worth writing once the log since the last one, or the memory, outweighs it.
+    /// It is written earlier if the log needs the room. A large one waits for this member's turn.
+    fn is_time_for_base(&self) -> bool {
+        let (config, log, state) =
+            (self.replica.config(), self.replica.log(), self.replica.state());
+        let (base, bytes) = state.base().map_or((0, 0), |base| (base.marker.index, base.bytes));
+        let replayed = bytes.min(REPLAYED_LOG_BYTES).max(bytes / REPLAYED_LOG_PART_MIN);
+        let worth =
+            if log.full() { config.segment_bytes } else { config.base_bytes_min.max(replayed) };
+        let log_percent = log.bytes_since(base) * 100 / worth.max(1);
+        if log_percent < 100 && !state.wants_base() && !self.log_is_outdated() {
+            self.turn.give_back();
+            return false;
+        }
+        bytes < LARGE_BASE_BYTES
+            || self.turn.ask()
+            || log.full()
+            || state.disk_full()
+            || log_percent.max(state.base_due_percent() as u64) >= OVERDUE_PERCENT
+    }
+
+    /// Writes the index of a large base, or checks a part of a base that the start has not read.
+    async fn tend_base(&self) -> io::Result<()> {
+        let state = self.replica.state().clone();
+        if !state.base_needs_tending() {
+            return Ok(());
+        }
+        let tend = move || {
+            background::let_others_first();
+            state.tend_base()
+        };
+        match worker::run("jeton-index", tend).await? {
+            Err(error) if !error.is_disk_full() => Err(io::Error::other(error)),
+            _ => Ok(()),
         }
     }
 

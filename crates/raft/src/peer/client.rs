@@ -341,6 +341,7 @@ impl Peers {
             report: report.report,
             candidacy: report.candidacy,
             chosen_term: report.chosen_term,
+            wants_base_turn: report.wants_base_turn,
         };
         let call = client.report(self.addressed(message, to));
         let response = within(REPORT_TIMEOUT, address, call).await.map_err(named(to))?;
@@ -352,6 +353,7 @@ impl Peers {
                     .map_err(|broken| refused(to, &broken.to_string()))?,
                 known_address: Some(accepted.known_address).filter(|at| !at.is_empty()),
                 cluster: accepted.cluster.map(health_from_pb),
+                base_turn_taken: accepted.base_turn_taken,
             }),
             Some(Case::NotLeader(not)) => Err(not_leader_from_pb(not).into()),
             None => Err(refused(to, "a report answer without a result")),

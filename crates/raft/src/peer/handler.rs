@@ -211,6 +211,8 @@ pub struct HealthReport {
     pub candidacy: Option<Candidacy>,
     /// The term whose leader an operator has chosen, as far as the member knows. 0: none.
     pub chosen_term: u64,
+    /// Whether it wants to write a large base file, or is writing one.
+    pub wants_base_turn: bool,
 }
 
 /// The leader's answer to a report.
@@ -226,6 +228,8 @@ pub struct ReportAnswer {
     pub known_address: Option<String>,
     /// Information about all members. `None` from an older release.
     pub cluster: Option<ClusterHealth>,
+    /// Whether another member is writing a large base file.
+    pub base_turn_taken: bool,
 }
 
 /// The leader's information about the cluster.

@@ -400,6 +400,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             report: report.report,
             candidacy: report.candidacy,
             chosen_term: report.chosen_term,
+            wants_base_turn: report.wants_base_turn,
         };
         let result = match node.handler.health_report(report) {
             Ok(answer) => Case::Accepted(pb::ReportAccepted {
@@ -408,6 +409,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
                 agreed: digests_to_pb(&answer.agreed),
                 known_address: answer.known_address.unwrap_or_default(),
                 cluster: answer.cluster.as_ref().map(health_to_pb),
+                base_turn_taken: answer.base_turn_taken,
             }),
             Err(not) => Case::NotLeader(not_leader_to_pb(&not)),
         };

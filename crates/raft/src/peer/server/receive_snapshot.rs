@@ -261,7 +261,12 @@ impl PartialFile {
     async fn write(&mut self) -> Result<(), ReceiveError> {
         let bytes: Bytes = self.buffer.split().freeze();
         let (file, at, len) = (self.file.clone(), self.written, bytes.len() as u64);
-        worker::run("base-write", move || file.write_at(&bytes, at)).await??;
+        let write = move || {
+            file.write_at(&bytes, at)?;
+            // One sync of gigabytes would stall everything else on this disk.
+            if bytes.len() >= WRITE_BYTES { file.sync() } else { Ok(()) }
+        };
+        worker::run("base-write", write).await??;
         self.written += len;
         Ok(())
     }

@@ -43,6 +43,7 @@ fn report(wall: u64) -> HealthReport {
         level: Level(3),
         disk_full: true,
         wants_vote: true,
+        wants_base_turn: true,
         incarnation: Some(Incarnation([4; 16])),
         certificate: None,
         release: "0.2.0".to_owned(),

@@ -162,7 +162,7 @@ impl PeerHandler for Fake {
         cluster.members[0].report = report.report;
         let cluster = Some(cluster);
         let (median, clock) = (Some(report.wall), report.clock);
-        Ok(ReportAnswer { median, clock, agreed, known_address, cluster })
+        Ok(ReportAnswer { median, clock, agreed, known_address, cluster, base_turn_taken: false })
     }
 
     fn has_room(&self, bytes: usize) -> bool {

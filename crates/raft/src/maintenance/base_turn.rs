@@ -1,0 +1,89 @@
+//! Lets the members write large base files one after the other.
+//!
+//! All members apply the same writes, so their base files are due at the same moment. A write needs
+//! only a majority, so one busy follower delays nobody, but two do. Therefore a member asks for the
+//! turn in its reports, and the leader gives it to one at a time.
+//!
+//! Nothing but speed depends on this. A member that gets no refusal goes ahead.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::types::NodeId;
+
+/// A request or a refusal counts for this long. Reports repeat both once a second.
+const LASTS: Duration = Duration::from_secs(3);
+
+/// This member's wish to write a base file, and as leader whose turn it is.
+#[derive(Default)]
+pub(crate) struct BaseTurn {
+    /// While this member wants the turn: until when it waits.
+    waits_until: Mutex<Option<Instant>>,
+    /// Who has the turn, and when that member last asked for it.
+    holder: Mutex<Option<(NodeId, Instant)>>,
+}
+
+impl BaseTurn {
+    /// Asks for the turn until [`BaseTurn::give_back`]. Returns whether this member has it.
+    pub(super) fn ask(&self) -> bool {
+        let now = Instant::now();
+        *self.waits_until.lock().get_or_insert(now + LASTS) <= now
+    }
+
+    pub(super) fn give_back(&self) {
+        *self.waits_until.lock() = None;
+    }
+
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.waits_until.lock().is_some()
+    }
+
+    /// Notes whether the leader has given the turn to another member.
+    pub(crate) fn note_answer(&self, is_taken: bool) {
+        if let Some(until) = self.waits_until.lock().as_mut().filter(|_| is_taken) {
+            *until = Instant::now() + LASTS;
+        }
+    }
+
+    /// As leader, notes a member's report. Returns whether another member has the turn.
+    pub(crate) fn note_report(&self, node: NodeId, is_wanted: bool) -> bool {
+        let mut holder = self.holder.lock();
+        let is_taken = holder.is_some_and(|(other, at)| other != node && at.elapsed() < LASTS);
+        if !is_taken {
+            *holder = is_wanted.then(|| (node, Instant::now()));
+        }
+        is_taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn members_take_turns_and_a_silent_one_loses_its_turn() {
+        let (leader, members) = (BaseTurn::default(), <[BaseTurn; 3]>::default());
+        let writers_after_reports = async |reporting: &[usize], asking: &[usize]| {
+            let mut writers = Vec::new();
+            for _ in 0..8 {
+                writers = asking.iter().copied().filter(|nth| members[*nth].ask()).collect();
+                assert!(writers.len() <= 1, "{writers:?}");
+                for &nth in reporting {
+                    let member = &members[nth];
+                    member.note_answer(leader.note_report(nth as NodeId, member.is_wanted()));
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+            writers
+        };
+        assert_eq!(writers_after_reports(&[0, 1, 2], &[0, 1, 2]).await, [0]);
+        members[0].give_back();
+        assert_eq!(writers_after_reports(&[0, 1, 2], &[1, 2]).await, [1]);
+        assert_eq!(writers_after_reports(&[0, 2], &[2]).await, [2]);
+        assert_eq!(writers_after_reports(&[], &[0]).await, [0], "there is no leader");
+    }
+}
