@@ -114,19 +114,23 @@ def settings(session: Session) -> str:
 
 
 def size(session: Session) -> str:
-    flags = "--families 10000,1000000 --turns 3 --seconds 8 --plot docs/pictures/sizes.svg"
+    flags = "--families 10000,1000000 --rate 3000 --seconds 8 --plot docs/pictures/sizes.svg"
     sizes = session.jeton(f"bench sizes {flags}")["sizes"]
     speeds = ("rotations_per_s", "rotations_per_s_least", "rotations_per_s_most")
     figures: dict[str, Callable[[Any], str]] = {
         "rotations a second": lambda it: spread([it[name] for name in speeds]),
         "p99 of a rotation": lambda it: ms(it["p99_us"]),
+        "p99 at 3,000 a second": lambda it: ms(median(turn["p99_us"] for turn in it["steady"])),
+        "longest wait at that rate": lambda it: ms(
+            max(turn["longest_us"] for turn in it["steady"])
+        ),
         "memory of the largest node, when empty": lambda it: megabytes(
             max(it["memory_empty_bytes"])
         ),
         "memory of the largest node, under load": lambda it: megabytes(max(it["memory_end_bytes"])),
         "disk of the largest node": lambda it: megabytes(max(it["disk_bytes"])),
         "a killed node serves again after": lambda it: f"{number(it['restart_s'])} s",
-        "a new node catches up under load in": lambda it: f"{number(it['join_s'])} s",
+        "a new node catches up at that rate in": lambda it: f"{number(it['join_s'])} s",
         "peak memory of that new node": lambda it: megabytes(it["join_peak_bytes"]),
     }
     head = ["figure", *(f"{it['families']:,} families" for it in sizes)]

@@ -13,6 +13,7 @@ mod nodes;
 mod operations;
 mod order;
 mod plot;
+mod probe;
 mod regions;
 mod report;
 mod revoke;

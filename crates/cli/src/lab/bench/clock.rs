@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::nodes::PATIENCE;
+use super::probe::Probe;
 
 /// How often the status is read for new checkpoints. Writing one takes longer.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -46,6 +47,7 @@ pub struct Clock {
     upkeep: Arc<Mutex<Vec<FileCounts>>>,
     /// Ends when this is dropped.
     _watch: JoinSet<()>,
+    probe: Probe,
     cpu: Duration,
     at: Instant,
 }
@@ -57,6 +59,8 @@ pub struct ResourceUsage {
     pub time: Duration,
     /// CPU time of all nodes.
     pub cpu: Duration,
+    /// The longest time for which the callers' machine stood still.
+    pub standstill: Duration,
     /// Syncs of all nodes' logs.
     pub log_syncs: u64,
     /// Entries of one node's log.
@@ -86,14 +90,16 @@ impl Clock {
         for (node, client) in clients.iter().cloned().enumerate() {
             watch.spawn(count_files(client, before[node].clone(), node, Arc::clone(&upkeep)));
         }
+        let probe = Probe::start()?;
         // Read last, so that the requests above don't count.
         let cpu = nodes.cpu_time().map_or_else(|| reported_cpu_time(&before), Ok)?;
-        Ok(Self { clients, before, upkeep, _watch: watch, cpu, at: Instant::now() })
+        Ok(Self { clients, before, upkeep, _watch: watch, probe, cpu, at: Instant::now() })
     }
 
     /// Ends the measurement.
     pub async fn stop(self, nodes: &impl Nodes) -> Result<ResourceUsage> {
         let (time, cpu) = (self.at.elapsed(), nodes.cpu_time());
+        let standstill = self.probe.stop()?;
         let upkeep = self.upkeep.lock().clone();
         let after = statuses(&self.clients).await?;
         let cpu = cpu.map_or_else(|| reported_cpu_time(&after), Ok)?.saturating_sub(self.cpu);
@@ -105,6 +111,7 @@ impl Clock {
         Ok(ResourceUsage {
             time,
             cpu,
+            standstill,
             log_syncs: grown(|status| status.log_syncs).sum(),
             entries: of_first(|status| status.log_entries),
             commands: of_first(|status| status.commands_applied),

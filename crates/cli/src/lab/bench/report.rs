@@ -16,6 +16,10 @@ pub struct Figures {
     pub p99_us: u64,
     /// 999 of 1,000 answers did.
     pub p999_us: u64,
+    /// All answers did.
+    pub longest_us: u64,
+    /// The longest time for which the callers' machine stood still.
+    pub standstill_us: u64,
     /// CPU seconds of all nodes for 1,000 operations.
     pub server_cpu_s_per_1k: f64,
     /// Syncs of all nodes' logs while the clock ran.
@@ -37,6 +41,8 @@ impl Figures {
             p50_us: latencies.value_at_quantile(0.5),
             p99_us: latencies.value_at_quantile(0.99),
             p999_us: latencies.value_at_quantile(0.999),
+            longest_us: latencies.max(),
+            standstill_us: micros(spent.standstill),
             server_cpu_s_per_1k: per(spent.cpu.as_secs_f64() * 1_000.0, operations),
             log_syncs: spent.log_syncs,
             commands_per_entry: per(as_f64(spent.commands), as_f64(spent.entries)),
@@ -55,7 +61,9 @@ impl Figures {
             .row(&format!("{done}/s"), format!("{:.0}", self.ops_per_s));
         let printout = latency(printout, "p50_us", "p50", self.p50_us);
         let printout = latency(printout, "p99_us", "p99", self.p99_us);
-        latency(printout, "p999_us", "p99.9", self.p999_us)
+        let printout = latency(printout, "p999_us", "p99.9", self.p999_us);
+        let printout = latency(printout, "longest_us", "longest wait", self.longest_us);
+        latency(printout, "standstill_us", "machine's longest pause", self.standstill_us)
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .row("nodes' CPU per 1,000", format!("{:.4} s", self.server_cpu_s_per_1k))
             .labelled("log_syncs", "log syncs, all nodes", self.log_syncs)
@@ -109,6 +117,7 @@ mod tests {
         let spent = ResourceUsage {
             time: Duration::from_millis(500),
             cpu: Duration::from_millis(60),
+            standstill: Duration::from_millis(2),
             log_syncs: 30,
             entries: 10,
             commands: 1_005,
@@ -121,6 +130,7 @@ mod tests {
         assert_eq!(
             serde_json::to_string(&figures.printout("rotations")).unwrap(),
             "{\"ops_per_s\":2000.0,\"p50_us\":500,\"p99_us\":990,\"p999_us\":999,\
+             \"longest_us\":1000,\"standstill_us\":2000,\
              \"server_cpu_s_per_1k\":0.06,\"log_syncs\":30,\"commands_per_entry\":100.5,\
              \"checkpoints\":[2,3],\"bases\":[0,1]}"
         );

@@ -72,6 +72,11 @@ pub struct SizesArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=99))]
     pub turns: u8,
+    /// Also measure latencies at this steady number of rotations per second, and let the new node
+    /// join under that load instead of the full one.
+    #[arg(long, value_name = "PER_SECOND")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    pub rate: Option<u32>,
     /// Stop filling a cluster after this many seconds, and go on with the families that it has.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
@@ -91,6 +96,7 @@ struct SizedCluster {
     last_tenth_per_s: f64,
     footprint: Footprint,
     turns: Vec<Figures>,
+    steady_turns: Vec<Figures>,
 }
 
 /// Runs the benchmark.
@@ -113,18 +119,22 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
         for place in 0..all.len() {
             wait_until_idle(&all).await;
             let sized = &mut all[place];
-            let figures = sized.rotate(&args).await?;
+            let figures = sized.rotate(&args, None).await?;
             let (families, speed) = (grouped(sized.families as u64), figures.ops_per_s);
             let of = args.turns;
             say(&format!("turn {turn} of {of}: {families} families, {speed:.0} rotations/s"));
             sized.turns.push(figures);
+            if args.rate.is_some() {
+                let figures = sized.rotate(&args, args.rate).await?;
+                sized.steady_turns.push(figures);
+            }
         }
     }
     let durability = all.first().map(|sized| args.nodes.durability(&sized.cluster));
     let mut sizes = Vec::new();
     while !all.is_empty() {
         wait_until_idle(&all).await;
-        sizes.push(all.remove(0).recover().await?);
+        sizes.push(all.remove(0).recover(args.rate).await?);
     }
     let report = SizesReport { sizes, durability: durability.unwrap_or_default() };
     // Print first, since a full disk can't prevent that: the results took long.
@@ -183,22 +193,23 @@ impl SizedCluster {
             last_tenth_per_s,
             footprint,
             turns: Vec::new(),
+            steady_turns: Vec::new(),
         })
     }
 
-    async fn rotate(&mut self, args: &SizesArgs) -> Result<Figures> {
+    async fn rotate(&mut self, args: &SizesArgs, rate: Option<u32>) -> Result<Figures> {
         let (warmup, time) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
         let callers = std::mem::take(&mut self.callers);
-        let (callers, measured) = load::measure(&self.cluster, callers, warmup, time, None).await?;
+        let (callers, measured) = load::measure(&self.cluster, callers, warmup, time, rate).await?;
         self.callers = callers;
         Ok(Figures::of(&measured))
     }
 
     /// The last part: nodes are killed and added, and every family is checked.
-    async fn recover(mut self) -> Result<SizeReport> {
+    async fn recover(mut self, rate: Option<u32>) -> Result<SizeReport> {
         self.footprint.end(&self.cluster, self.families)?;
         let restart = recovery::restart(&mut self.cluster).await?;
-        let mut load = Load::start(self.callers, None);
+        let mut load = Load::start(self.callers, rate);
         let join = load.during(recovery::join(&mut self.cluster)).await?;
         let (callers, _) = load.stop().await?;
         rotate::check(&self.tenants, Caller::gather(callers), Some(Instant::now() + CHECK_WITHIN))
@@ -209,6 +220,7 @@ impl SizedCluster {
             created: self.created,
             created_last_tenth_per_s: self.last_tenth_per_s,
             turns: self.turns,
+            steady_turns: self.steady_turns,
             footprint: self.footprint,
             restart_s: restart.map(|took| rounded(took.as_secs_f64())),
             join_s: join.map(|joined| rounded(joined.took.as_secs_f64())),

@@ -28,6 +28,8 @@ pub struct SizeReport {
     pub created_last_tenth_per_s: f64,
     /// The measurements of rotations, at least one.
     pub turns: Vec<Figures>,
+    /// Those at a steady rate, if one was given.
+    pub steady_turns: Vec<Figures>,
     /// The nodes' memory and disk.
     pub footprint: Footprint,
     /// Time from SIGKILL to a node until it served again; `None` if it took too long.
@@ -42,13 +44,25 @@ fn mebibytes(bytes: u64) -> f64 {
     as_f64(bytes) / as_f64(1 << 20)
 }
 
+/// Returns a figure's median. For an even number, that is the upper one of the middle two.
+fn median<T: Copy + Default + PartialOrd>(turns: &[Figures], figure: fn(&Figures) -> T) -> T {
+    let mut sorted: Vec<T> = turns.iter().map(figure).collect();
+    sorted.sort_by(|one, other| one.partial_cmp(other).unwrap_or(Ordering::Equal));
+    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+}
+
 impl SizeReport {
-    /// Returns a figure's median over all measurements. For an even number, that is the upper one
-    /// of the middle two.
-    fn median<T: Copy + Default + PartialOrd>(&self, figure: fn(&Figures) -> T) -> T {
-        let mut sorted: Vec<T> = self.turns.iter().map(figure).collect();
-        sorted.sort_by(|one, other| one.partial_cmp(other).unwrap_or(Ordering::Equal));
-        sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    /// Describes the latencies at the steady rate, if they were measured.
+    fn steady_note(&self) -> Option<String> {
+        let worst = self.steady_turns.iter().max_by_key(|turn| turn.longest_us)?;
+        let p99 = median(&self.steady_turns, |turn| turn.p99_us);
+        let [p99, longest, standstill] =
+            [p99, worst.longest_us, worst.standstill_us].map(|us| as_f64(us) / 1_000.0);
+        Some(format!(
+            "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
+             {longest:.0} ms, in a turn in which the machine paused for {standstill:.0} ms.",
+            grouped(self.families)
+        ))
     }
 
     /// Counts files in all measurements together, by the node that finished the fewest.
@@ -59,10 +73,11 @@ impl SizeReport {
     }
 
     fn rotations_per_s(&self) -> f64 {
-        self.median(|turn| turn.ops_per_s)
+        median(&self.turns, |turn| turn.ops_per_s)
     }
 
     fn printout(&self) -> Printout {
+        let steady = self.steady_turns.iter().map(|turn| turn.printout("rotations"));
         let speeds = || self.turns.iter().map(|turn| turn.ops_per_s);
         Printout::default()
             .json("families", self.families)
@@ -72,11 +87,12 @@ impl SizeReport {
             .json("rotations_per_s", self.rotations_per_s())
             .json("rotations_per_s_least", speeds().reduce(f64::min))
             .json("rotations_per_s_most", speeds().reduce(f64::max))
-            .json("p50_us", self.median(|turn| turn.p50_us))
-            .json("p99_us", self.median(|turn| turn.p99_us))
-            .json("server_cpu_s_per_1k", self.median(|turn| turn.server_cpu_s_per_1k))
+            .json("p50_us", median(&self.turns, |turn| turn.p50_us))
+            .json("p99_us", median(&self.turns, |turn| turn.p99_us))
+            .json("server_cpu_s_per_1k", median(&self.turns, |turn| turn.server_cpu_s_per_1k))
             .json("checkpoints", self.fewest(|turn| &turn.checkpoints))
             .json("bases", self.fewest(|turn| &turn.bases))
+            .json("steady", steady.collect::<Json>())
             .and(self.footprint.printout())
             .json("restart_s", self.restart_s)
             .json("join_s", self.join_s)
@@ -109,8 +125,8 @@ impl SizesReport {
                 grouped(size.families),
                 format!("{:.0}", size.created.ops_per_s),
                 format!("{:.0}", size.rotations_per_s()),
-                format!("{:.1} ms", as_f64(size.median(|turn| turn.p99_us)) / 1_000.0),
-                format!("{:.3} s", size.median(|turn| turn.server_cpu_s_per_1k)),
+                format!("{:.1} ms", as_f64(median(&size.turns, |turn| turn.p99_us)) / 1_000.0),
+                format!("{:.3} s", median(&size.turns, |turn| turn.server_cpu_s_per_1k)),
                 whole(size.footprint.memory_bytes()),
                 or_dash(memory.map(|bytes| format!("{bytes:.0} B"))),
                 format!("{:.0} B", size.footprint.disk_bytes_per_family),
@@ -130,6 +146,7 @@ impl SizesReport {
         };
         table
             .notes(compared)
+            .notes(self.sizes.iter().filter_map(SizeReport::steady_note))
             .note(format!("Durability: {}.", self.durability))
             .json("sizes", self.sizes.iter().map(SizeReport::printout).collect::<Json>())
             .json("durability", &*self.durability)
