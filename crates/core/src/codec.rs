@@ -8,6 +8,7 @@
 //! | 1 | its fields in order | if no field of a later level is set |
 //! | 2 | the same, then all fields that were added later | by rows, up to level 8 |
 //! | 3 | the number of fields, then the fields | if a field of level 9 or later is set |
+//! | 4 | as in 3, with short numbers | by families that were created or rotated from level 13 on |
 //!
 //! Form 3 omits fields at the end that have their default value.
 //!
@@ -38,10 +39,13 @@ mod write;
 
 use output::Count;
 pub use plain::PlainError;
-use plain::{Plain, Reader};
+use plain::{Plain, Reader, Writer};
 
 /// The number of the first form. A value without content consists of this byte alone.
 pub const FORMAT: u8 = Form::First as u8;
+
+/// The number of the fourth form, which only plain layouts have.
+pub(crate) const BRIEF: u8 = 4;
 
 /// The form of an encoded value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,13 +232,27 @@ pub(crate) fn read_rows<N, T: DeserializeOwned>(
     named.map(|(name, row)| Ok((name, decode_row(row)?))).collect()
 }
 
-/// Encodes a row with a plain layout, starting with the number of its form.
-pub(crate) fn encode_plain<T: Plain>(form: Form, row: &T) -> Vec<u8> {
+/// Encodes a row with a plain layout, and the fields that were added later.
+pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>(
+    row: &T,
+    later: &L,
+    is_brief: bool,
+) -> Vec<u8> {
+    let encoded = if *later == L::default() { Vec::new() } else { encode(later) };
+    let form = match encoded.first() {
+        _ if is_brief => BRIEF,
+        None => Form::First as u8,
+        Some(form) => (Form::Grown as u8).max(*form),
+    };
     // Large enough for most rows.
-    let mut bytes = Vec::with_capacity(512);
-    bytes.push(form as u8);
-    row.write(&mut bytes);
-    bytes
+    let mut writer = Writer::after(Vec::with_capacity(512), is_brief);
+    writer.bytes.push(form);
+    row.write(&mut writer);
+    match form == Form::Grown as u8 {
+        true => later.write(&mut writer),
+        false => writer.bytes.extend_from_slice(&encoded),
+    }
+    writer.bytes
 }
 
 /// Decodes a row with a plain layout that this machine wrote, and the fields that were added later.
@@ -243,14 +261,19 @@ pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
 ) -> RowsResult<(T, L)> {
     let read = || {
         let (found, body) = body(bytes, limits::ROW_BYTES_MAX)?;
-        let mut reader = Reader(body);
+        let mut reader = Reader::new(body, found == BRIEF);
         let row = T::read(&mut reader).map_err(DecodeError::Plain)?;
-        let later = match Form::of(found).ok_or(DecodeError::Format { found })? {
+        let form = match found {
+            BRIEF if reader.rest.is_empty() => Form::First,
+            BRIEF => Form::Counted,
+            _ => Form::of(found).ok_or(DecodeError::Format { found })?,
+        };
+        let later = match form {
             Form::First => L::default(),
             Form::Grown => L::read(&mut reader).map_err(DecodeError::Plain)?,
-            Form::Counted => decode(std::mem::take(&mut reader.0), limits::ROW_BYTES_MAX)?,
+            Form::Counted => decode(std::mem::take(&mut reader.rest), limits::ROW_BYTES_MAX)?,
         };
-        whole((row, later), reader.0.len())
+        whole((row, later), reader.rest.len())
     };
     read().map_err(|error| TablesError(Box::new(error)))
 }

@@ -75,6 +75,10 @@ pub trait Tables: ReadTables {
 /// First bytes of keys below this one are pinned in memory.
 pub const PINNED_END: u8 = 0x40;
 
+/// The first bytes of keys whose rows are seldom read before they expire: remembered replies,
+/// entries of indexes, and the like. A store need not keep them in memory.
+pub const COLD_KINDS: [u8; 8] = [0x41, 0x42, 0x44, 0x46, 0x48, 0x4f, 0x57, 0x5e];
+
 /// The first key of a range, and the key behind its last one.
 pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
 

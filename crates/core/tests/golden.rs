@@ -846,7 +846,8 @@ fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
     }
     let left = rows(&tables);
     assert_eq!(left.len(), 1, "the page has expired");
-    assert!(left[0].1.starts_with("01"), "the family's row has its first form again");
+    let payload = hex::encode(&create().payload);
+    assert!(left[0].1.ends_with(&payload) && !kept[0].1.ends_with(&payload), "no trail follows");
 }
 
 #[test]

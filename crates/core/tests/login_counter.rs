@@ -29,9 +29,12 @@ impl Counting {
     /// still due.
     pub fn follow(&mut self, tables: &MemTables, now: UnixMs) {
         for (one, other) in [(tables, &self.seen), (&self.seen, tables)] {
-            for (key, value) in one.rows().filter(|(key, _)| LoginCounter::follows(key)) {
-                if other.get(key).unwrap().as_ref() != Some(value) {
-                    self.counter.touched(key);
+            for (key, value) in one.rows() {
+                if LoginCounter::follows(key, None).is_some()
+                    && other.get(key).unwrap().as_ref() != Some(value)
+                {
+                    let note = LoginCounter::follows(key, tables.get(key).unwrap().as_deref());
+                    self.counter.touched(key, note.unwrap());
                 }
             }
         }

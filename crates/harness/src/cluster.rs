@@ -428,6 +428,13 @@ impl Cluster {
     /// Replaces a stopped node, whose id was `id`, by a new one with an empty directory. Returns
     /// the new one's id.
     pub async fn replace(&mut self, node: usize, id: u64) -> Result<u64> {
+        self.forget(node, id).await?;
+        self.restart(node)?;
+        self.join(node, true).await
+    }
+
+    /// Removes a stopped node, whose id was `id`, from the cluster, and empties its directory.
+    pub async fn forget(&mut self, node: usize, id: u64) -> Result<()> {
         let client = Client::connect(self.config(self.endpoints())).await?;
         let deadline = Instant::now() + JOIN_WITHIN;
         loop {
@@ -443,10 +450,7 @@ impl Cluster {
             sleep(POLL).await;
         }
         let data = self.data_dir(node);
-        std::fs::remove_dir_all(&data)
-            .with_context(|| format!("can't empty {}", data.display()))?;
-        self.restart(node)?;
-        self.join(node, true).await
+        std::fs::remove_dir_all(&data).with_context(|| format!("can't empty {}", data.display()))
     }
 
     /// Sets the binary of nodes that are added from now on.

@@ -64,8 +64,7 @@ pub struct NodeConfig {
     pub keeps_times: bool,
 }
 
-/// A base file of this size takes seconds to write and to read. So it gets an index file, and the
-/// members take turns at writing the next one.
+/// A base file of this size takes seconds to read, so it gets an index file.
 pub(crate) const LARGE_BASE_BYTES: u64 = 64 << 20;
 
 /// The priority of a node that has no other setting, or whose release has none.
@@ -151,7 +150,7 @@ impl NodeConfig {
             leader_priority: PRIORITY_DEFAULT,
             clock_skew_max: Duration::from_secs(2),
             state_memory_bytes: 1 << 30,
-            checkpoint_bytes: 64 << 20,
+            checkpoint_bytes: 16 << 20,
             overlay_bytes_max: 256 << 20,
             base_bytes_min: 256 << 20,
             segment_bytes: 64 << 20,

@@ -393,9 +393,9 @@ settings! {
     /// Format of log lines, "text" or "json". Default "text".
     log_format: LogFormat = LogFormat::Text;
 
-    /// Bytes of changes in memory at which a checkpoint is written. Default 67108864 (64 MiB), at
+    /// Bytes of changes in memory at which a checkpoint is written. Default 16777216 (16 MiB), at
     /// least 1048576.
-    checkpoint_bytes: u64 = 64 * MIB;
+    checkpoint_bytes: u64 = 16 * MIB;
 
     /// Bytes of changes in memory at which writes wait for the checkpoint. Default 268435456
     /// (256 MiB), at least twice checkpoint_bytes.

@@ -4,15 +4,20 @@
 //! other, in an order that it can repeat. There, work that would wait for other work must do that
 //! itself: nobody else would.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 /// The `nice` value of background threads: on a busy processor they get about a third of an equal
 /// share.
 #[cfg(target_os = "linux")]
 const NICE: i32 = 5;
+
+/// Long work pauses after this many of its steps.
+const STEPS_AT_ONCE: u32 = 4;
+const PAUSE: Duration = Duration::from_micros(200);
 
 /// A piece of work.
 pub type Work = Box<dyn FnOnce() + Send>;
@@ -22,6 +27,8 @@ type Later = Rc<dyn Fn(&str, Work)>;
 
 thread_local! {
     static SIMULATION: RefCell<Option<Later>> = const { RefCell::new(None) };
+    /// Counts the steps of a thread that lets others first.
+    static STEPS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Passes all work that this thread starts from now on to `later`, with its name, instead of
@@ -80,8 +87,18 @@ pub fn let_others_first() {
     if is_simulated() {
         return;
     }
+    STEPS.set(Some(0));
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(NICE) {
         tracing::debug!(%error, "this thread keeps its priority");
+    }
+}
+
+/// Ends a step of about 0.1 ms. After a few of them, a thread that [lets others
+/// first](let_others_first) pauses. Despite its priority, it could keep its core for milliseconds.
+pub(crate) fn give_way() {
+    STEPS.set(STEPS.get().map(|steps| (steps + 1) % STEPS_AT_ONCE));
+    if STEPS.get() == Some(0) {
+        std::thread::sleep(PAUSE);
     }
 }

@@ -11,6 +11,9 @@
 //!   structures   their fields in order
 //! ```
 //!
+//! In the *brief* variant, numbers of eight bytes are written like lengths. An instant or a
+//! position is the difference to the one before it, with its sign in the lowest bit.
+//!
 //! One list of fields defines both directions ([`plain!`]), so they can't differ. Decoding makes
 //! the same checks as with serde: identifiers, UTF-8, and lengths that exceed the remaining bytes.
 
@@ -34,37 +37,75 @@ pub struct PlainError {
     left: usize,
 }
 
+/// The last instant and the last position in a brief value.
+#[derive(Clone, Copy, Default)]
+struct Last {
+    instant: u64,
+    position: u64,
+}
+
+/// The bytes of a value so far.
+pub(crate) struct Writer {
+    pub(crate) bytes: Vec<u8>,
+    brief: Option<Last>,
+}
+
+impl Writer {
+    pub(crate) fn after(bytes: Vec<u8>, is_brief: bool) -> Self {
+        Self { bytes, brief: is_brief.then(Last::default) }
+    }
+
+    fn leb128(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.bytes.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.bytes.push(number as u8);
+    }
+}
+
 /// The remaining bytes to read.
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub(crate) struct Reader<'a> {
+    pub(crate) rest: &'a [u8],
+    brief: Option<Last>,
+}
 
 impl<'a> Reader<'a> {
+    pub(crate) fn new(rest: &'a [u8], is_brief: bool) -> Self {
+        Self { rest, brief: is_brief.then(Last::default) }
+    }
+
     fn wrong(&self, problem: &'static str) -> PlainError {
-        PlainError { problem, left: self.0.len() }
+        PlainError { problem, left: self.rest.len() }
     }
 
     fn bytes(&mut self, len: usize) -> Result<&'a [u8], PlainError> {
-        let (bytes, left) = self.0.split_at_checked(len).ok_or(self.wrong("it is cut off"))?;
-        self.0 = left;
+        let (bytes, left) = self.rest.split_at_checked(len).ok_or(self.wrong("it is cut off"))?;
+        self.rest = left;
         Ok(bytes)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], PlainError> {
-        let (bytes, left) = self.0.split_first_chunk().ok_or(self.wrong("it is cut off"))?;
-        self.0 = left;
+        let (bytes, left) = self.rest.split_first_chunk().ok_or(self.wrong("it is cut off"))?;
+        self.rest = left;
         Ok(*bytes)
     }
 
-    fn len(&mut self) -> Result<usize, PlainError> {
-        let mut len = 0;
-        for shift in (0..u32::BITS).step_by(7) {
+    fn leb128(&mut self, bits: u32) -> Result<u64, PlainError> {
+        let mut number = 0;
+        for shift in (0..bits).step_by(7) {
             let [byte] = self.array()?;
-            len |= u64::from(byte & 0x7f) << shift;
+            number |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                // The cast is safe: the length is compared with the number of remaining bytes.
-                return Ok(len as usize);
+                return Ok(number);
             }
         }
-        Err(self.wrong("a length without an end"))
+        Err(self.wrong("a number without an end"))
+    }
+
+    fn len(&mut self) -> Result<usize, PlainError> {
+        // The cast is safe: the length is compared with the number of remaining bytes.
+        self.leb128(u32::BITS).map(|len| len as usize)
     }
 
     fn text(&mut self) -> Result<&'a str, PlainError> {
@@ -74,23 +115,20 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn write_len(mut len: usize, to: &mut Vec<u8>) {
-    while len >= 0x80 {
-        to.push(len as u8 | 0x80);
-        len >>= 7;
-    }
-    to.push(len as u8);
-}
-
-fn write_bytes(bytes: &[u8], to: &mut Vec<u8>) {
-    write_len(bytes.len(), to);
-    to.extend_from_slice(bytes);
+fn write_bytes(bytes: &[u8], to: &mut Writer) {
+    to.leb128(bytes.len() as u64);
+    to.bytes.extend_from_slice(bytes);
 }
 
 /// A value with a plain layout.
 pub(crate) trait Plain: Sized {
-    fn write(&self, to: &mut Vec<u8>);
+    fn write(&self, to: &mut Writer);
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError>;
+
+    /// Passes over a value, if possible without an allocation.
+    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
+        Self::read(from).map(drop)
+    }
 }
 
 /// Defines the layout of a structure: these fields, in this order. The fields in `later` are
@@ -98,7 +136,7 @@ pub(crate) trait Plain: Sized {
 macro_rules! plain {
     ($name:ident { $($field:ident),* $(,)? } $(later { $($later:ident),* })?) => {
         impl $crate::codec::plain::Plain for $name {
-            fn write(&self, to: &mut Vec<u8>) {
+            fn write(&self, to: &mut $crate::codec::plain::Writer) {
                 let Self { $($field,)* $($($later: _),*)? } = self;
                 $($crate::codec::plain::Plain::write($field, to);)*
             }
@@ -119,8 +157,8 @@ pub(crate) use plain;
 macro_rules! numbers {
     ($($number:ty),*) => {$(
         impl Plain for $number {
-            fn write(&self, to: &mut Vec<u8>) {
-                to.extend_from_slice(&self.to_le_bytes());
+            fn write(&self, to: &mut Writer) {
+                to.bytes.extend_from_slice(&self.to_le_bytes());
             }
 
             fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
@@ -129,12 +167,46 @@ macro_rules! numbers {
         }
     )*};
 }
-numbers!(u16, u32, u64);
+numbers!(u16, u32);
+
+impl Plain for u64 {
+    fn write(&self, to: &mut Writer) {
+        if to.brief.is_some() { to.leb128(*self) } else { self.to_le_bytes().write(to) }
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
+        if from.brief.is_some() {
+            from.leb128(Self::BITS)
+        } else {
+            from.array().map(Self::from_le_bytes)
+        }
+    }
+}
+
+macro_rules! differences {
+    ($($name:ident from $last:ident),*) => {$(
+        impl Plain for $name {
+            fn write(&self, to: &mut Writer) {
+                let Some(last) = &mut to.brief else { return self.0.write(to) };
+                let step = self.0.wrapping_sub(std::mem::replace(&mut last.$last, self.0));
+                to.leb128((step << 1) ^ (step >> 63).wrapping_neg());
+            }
+
+            fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
+                let number = u64::read(from)?;
+                let Some(last) = &mut from.brief else { return Ok(Self(number)) };
+                last.$last = last.$last.wrapping_add((number >> 1) ^ (number & 1).wrapping_neg());
+                Ok(Self(last.$last))
+            }
+        }
+    )*};
+}
+differences!(UnixMs from instant, Position from position);
 
 macro_rules! wrapped {
     ($($name:ident),*) => {$(
         impl Plain for $name {
-            fn write(&self, to: &mut Vec<u8>) {
+            fn write(&self, to: &mut Writer) {
                 self.0.write(to);
             }
 
@@ -144,12 +216,12 @@ macro_rules! wrapped {
         }
     )*};
 }
-wrapped!(Generation, Position, UnixMs, DurationMs, Kid, SecretDigest, RequestId, FamilyId);
+wrapped!(Generation, DurationMs, Kid, SecretDigest, RequestId, FamilyId);
 
 macro_rules! names {
     ($($name:ident),*) => {$(
         impl Plain for $name {
-            fn write(&self, to: &mut Vec<u8>) {
+            fn write(&self, to: &mut Writer) {
                 write_bytes(self.as_str().as_bytes(), to);
             }
 
@@ -163,7 +235,7 @@ macro_rules! names {
 names!(SubjectId, ClientId, DeviceId, SessionId, GrantId);
 
 impl Plain for Grace {
-    fn write(&self, to: &mut Vec<u8>) {
+    fn write(&self, to: &mut Writer) {
         u64::from(*self).write(to);
     }
 
@@ -173,8 +245,8 @@ impl Plain for Grace {
 }
 
 impl<const N: usize> Plain for [u8; N] {
-    fn write(&self, to: &mut Vec<u8>) {
-        to.extend_from_slice(self);
+    fn write(&self, to: &mut Writer) {
+        to.bytes.extend_from_slice(self);
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
@@ -183,7 +255,7 @@ impl<const N: usize> Plain for [u8; N] {
 }
 
 impl Plain for Arc<str> {
-    fn write(&self, to: &mut Vec<u8>) {
+    fn write(&self, to: &mut Writer) {
         write_bytes(self.as_bytes(), to);
     }
 
@@ -193,7 +265,7 @@ impl Plain for Arc<str> {
 }
 
 impl Plain for Bytes {
-    fn write(&self, to: &mut Vec<u8>) {
+    fn write(&self, to: &mut Writer) {
         write_bytes(self, to);
     }
 
@@ -201,11 +273,16 @@ impl Plain for Bytes {
         let len = from.len()?;
         from.bytes(len).map(Bytes::copy_from_slice)
     }
+
+    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
+        let len = from.len()?;
+        from.bytes(len).map(drop)
+    }
 }
 
 impl<T: Plain> Plain for Option<T> {
-    fn write(&self, to: &mut Vec<u8>) {
-        to.push(u8::from(self.is_some()));
+    fn write(&self, to: &mut Writer) {
+        to.bytes.push(u8::from(self.is_some()));
         if let Some(value) = self {
             value.write(to);
         }
@@ -218,11 +295,15 @@ impl<T: Plain> Plain for Option<T> {
             _ => Err(from.wrong("an option that is neither there nor not")),
         }
     }
+
+    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
+        if from.array()? == [0] { Ok(()) } else { T::skip(from) }
+    }
 }
 
 impl<T: Plain> Plain for Vec<T> {
-    fn write(&self, to: &mut Vec<u8>) {
-        write_len(self.len(), to);
+    fn write(&self, to: &mut Writer) {
+        to.leb128(self.len() as u64);
         for value in self {
             value.write(to);
         }
@@ -231,7 +312,7 @@ impl<T: Plain> Plain for Vec<T> {
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
         let len = from.len()?;
         // Each value has at least one byte, so a wrong length can't cause a large allocation.
-        if len > from.0.len() {
+        if len > from.rest.len() {
             return Err(from.wrong("it is cut off"));
         }
         let mut values = Self::with_capacity(len.min(64));
@@ -240,10 +321,14 @@ impl<T: Plain> Plain for Vec<T> {
         }
         Ok(values)
     }
+
+    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
+        (0..from.len()?).try_for_each(|_| T::skip(from))
+    }
 }
 
 impl<A: Plain, B: Plain> Plain for (A, B) {
-    fn write(&self, to: &mut Vec<u8>) {
+    fn write(&self, to: &mut Writer) {
         self.0.write(to);
         self.1.write(to);
     }
@@ -257,7 +342,7 @@ impl<A: Plain, B: Plain> Plain for (A, B) {
 macro_rules! rare {
     ($($name:ty),*) => {$(
         impl $crate::codec::plain::Plain for $name {
-            fn write(&self, to: &mut Vec<u8>) {
+            fn write(&self, to: &mut $crate::codec::plain::Writer) {
                 $crate::codec::plain::write_rare(self, to);
             }
 
@@ -271,7 +356,7 @@ macro_rules! rare {
 }
 pub(crate) use rare;
 
-pub(crate) fn write_rare<T: Serialize>(value: &T, to: &mut Vec<u8>) {
+pub(crate) fn write_rare<T: Serialize>(value: &T, to: &mut Writer) {
     write_bytes(&super::encode(value), to);
 }
 
@@ -310,18 +395,28 @@ mod tests {
     }
 
     fn written(row: &Row) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        row.write(&mut bytes);
-        bytes
+        let mut writer = Writer::after(Vec::new(), false);
+        row.write(&mut writer);
+        writer.bytes
+    }
+
+    #[test]
+    fn brief_numbers_of_any_size_and_order_are_read_as_they_were_written() {
+        let edges = [0, 1, 127, 128, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
+        let pairs = edges.iter().flat_map(|a| edges.iter().flat_map(move |b| [*a, *b]));
+        let all: Vec<_> = pairs.map(|it| (it, (UnixMs(it), Position(!it)))).collect();
+        let mut writer = Writer::after(Vec::new(), true);
+        all.write(&mut writer);
+        assert_eq!(Plain::read(&mut Reader::new(&writer.bytes, true)), Ok(all));
     }
 
     #[test]
     fn what_is_written_is_read() {
         for payload in [0, 1, 127, 128, 16_383, 16_384, 70_000] {
             let bytes = written(&row(payload));
-            let mut reader = Reader(&bytes);
+            let mut reader = Reader::new(&bytes, false);
             assert_eq!(Row::read(&mut reader).unwrap(), row(payload));
-            assert!(reader.0.is_empty());
+            assert!(reader.rest.is_empty());
         }
     }
 
@@ -329,14 +424,14 @@ mod tests {
     fn what_is_cut_off_anywhere_is_refused() {
         let bytes = written(&row(130));
         for len in 0..bytes.len() {
-            let error = Row::read(&mut Reader(&bytes[..len])).unwrap_err();
+            let error = Row::read(&mut Reader::new(&bytes[..len], false)).unwrap_err();
             assert!(error.to_string().starts_with("it is cut off"), "{len}: {error}");
         }
     }
 
     #[test]
     fn nonsense_is_refused_with_the_place() {
-        let read = |bytes: &[u8]| Option::<ClientId>::read(&mut Reader(bytes));
+        let read = |bytes: &[u8]| Option::<ClientId>::read(&mut Reader::new(bytes, false));
         let says = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
         assert_eq!(read(&[1, 1, b'a']).unwrap().unwrap().as_str(), "a");
         let neither = "an option that is neither there nor not, 1 bytes before the end";
@@ -345,8 +440,8 @@ mod tests {
         assert_eq!(says(&[1, 1, b'\n']), "text that is no identifier, 0 bytes before the end");
         assert_eq!(says(&[1, 0]), "text that is no identifier, 0 bytes before the end");
         let endless = [1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
-        assert_eq!(says(&endless), "a length without an end, 1 bytes before the end");
-        let huge = Vec::<u64>::read(&mut Reader(&[0xff, 0xff, 0xff, 0x7f, 0, 0]));
+        assert_eq!(says(&endless), "a number without an end, 1 bytes before the end");
+        let huge = Vec::<u64>::read(&mut Reader::new(&[0xff, 0xff, 0xff, 0x7f, 0, 0], false));
         assert_eq!(huge.unwrap_err().to_string(), "it is cut off, 2 bytes before the end");
     }
 }

@@ -22,6 +22,7 @@ use super::opaque::{self, Ancestor};
 use super::row::{ChainPlace, Spent};
 use super::{LoadedFamily, trail};
 use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
+use crate::context::level::Level;
 use crate::context::{Context, clock};
 use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
 use crate::limits;
@@ -452,6 +453,7 @@ fn advance<T: Tables>(
         confirmed_at: None,
         seal: Some(shown.command.seal.clone()),
     };
+    row.is_brief = ctx.level >= Level::OF_BUDGETS;
     row.idle_expires_at = now.plus(row.idle).min(row.expires_at);
     if shown.command.origin.ip.is_some() {
         row.ip = shown.command.origin.ip.clone();

@@ -16,10 +16,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{LoadedFamily, opaque};
-use crate::codec::plain::{Plain as _, plain, rare};
-use crate::codec::{Form, decode_plain, encode, encode_plain};
+use crate::codec::plain::{Plain as _, PlainError, Reader, plain, rare};
+use crate::codec::{BRIEF, decode_plain, encode_plain};
 use crate::command::{Binding, CreateFamily, Grace, PresentedToken};
 use crate::context::Context;
+use crate::context::level::Level;
 use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Kid, Position, RequestId,
     SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
@@ -74,6 +75,9 @@ pub(crate) struct FamilyRow {
     pub(crate) attributes: Vec<(Arc<str>, Arc<str>)>,
     pub(crate) payload: Bytes,
     pub(crate) links: Links,
+    /// Whether it is stored with short numbers, which earlier releases can't read.
+    #[serde(skip)]
+    pub(crate) is_brief: bool,
 }
 
 /// Fields that few families have and that were added later. They are written last, and only if one
@@ -154,7 +158,7 @@ plain!(FamilyRow {
     grace,
     attributes,
     payload,
-} later { links });
+} later { links, is_brief });
 plain!(Links { grant, parent } later { trail });
 plain!(Head { generation, digest, kid, position, made_at, confirmed_at, seal });
 plain!(Spent { digest, request, rotated_at });
@@ -178,22 +182,29 @@ pub(crate) enum ChainPlace {
 impl FamilyRow {
     /// Encodes the row for storage.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        if self.links == Links::default() {
-            return encode_plain(Form::First, self);
-        }
-        let later = encode(&self.links);
-        if later[0] == Form::Counted as u8 {
-            return [encode_plain(Form::Counted, self), later].concat();
-        }
-        let mut bytes = encode_plain(Form::Grown, self);
-        self.links.write(&mut bytes);
-        bytes
+        encode_plain(self, &self.links, self.is_brief)
     }
 
     /// Decodes a stored row.
     pub(crate) fn decode(bytes: &[u8]) -> RowsResult<Self> {
         let (row, links) = decode_plain(bytes)?;
-        Ok(Self { links, ..row })
+        Ok(Self { links, is_brief: bytes[0] == BRIEF, ..row })
+    }
+
+    /// The idle expiry in a stored row, if the family has rotated, and has no revocation or
+    /// suspension of its own. This reads only the beginning of the row.
+    pub(crate) fn prolonged_until(bytes: &[u8]) -> Result<Option<UnixMs>, PlainError> {
+        let Some((form, body)) = bytes.split_first() else { return Ok(None) };
+        let from = &mut Reader::new(body, *form == BRIEF);
+        let generation = Generation::read(from)?;
+        <((SecretDigest, Kid), (Position, UnixMs))>::skip(from)?;
+        Option::<UnixMs>::skip(from)?;
+        Option::<Bytes>::skip(from)?;
+        Vec::<Spent>::skip(from)?;
+        let (idle_expires_at, _arrival) = <(UnixMs, UnixMs)>::read(from)?;
+        Option::<Bytes>::skip(from)?;
+        let is_active = <[u8; 2]>::read(from)? == [0, 0];
+        Ok((generation > Generation(0) && is_active).then_some(idle_expires_at))
     }
 
     /// Asserts the invariants of the row.
@@ -372,6 +383,7 @@ pub(super) fn new<T>(
     let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
     let idle = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {
+        is_brief: ctx.level >= Level::OF_BUDGETS,
         head: Head {
             generation: Generation(0),
             digest: command.digest,

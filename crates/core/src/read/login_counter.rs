@@ -10,6 +10,9 @@
 //! sweep of a predicate uses. Expiry needs no work, because counting compares when each row ends.
 //! While nothing is due, the counts are exact for the state that was read last. Nothing is stored:
 //! after a start, all rows are read once.
+//!
+//! Most writes are rotations, which only move the end of a family. They bring the new end along, so
+//! the row is read again only if a session or another family limits it, too.
 
 mod active_rows;
 
@@ -34,6 +37,8 @@ use active_rows::{Active, ActiveRows};
 
 /// Tenants without the clients that have no family any more are only forgotten beyond this number.
 const IDLE_OWNERS_MAX: usize = 10_000;
+/// The note of a write that brings no new end along.
+const NO_END: u32 = 0;
 
 /// The numbers of active families and sessions, by tenant and client.
 #[derive(Default)]
@@ -67,10 +72,20 @@ fn hash(key: &[u8]) -> u64 {
     bytes_digest(key) as u64
 }
 
+/// Unix seconds, rounded up.
+fn seconds(at: UnixMs) -> u32 {
+    u32::try_from(at.0.div_ceil(1_000)).unwrap_or(u32::MAX)
+}
+
 impl LoginCounter {
-    /// Whether a write to this key may change the counts.
+    /// If this write or removal may change the counts, returns a note for [`Self::touched`].
     #[must_use]
-    pub fn follows(key: &[u8]) -> bool {
+    pub fn follows(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
+        if let ([kind::FAMILY, ..], Some(row)) = (key, value)
+            && let Ok(Some(until)) = FamilyRow::prolonged_until(row)
+        {
+            return Some(seconds(until));
+        }
         let kinds = [
             kind::FAMILY,
             kind::SESSION,
@@ -81,14 +96,28 @@ impl LoginCounter {
             kind::PREDICATE,
             kind::TENANT,
         ];
-        key.first().is_some_and(|kind| kinds.contains(kind))
+        key.first().is_some_and(|kind| kinds.contains(kind)).then_some(NO_END)
     }
 
-    /// Notes that the row with this key was written or removed.
-    pub fn touched(&mut self, key: &[u8]) {
-        if !self.due.contains(key) {
+    /// Notes that the row with this key was written or removed. Writes must come in their order.
+    pub fn touched(&mut self, key: &[u8], note: u32) {
+        let itself = hash(key);
+        let is_done = note != NO_END
+            && self.children_of(itself).next().is_none()
+            && self.active.move_own_end(itself, note);
+        if !is_done && !self.due.contains(key) {
             self.due.insert(key.to_vec());
         }
+    }
+
+    /// The number of written rows that wait for [`Self::catch_up`].
+    #[must_use]
+    pub fn backlog(&self) -> usize {
+        self.due.len()
+    }
+
+    fn children_of(&self, itself: u64) -> impl Iterator<Item = &(u64, Vec<u8>)> {
+        self.children.range((itself, Vec::new())..(itself.saturating_add(1), Vec::new()))
     }
 
     /// Begins again with all rows.
@@ -272,7 +301,7 @@ impl LoginCounter {
                 _ => source.family(key).map(|(family, _)| keys::family(id, family)),
             };
             match key {
-                Some(key) if tables.is_spent() => self.touched(&key),
+                Some(key) if tables.is_spent() => self.touched(&key, NO_END),
                 Some(key) => self.recount_row(tables, now, key)?,
                 None => {}
             }
@@ -294,17 +323,17 @@ impl LoginCounter {
                 self.children.insert((parent, key.clone()));
             }
             if only_expires(loaded.revoked.as_ref()) {
-                let ends_at = ends_at(rows, &loaded.row)?;
-                active = Some((ends_at, self.owner(rows.id(), Some(&loaded.row.client))));
+                active = Some(Active {
+                    ends_s: seconds(ends_at(rows, &loaded.row)?),
+                    owner: self.owner(rows.id(), Some(&loaded.row.client)),
+                });
             }
         }
         let itself = hash(&key);
-        let (old, new) = self.set(itself, active);
-        if old != new || loaded.is_none() {
-            let of_it = self.children.range((itself, Vec::new())..);
-            let of_it: Vec<_> =
-                of_it.take_while(|(parent, _)| *parent == itself).cloned().collect();
-            for child in of_it {
+        let is_bound = |row: &FamilyRow| row.session.is_some() || row.links.parent.is_some();
+        let has_own_end = loaded.as_ref().is_some_and(|loaded| !is_bound(&loaded.row));
+        if self.active.set(itself, active, has_own_end) != active || loaded.is_none() {
+            for child in self.children_of(itself).cloned().collect::<Vec<_>>() {
                 if loaded.is_none() {
                     self.children.remove(&child);
                 }
@@ -319,28 +348,14 @@ impl LoginCounter {
         let loaded = session::load(rows, &name)?;
         let active = loaded.filter(|loaded| only_expires(loaded.revoked.as_ref()));
         let owner = self.owner(rows.id(), None);
-        let active = active.map(|loaded| (loaded.row.idle_expires_at, owner));
-        let (old, new) = self.set(hash(key), active);
+        let new = active.map(|it| Active { ends_s: seconds(it.row.idle_expires_at), owner });
+        let old = self.active.set(hash(key), new, true);
         // What suspends a session suspends its families, too. So they are due anyway if it resumes.
         if old.is_some() && old != new {
             let bound = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
             self.walks.push_back(RowsToCount::new(rows.id(), Candidates::Index(bound)));
         }
         Ok(())
-    }
-
-    /// Returns the old and the new entry. If they differ, what depends on it must be evaluated
-    /// again.
-    fn set(
-        &mut self,
-        hash: u64,
-        active: Option<(UnixMs, u32)>,
-    ) -> (Option<Active>, Option<Active>) {
-        let active = active.map(|(ends_at, owner)| {
-            let ends_s = u32::try_from(ends_at.0.div_ceil(1_000)).unwrap_or(u32::MAX);
-            Active { ends_s, owner }
-        });
-        (self.active.set(hash, active), active)
     }
 }
 

@@ -20,12 +20,25 @@ use crate::ids::{
     RequestId, SecretDigest, SessionId, StreamId, SubjectId, TenantId, UnixMs,
 };
 use crate::rows::kinds::every_kind;
-use crate::tables::{LOGIN_KINDS, PINNED_END};
+use crate::tables::{COLD_KINDS, LOGIN_KINDS, PINNED_END};
 
 pub(crate) use crate::rows::kinds::kind;
 
 const _: () = assert!(kind::REDIS_FLUSH < PINNED_END && kind::FAMILY >= PINNED_END);
 const _: () = assert!(matches!(LOGIN_KINDS, [kind::FAMILY, kind::SESSION, kind::RECORD]));
+const _: () = assert!(matches!(
+    COLD_KINDS,
+    [
+        kind::REPLY,
+        kind::EXPIRY,
+        kind::FAMILY_INDEX,
+        kind::SESSION_INDEX,
+        kind::RECORD_INDEX,
+        kind::FEED,
+        kind::SUBJECT_INDEX,
+        kind::TRAIL_PAGE
+    ]
+));
 
 fn start(kind: u8, tenant: &TenantId, more: usize) -> Vec<u8> {
     let tenant = tenant.as_str().as_bytes();

@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jeton_core::text::error_chain;
+use jeton_storage::state::OVERDUE_PERCENT;
 use jeton_storage::{background, disk};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::base_turn::BaseTurn;
-use crate::config::LARGE_BASE_BYTES;
 use crate::host::worker;
 use crate::peer::index_in;
 use crate::replica::Replica;
@@ -37,8 +37,8 @@ const LAGGARDS_LOG_BYTES: u64 = 1024 * 1024 * 1024;
 const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
 /// It may always reach one part in this many of the base.
 const REPLAYED_LOG_PART_MIN: u64 = 8;
-/// A base that is this overdue no longer waits for its turn.
-const OVERDUE_PERCENT: u64 = 140;
+/// A smaller base takes too little time to wait for its turn.
+const TURN_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// How long a requested base waits for the next segment, and for the entries before it.
 const SEAL_TIME: Duration = Duration::from_secs(5);
 const SEAL_PAUSE: Duration = Duration::from_millis(20);
@@ -88,7 +88,11 @@ impl Compaction {
             }
             if let Err(error) = self.tidy_storage().await {
                 let error = error_chain(&error);
-                tracing::error!(%error, "the state can't be made durable");
+                tracing::error!(
+                    %error,
+                    "the state can't be made durable: check the disk, and restart the node, \
+                     which repairs a damaged file"
+                );
                 self.replica.fail("its state can't be made durable");
                 // A node that can't write must not delay the others: it stops taking part.
                 if let Err(error) = self.replica.raft().shutdown().await {
@@ -159,11 +163,11 @@ impl Compaction {
             self.turn.give_back();
             return false;
         }
-        bytes < LARGE_BASE_BYTES
+        bytes < TURN_BYTES_MIN
             || self.turn.ask()
             || log.full()
             || state.disk_full()
-            || log_percent.max(state.base_due_percent() as u64) >= OVERDUE_PERCENT
+            || state.base_due_percent().max(log_percent as usize) >= OVERDUE_PERCENT
     }
 
     /// Writes the index of a large base, or checks a part of a base that the start has not read.

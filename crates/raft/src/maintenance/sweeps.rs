@@ -19,10 +19,13 @@ const SWEEP_IDLE_FACTOR: u32 = 10;
 const SWEEP_PUT_OFF_MAX: u32 = 5;
 /// Under load, a step is followed by a pause of this many times its work.
 const SWEEP_REST_FACTOR: u32 = 3;
-/// Rows of a step among clients' commands, which wait for it.
-const STEP_ROWS_MIN: u32 = 32;
-/// Further rows for each command since the last step, so that the sweep outruns the usual load.
-const STEP_ROWS_PER_COMMAND: u64 = 2;
+/// Rows of a step among clients' commands, which wait for it. Each command since the last step adds
+/// one, so that the sweep keeps up with the load.
+const STEP_ROWS_MIN: u32 = 16;
+/// Steps grow only when no client has written for this long.
+const QUIET: Duration = Duration::from_millis(20);
+/// Even then, they shrink if they take longer than this: their rows may come from the disk.
+const STEP_TIME_MAX: Duration = Duration::from_millis(40);
 /// A sweep that doesn't come to an end doubles its smallest step this often.
 const STEP_DOUBLES_EVERY: Duration = Duration::from_secs(45);
 
@@ -57,7 +60,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             let next = || match replica.distances().of_calls() < FAR {
                 true => step(replica, writes, size.next(writes.counts()[1])),
                 // Even the largest step is short beside a round trip.
-                false => step(replica, writes, limits::SWEEP_ROWS_MAX),
+                false => step(replica, writes, (limits::SWEEP_ROWS_MAX, false)),
             };
             pause = steps::repeat(replica, next).await;
         }
@@ -67,6 +70,9 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 /// Keeps the steps of a sweep small while clients write, and lets them grow while none does.
 struct StepSize {
     began: Instant,
+    last_step: Instant,
+    /// When a client had last written.
+    written: Option<Instant>,
     rows: u32,
     /// All commands that were proposed, up to and including the last step.
     commands: u64,
@@ -74,23 +80,34 @@ struct StepSize {
 
 impl StepSize {
     fn new(commands: u64) -> Self {
-        Self { began: Instant::now(), rows: STEP_ROWS_MIN, commands }
+        let began = Instant::now();
+        Self { began, last_step: began, written: None, rows: STEP_ROWS_MIN, commands }
     }
 
-    fn next(&mut self, commands: u64) -> u32 {
+    /// The rows of the next step, and whether clients write.
+    fn next(&mut self, commands: u64) -> (u32, bool) {
         let doubled = self.began.elapsed().as_secs() / STEP_DOUBLES_EVERY.as_secs();
         let least = u64::from(STEP_ROWS_MIN) << doubled.min(16);
-        let rows = match commands.saturating_sub(self.commands) {
-            0 => u64::from(2 * self.rows),
-            others => least + others * STEP_ROWS_PER_COMMAND,
+        let (now, others) = (Instant::now(), commands.saturating_sub(self.commands));
+        let took = now - std::mem::replace(&mut self.last_step, now);
+        self.written =
+            if others > 0 { Some(now) } else { self.written.filter(|at| now < *at + QUIET) };
+        let rows = match self.written {
+            Some(_) => least + others,
+            None if took > STEP_TIME_MAX => least.max((self.rows / 2).into()),
+            None => u64::from(2 * self.rows),
         };
         (self.rows, self.commands) = (rows.min(limits::SWEEP_ROWS_MAX.into()) as u32, commands + 1);
-        self.rows
+        (self.rows, self.written.is_some())
     }
 }
 
 /// Runs one step. The last one returns how long the next sweep may wait.
-async fn step(replica: &Replica, writes: &Writes, rows_max: u32) -> Next<Duration> {
+async fn step(
+    replica: &Replica,
+    writes: &Writes,
+    (rows_max, clients_write): (u32, bool),
+) -> Next<Duration> {
     let period = replica.config().sweep_every;
     if !replica.leads_and_serves() {
         return Next::Done(period);
@@ -98,7 +115,9 @@ async fn step(replica: &Replica, writes: &Writes, rows_max: u32) -> Next<Duratio
     let swept = writes.propose_own(Operation::Sweep(Sweep { rows_max })).await;
     let is_costly = swept.as_ref().is_ok_and(|it| has_spent_budget(it, rows_max));
     match swept.map(|reply| reply.outcome) {
-        Ok(Ok(Done::Swept { more: true, .. })) if is_costly || writes.is_busy() => {
+        Ok(Ok(Done::Swept { more: true, .. }))
+            if is_costly || clients_write || writes.is_busy() =>
+        {
             Next::Rest(SWEEP_REST_FACTOR)
         }
         Ok(Ok(Done::Swept { more: true, .. })) => Next::Rest(0),
@@ -119,9 +138,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn steps_follow_the_load_and_grow_without_one() {
         let mut size = StepSize::new(0);
-        let rows = [0, 0, 0, 0, 0, 1, 20, 5_000].map(|others| size.next(size.commands + others));
-        assert_eq!(rows, [64, 128, 256, 512, 1_000, 34, 72, 1_000]);
-        sleep(STEP_DOUBLES_EVERY * 5).await;
-        assert_eq!(size.next(size.commands + 1), 1_000, "one command may create many rows");
+        let mut next = |others| size.next(size.commands + others).0;
+        assert_eq!([0, 0, 0, 1, 0, 20, 5_000].map(&mut next), [32, 64, 128, 17, 16, 36, 1_000]);
+        sleep(STEP_TIME_MAX * 2).await;
+        assert_eq!([0, 0].map(&mut next), [500, 1_000]);
+        sleep(STEP_DOUBLES_EVERY * 6).await;
+        assert_eq!(next(1), 1_000, "one command may create many rows");
     }
 }

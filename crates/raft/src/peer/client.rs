@@ -8,6 +8,7 @@ mod known_log;
 pub(crate) mod log_recipients;
 pub(crate) mod network;
 pub(crate) mod replicate;
+mod rests;
 pub(crate) mod send_snapshot;
 pub(crate) mod vote_stream;
 
@@ -75,6 +76,7 @@ pub struct Peers {
     disk: Arc<dyn Disk>,
     /// Whether anything waits for followers to apply.
     waited: Arc<FollowerWaiters>,
+    sent_by_resting: rests::SentByResting,
     /// Why each peer did not answer the last request for its vote.
     unasked: Arc<Mutex<BTreeMap<NodeId, String>>>,
     /// The log that this node sends, if it has one.
@@ -85,10 +87,18 @@ impl Peers {
     /// Connects on behalf of the node `identity`. Reads the base files that it sends from `disk`.
     #[must_use]
     pub fn new(connector: Arc<dyn Connector>, identity: Identity, disk: Arc<dyn Disk>) -> Self {
-        let connections = Arc::new(Connections::new(connector));
-        let (addresses, admitted) = (Arc::default(), Arc::default());
-        let (votes, waited, unasked) = (Arc::default(), Arc::default(), Arc::default());
-        Self { connections, addresses, admitted, votes, identity, disk, waited, unasked, log: None }
+        Self {
+            connections: Arc::new(Connections::new(connector)),
+            addresses: Arc::default(),
+            admitted: Arc::default(),
+            votes: Arc::default(),
+            identity,
+            disk,
+            waited: Arc::default(),
+            sent_by_resting: Arc::default(),
+            unasked: Arc::default(),
+            log: None,
+        }
     }
 
     /// As [`Self::new`], for a node with this log. `waited` is shared with those that wait for

@@ -21,7 +21,7 @@ use jeton_core::level::Level;
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Event, LeaseNotice, LoginEvent};
 use jeton_storage::background::{self, let_others_first};
-use jeton_storage::state::{Marker, State, StateError, SyncLog};
+use jeton_storage::state::{Marker, OVERDUE_PERCENT, State, StateError, SyncLog};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeCo
 /// Entries handed to the applying thread at once.
 const CHUNK_ENTRIES: usize = 64;
 /// Chunks up to this size may be applied by consensus itself: see [`Applier::apply_short`].
-const SHORT_ENTRIES: usize = 2;
+const SHORT_ENTRIES: usize = 12;
 /// A marker is small: counters, and a membership of at most a few dozen nodes.
 const MARKER_BYTES_MAX: usize = 1024 * 1024;
 
@@ -278,7 +278,10 @@ impl StateMachine {
     pub(crate) async fn build_base_of_checkpoint(&self) -> io::Result<bool> {
         let state = self.state.clone();
         let build = move || {
-            let_others_first();
+            // Under a load that never ends, the changes would otherwise outrun it.
+            if state.base_due_percent() < OVERDUE_PERCENT {
+                let_others_first();
+            }
             state.build_base()
         };
         let base = worker::run("jeton-base", build).await?;

@@ -33,6 +33,8 @@ const REST_MAX: Duration = Duration::from_secs(3);
 const RESTS: u32 = 50;
 /// If the counts are older than this, pauses are as long as the work.
 const LATE: Duration = Duration::from_secs(3);
+/// With more written rows to judge, the thread gives way to nobody: their keys take memory.
+const BACKLOG_MAX: usize = 50_000;
 
 /// The active logins of each tenant.
 pub(crate) type Counts = BTreeMap<TenantId, ActiveLogins>;
@@ -64,8 +66,11 @@ impl LoginCounts {
                 let began = Instant::now();
                 let (sender, receiver) = oneshot::channel();
                 let of = node.clone();
+                let hurries = counter.as_ref().map(LoginCounter::backlog) > Some(BACKLOG_MAX);
                 let started = background::start("jeton-logins", move || {
-                    background::let_others_first();
+                    if !hurries {
+                        background::let_others_first();
+                    }
                     let counts = count_step(&mut counter, &of, point.now);
                     // Nobody waits any more when the server stops.
                     let _ = sender.send((counter, counts));
@@ -92,7 +97,9 @@ impl LoginCounts {
                     }
                 }
                 let late = counted.is_none_or(|at| at.elapsed() > LATE);
-                sleep(began.elapsed() * if late { 1 } else { PAUSES }).await;
+                if !hurries {
+                    sleep(began.elapsed() * if late { 1 } else { PAUSES }).await;
+                }
             }
         }
     }
@@ -123,7 +130,7 @@ fn count_step(
             if keys.bytes() > KEYS_BYTES {
                 return Ok((None, Some(keys)));
             }
-            keys.iter().for_each(|key| known.touched(key));
+            keys.iter().for_each(|(key, note)| known.touched(key, note));
             let is_exact = known.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
             Ok((is_exact.then_some(meta.position), None))
         })?;
@@ -131,7 +138,7 @@ fn count_step(
         if let Some(position) = exact_at {
             return Ok(Some(known.count(now, position)));
         }
-        many.iter().flat_map(|keys| keys.iter()).for_each(|key| known.touched(key));
+        many.iter().flat_map(|keys| keys.iter()).for_each(|(key, note)| known.touched(key, note));
     }
     Ok(None)
 }

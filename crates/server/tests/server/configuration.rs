@@ -141,7 +141,7 @@ fn values_out_of_bounds_are_all_reported_at_once() {
         ("election_max_ms = 250", "above election_min_ms, 250"),
         ("clock_skew_max_ms = 99", "at least 100"),
         ("checkpoint_bytes = 1", "at least 1048576"),
-        ("overlay_bytes_max = 67108864", "at least twice checkpoint_bytes, 134217728"),
+        ("overlay_bytes_max = 16777216", "at least twice checkpoint_bytes, 33554432"),
         ("base_bytes_min = 0", "at least 1048576"),
         ("log_segment_bytes = 99999999999", "at most 1073741824"),
         ("consensus_threads = 0", "at least 1"),

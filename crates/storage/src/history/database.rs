@@ -12,8 +12,8 @@ use std::time::Duration;
 use crate::background;
 use crate::disk::{Disk as _, RealDisk};
 
-/// Memory for the day that is written.
-const CACHE_BYTES: u64 = 16 << 20;
+/// The cache of the day that is written. sled takes several times as much memory.
+const CACHE_BYTES: u64 = 2 << 20;
 /// Memory for each older day, while it is read.
 const OLD_CACHE_BYTES: u64 = 1 << 20;
 /// How often sled writes what is new in the day that is written.

@@ -95,7 +95,7 @@ pub struct LogOptions {
     /// Bytes of a segment file: the unit of purging. The largest entry is a little smaller. 64 MiB;
     /// at least 4 KiB, at most 1 GiB. Existing segments keep their size.
     pub segment_bytes: u64,
-    /// Bytes of recent entries to keep in memory, in addition to those not synced yet. 32 MiB.
+    /// Bytes of recent entries to keep in memory, in addition to those not synced yet. 16 MiB.
     pub cache_bytes: usize,
     /// A batch with this many bytes of entries is synced without adding more. 4 MiB.
     pub batch_bytes_max: usize,
@@ -107,7 +107,7 @@ impl Default for LogOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 64 << 20,
-            cache_bytes: 32 << 20,
+            cache_bytes: 16 << 20,
             batch_bytes_max: 4 << 20,
             inline: false,
         }

@@ -140,9 +140,9 @@ impl Writer {
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.write_out()?;
         if self.dirty {
-            let path = segment::path(&self.dir, self.tail.sequence);
+            let path = || segment::path(&self.dir, self.tail.sequence);
             if !Fault::LostSync.is_planted() {
-                self.tail.file.sync().map_err(LogError::sync(&path))?;
+                self.tail.file.sync().map_err(|error| LogError::sync(&path())(error))?;
             }
             self.syncs += 1;
             self.synced_to = self.tail.at;

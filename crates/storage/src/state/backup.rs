@@ -21,7 +21,6 @@ use super::base::BaseReader;
 use super::error::StateError;
 use super::files::remove;
 use super::marker::Marker;
-use super::packed::Row;
 use super::row_file::{Head, Kind, Reader, Writer, disk_error, publish};
 use crate::disk::{Disk, DiskFile};
 
@@ -85,8 +84,7 @@ pub fn write_backup(
     let head =
         Head { marker: Marker { index: marker.index, rows: digest, opaque }, previous: None };
     let mut writer = Writer::create(disk, path, Kind::Backup, &head)?;
-    let written =
-        each(second, base, strip, &mut |key, value| writer.push(&Row::new(key, Some(value))));
+    let written = each(second, base, strip, &mut |key, value| writer.push((key, Some(value))));
     if let Err(error) = written {
         writer.abandon()?;
         return Err(error);
@@ -132,7 +130,7 @@ pub fn base_of_backup(
     let mut writer = Writer::create(disk, path, Kind::Base, &head)?;
     while let Some(page) = reader.next_rows()? {
         for (key, value) in &page {
-            writer.push(&Row::new(key, Some(value)))?;
+            writer.push((key, Some(value)))?;
         }
     }
     writer.finish().map(drop)

@@ -1,13 +1,12 @@
 //! Base files: the whole state at one index, compressed and checksummed, in order of key.
 //!
-//! Reads use the base file for rows that no newer layer has. Followers receive it, and backups are
-//! made from it. A new base is built from the last one and the changes since; unchanged frames are
-//! copied as they are. The digests of all rows must match the sum that the state machine counted.
+//! Reads use the base file for rows that are not in memory. Followers receive it, and backups are
+//! made from it. A new base is built from the last one and the redo files since, so it needs no
+//! lock and no copy of the rows in memory. Unchanged frames are copied as they are. The digests of
+//! all rows must match the sum that the state machine counted.
 
-use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use jeton_core::tables::digest::row_digest;
@@ -18,11 +17,9 @@ use super::files::{base_path, remove_later};
 use super::frame::{Frame, FrameRows};
 use super::frames::{self, Frames};
 use super::marker::Marker;
-use super::memory::Memory;
-use super::packed::Row;
-use super::row_file::{BASE_FRAME_BYTES, Head, Kind, Reader, Writer};
-use super::sorted::Sorted;
-use crate::disk::{Disk, DiskFile, tmp_path};
+use super::redo::RedoFiles;
+use super::row_file::{BASE_FRAME_BYTES, BaseRow, Head, Kind, Reader, Writer, base_rows};
+use crate::disk::{Disk, tmp_path};
 
 /// A base file on this node's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,22 +98,19 @@ pub(super) fn write(
     dir: &Path,
     marker: &Marker,
     older: &Frames,
-    changes: &Sorted,
-    memory: &Arc<Memory>,
+    mut changes: RedoFiles<'_>,
     go_on: &dyn Fn() -> Result<bool, StateError>,
 ) -> Result<Option<Frames>, StateError> {
     let path = base_path(dir, marker.index);
     let mut making = BaseBuilder::new(disk, &path, marker)?;
-    match making.write(older, changes, go_on) {
-        Ok(true) => {}
-        Ok(false) => return making.writer.abandon().map(|()| None),
+    match making.write(older, &mut changes, go_on) {
+        Ok(true) => making.finish(&path, marker).map(Some),
+        Ok(false) => making.writer.abandon().map(|()| None),
         Err(error) => {
             remove_later(disk, &tmp_path(&path));
-            return Err(error);
+            Err(error)
         }
     }
-    let (file, info, frames) = making.finish(&path, marker)?;
-    Ok(Some(Frames::of(file, info, frames, memory)))
 }
 
 /// Writes the base at `marker` from pages of rows, with newer changes above them. An empty page is
@@ -126,48 +120,32 @@ pub(super) fn write_pages(
     dir: &Path,
     marker: &Marker,
     next_page: &mut dyn FnMut() -> Result<Vec<(Bytes, Bytes)>, StateError>,
-    changes: &Sorted,
+    mut changes: RedoFiles<'_>,
 ) -> Result<(), StateError> {
     let path = base_path(dir, marker.index);
     let mut making = BaseBuilder::new(disk, &path, marker)?;
-    let mut news = changes.from(b"").peekable();
-    loop {
-        let page = next_page()?;
-        let last = page.last().map(|(key, _)| key.clone());
-        let olds = page.iter().map(|(key, value)| Row::new(key, Some(value)));
-        let inside = |new: &Row<'_>| last.as_ref().is_none_or(|last| new.cmp_key(last).is_le());
-        making.merge(olds, &mut news, &inside)?;
-        if last.is_none() {
-            break;
-        }
+    while let page @ [_, ..] = &next_page()?[..] {
+        making.merge(page.iter().map(|(key, value)| (&key[..], &value[..])), &mut changes)?;
     }
-    making.close()?;
+    making.write(&Frames::default(), &mut changes, &|| Ok(true))?;
     making.finish(&path, marker).map(drop)
 }
-
-/// A finished base: its file, its description and its frames.
-type FinishedBase = (Arc<dyn DiskFile>, BaseInfo, Directory<Frame>);
 
 struct BaseBuilder<'d> {
     writer: Writer<'d>,
     frames: Directory<Frame>,
     open: FrameRows,
-    /// The open frame contains recently read rows.
-    wanted: bool,
-    /// The key of the current row.
-    key: Vec<u8>,
 }
 
 impl<'d> BaseBuilder<'d> {
     fn new(disk: &'d dyn Disk, path: &Path, marker: &Marker) -> Result<Self, StateError> {
         let head = Head { marker: marker.clone(), previous: None };
         let writer = Writer::create(disk, path, Kind::Base, &head)?;
-        let (frames, key) = (Directory::default(), Vec::new());
-        Ok(Self { writer, frames, open: FrameRows::default(), wanted: false, key })
+        Ok(Self { writer, frames: Directory::default(), open: FrameRows::default() })
     }
 
     /// Finishes the file, if the digest of its rows is correct.
-    fn finish(self, path: &Path, marker: &Marker) -> Result<FinishedBase, StateError> {
+    fn finish(self, path: &Path, marker: &Marker) -> Result<Frames, StateError> {
         if let Err(error) = marker.check(frames::digest(&self.frames)) {
             self.writer.abandon()?;
             return Err(error);
@@ -175,82 +153,81 @@ impl<'d> BaseBuilder<'d> {
         let file = Arc::clone(self.writer.file());
         let bytes = self.writer.finish()?;
         let info = BaseInfo { marker: marker.clone(), path: path.to_owned(), bytes };
-        Ok((file, info, self.frames))
+        Ok(Frames::of(file, info, self.frames))
     }
 
     /// Writes all rows. Returns false if `go_on` stopped it.
     fn write(
         &mut self,
         older: &Frames,
-        changes: &Sorted,
+        changes: &mut RedoFiles<'_>,
         go_on: &dyn Fn() -> Result<bool, StateError>,
     ) -> Result<bool, StateError> {
-        let mut news = changes.from(b"").peekable();
         let frames = older.frames();
         for at in frames.from(b"") {
             if !go_on()? {
                 return Ok(false);
             }
             let (frame, end) = (&frames[at], frames.end(at));
-            let wanted = frame.used.load(Ordering::Relaxed) && frame.cached.read().is_some();
-            let inside = |row: &Row<'_>| row.is_before(end);
-            let changed = news.peek().is_some_and(inside);
+            let changed = changes.peek().is_some_and(|(key, _)| end.is_none_or(|end| key < end));
             if !changed && self.open.is_empty() && frame.summary.is_well_sized() {
                 let mut summary = frame.summary.clone();
                 summary.place.at = self.writer.push_frame(&older.stored(frame)?, summary.rows)?;
-                self.frames.insert(frames.edge(at).into(), Frame::new(summary, wanted));
+                self.frames.insert(frames.edge(at).into(), Frame::new(summary));
                 continue;
             }
-            let rows = older.peek(frame)?;
-            // The new frame also contains the rest of the previous one, so it is wanted if either
-            // was.
-            self.wanted = wanted || self.wanted && !self.open.is_empty();
-            self.merge(rows.rows_from(0), &mut news, &inside)?;
+            self.merge(base_rows(&older.payload(at)?)?.into_iter(), changes)?;
+            self.push_changes(changes, end)?;
             // Close the frame here, so that the following frames can be copied as they are.
             if self.writer.open_bytes() >= BASE_FRAME_BYTES / 2 {
                 self.close()?;
             }
         }
-        for (nth, new) in news.enumerate() {
-            if nth % 1_024 == 0 && !go_on()? {
-                return Ok(false);
-            }
-            self.push(&new)?;
-        }
+        self.push_changes(changes, None)?;
         self.close()?;
         Ok(true)
     }
 
-    /// Writes older rows, merged with the newer ones that are `inside` the frame.
-    fn merge<'r, 'n>(
+    /// Writes older rows, and the changes before the last of them.
+    fn merge<'r>(
         &mut self,
-        olds: impl Iterator<Item = Row<'r>>,
-        news: &mut Peekable<impl Iterator<Item = Row<'n>>>,
-        inside: &dyn Fn(&Row<'_>) -> bool,
+        olds: impl Iterator<Item = BaseRow<'r>>,
+        changes: &mut RedoFiles<'_>,
     ) -> Result<(), StateError> {
-        let (mut olds, mut key) = (olds.peekable(), Vec::new());
-        while let Some(new) = news.next_if(|new| inside(new)) {
-            let key = new.key_in(&mut key);
-            while let Some(old) = olds.next_if(|old| old.cmp_key(key).is_lt()) {
-                self.push(&old)?;
+        for (key, value) in olds {
+            if !self.push_changes(changes, Some(key))? {
+                self.push(key, value)?;
             }
-            olds.next_if(|old| old.cmp_key(key).is_eq());
-            self.push(&new)?;
         }
-        olds.try_for_each(|old| self.push(&old))
+        Ok(())
     }
 
-    fn push(&mut self, row: &Row<'_>) -> Result<(), StateError> {
-        let Some(value) = row.value else { return Ok(()) };
-        self.open.add(row.key_in(&mut self.key), value);
-        self.writer.add(row);
+    /// Writes the changes before a key. Returns whether the next change has that key.
+    fn push_changes(
+        &mut self,
+        changes: &mut RedoFiles<'_>,
+        end: Option<&[u8]>,
+    ) -> Result<bool, StateError> {
+        while let Some((key, value)) = changes.peek() {
+            if let Some(order) = end.map(|end| key.cmp(end)).filter(|order| order.is_ge()) {
+                return Ok(order.is_eq());
+            }
+            value.map_or(Ok(()), |value| self.push(key, value))?;
+            changes.advance()?;
+        }
+        Ok(false)
+    }
+
+    fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
+        self.open.add(key, value);
+        self.writer.add((key, Some(value)));
         if self.writer.open_bytes() >= BASE_FRAME_BYTES { self.close() } else { Ok(()) }
     }
 
     fn close(&mut self) -> Result<(), StateError> {
         let closed = self.writer.close_frame()?;
         if let Some((edge, summary)) = closed.and_then(|place| self.open.finish(place)) {
-            self.frames.insert(edge, Frame::new(summary, self.wanted));
+            self.frames.insert(edge, Frame::new(summary));
         }
         Ok(())
     }

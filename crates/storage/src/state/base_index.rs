@@ -31,8 +31,6 @@ use super::filter::Filter;
 use super::frame::{Frame, FrameSummary};
 use super::frames::Frames;
 use super::marker::Marker;
-use super::memory::Memory;
-use super::packed::Row;
 use super::row_file::{FramePlace, Head, Kind, Reader, Writer, disk_error};
 use super::{Location, State};
 use crate::disk::check_room;
@@ -46,7 +44,7 @@ impl State {
     /// Whether [`State::tend_base`] has work to do.
     #[must_use]
     pub fn base_needs_tending(&self) -> bool {
-        let base = Arc::clone(self.layers().base());
+        let base = self.layers().base();
         base.is_unchecked() || self.lacks_index(&base)
     }
 
@@ -57,7 +55,7 @@ impl State {
     /// Damage and errors of the disk stop the store, except a full disk.
     pub fn tend_base(&self) -> Result<(), StateError> {
         let Some(_building) = self.inner.building.try_lock() else { return Ok(()) };
-        let base = Arc::clone(self.layers().base());
+        let base = self.layers().base();
         let tended = match base.info() {
             Some(info) if self.lacks_index(&base) => write(&self.inner.place, &base, info),
             _ => base.check_next(CHECKED_BYTES).map_err(StateError::Rows),
@@ -86,7 +84,7 @@ fn write(place: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateEr
     let frames = base.frames();
     for at in frames.from(b"") {
         let value = encode(&frames[at].summary);
-        if let Err(error) = writer.push(&Row::new(frames.edge(at), Some(&value))) {
+        if let Err(error) = writer.push((frames.edge(at), Some(&value))) {
             return writer.abandon().and(Err(error));
         }
     }
@@ -96,11 +94,7 @@ fn write(place: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateEr
 }
 
 /// Opens the base at `index` by its index file, without reading its rows.
-pub(super) fn read(
-    place: &Location,
-    index: u64,
-    memory: &Arc<Memory>,
-) -> Result<Frames, StateError> {
+pub(super) fn read(place: &Location, index: u64) -> Result<Frames, StateError> {
     let (disk, path) = (place.disk.as_ref(), index_path(&place.dir, index));
     let base = Reader::open(disk, &base_path(&place.dir, index), Kind::Base)?;
     let mut reader = Reader::open(disk, &path, Kind::Index)?;
@@ -111,10 +105,10 @@ pub(super) fn read(
     while let Some(page) = reader.next_page()? {
         for (edge, value) in page {
             let summary = decode(value).ok_or(RowsError::Damaged("a row of an index is short"))?;
-            frames.insert(edge[..].into(), Frame::new(summary, false));
+            frames.insert(edge[..].into(), Frame::new(summary));
         }
     }
-    let frames = Frames::of_file(&base, frames, memory)?.unchecked();
+    let frames = Frames::of_file(&base, frames)?.unchecked();
     frames.note_index(Arc::clone(&place.disk), path);
     Ok(frames)
 }

@@ -8,9 +8,9 @@ use jeton_core::tables::{ReadTables, Tables, TablesError};
 
 use super::State;
 use super::error::RowsError;
-use super::frames::Reach;
 use super::layers::{Layers, Writes};
 use super::marker::Marker;
+use super::rows::Reach;
 use super::view::tables_error;
 
 /// All values of one byte, allocated once.
@@ -127,16 +127,11 @@ impl Tables for Changes {
             [byte] => Bytes::from_static(std::slice::from_ref(&SINGLE[usize::from(byte)])),
             _ => value.into(),
         };
-        self.writes.insert(key.into(), Some(value));
+        self.writes.insert(key, Some(value));
     }
 
     fn delete(&mut self, key: &[u8]) {
-        match self.writes.get_mut(key) {
-            Some(write) => *write = None,
-            None => {
-                self.writes.insert(Bytes::copy_from_slice(key), None);
-            }
-        }
+        self.writes.insert(key.to_vec(), None);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checkpoints write an overlay to a redo file. Base files are built from the changes of many
+//! Checkpoints write an overlay to a redo file. Base files are built from the redo files of many
 //! checkpoints. The module above lists what a crash leaves at each step.
 
 use std::error::Error;
@@ -11,22 +11,28 @@ use super::error::StateError;
 use super::layers::Frozen;
 use super::marker::Marker;
 use super::recovery::damage;
+use super::redo::RedoFiles;
 use super::row_file::disk_error;
-use super::sorted::Sorted;
 use super::{State, base_bytes, files, redo};
-use crate::disk;
+use crate::{background, disk};
 
 /// Returns once the log is durable up to an index.
 pub type Synced<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>>;
 
-/// Fewer bytes of changes than this are not worth a new base, however small the state is.
-const CHANGES_MIN: usize = 32 << 20;
+/// A base that is this overdue no longer waits for anything.
+pub const OVERDUE_PERCENT: usize = 140;
+/// Cold changes may take one part in this many of the base's uncompressed size, and always this
+/// many bytes.
+const COLD_PART: usize = 6;
+const COLD_BYTES_MIN: usize = 48 << 20;
 /// Redo files may grow to the uncompressed size of their base, within these bounds. The upper one
 /// keeps a start short.
 const REDO_BYTES: (usize, usize) = (256 << 20, 768 << 20);
 /// They may always reach one part in this many of the base. Otherwise each write would cost more
 /// with every row that the state gains.
 const REDO_PART_MIN: usize = 8;
+/// A base is built with a frame of each redo file in memory, so their number has a limit, too.
+const MEMORY_FOR_EACH_REDO: usize = 1 << 20;
 
 impl State {
     /// Makes the current state durable and frees the overlay. Returns the marker of the state on
@@ -41,7 +47,7 @@ impl State {
     pub fn checkpoint(&self, synced: Synced<'_>) -> Result<Option<Marker>, StateError> {
         let mut durable = self.inner.durable.lock();
         self.inner.gate.check()?;
-        let Some(frozen) = self.freeze(durable.as_ref()) else {
+        let Some(mut frozen) = self.freeze(durable.as_ref()) else {
             // Another node's base may have replaced the changes that had no room on the disk.
             self.inner.gate.set_disk_full(false);
             return Ok(durable.clone());
@@ -54,22 +60,12 @@ impl State {
         if self.inner.gate.set_disk_full(full) {
             tracing::debug!(full, "the disk has no room for checkpoints, or has it again");
         }
-        written.map_err(|error| self.stopped_by(error))?;
+        let bytes = written.map_err(|error| self.stopped_by(error))?;
         *durable = Some(frozen.marker.clone());
         self.inner.checkpointed.store(frozen.marker.index, Ordering::Release);
-        self.inner.redo_bytes.fetch_add(redo::bytes(&frozen), Ordering::AcqRel);
-        // Until the merge ends, readers find these writes in the frozen overlay.
-        let changes = Arc::clone(self.layers().changes());
-        Sorted::merge(&changes, frozen.overlay.from(b""));
-        // A base that is being built needs the rows that these writes replace.
-        let base = Some(self.layers()).filter(|it| !it.is_sealed()).map(|it| Arc::clone(it.base()));
-        if let Some(base) = base {
-            base.thin_out(&frozen.overlay, &changes.read());
-        }
-        // From here on, readers find the frozen writes among the changes.
-        let thawed = self.inner.layers.write().thaw();
+        self.inner.redo_bytes.fetch_add(bytes, Ordering::AcqRel);
+        self.inner.layers.write().thaw(&mut frozen);
         self.count_memory();
-        drop((thawed, frozen));
         Ok(durable.clone())
     }
 
@@ -94,13 +90,13 @@ impl State {
     #[must_use]
     pub fn base_due_percent(&self) -> usize {
         let layers = self.layers();
-        let (raw, changes) = (layers.base().raw_bytes(), layers.changes_bytes());
-        // Changes that have only taken the place of cached rows cost no memory.
-        let grown = changes.saturating_sub(layers.base().replaced_bytes());
+        let (raw, changes) = (layers.base().raw_bytes(), layers.changes());
         let redo = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
+        let memory = self.inner.options.memory_bytes;
         let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
-        percent(grown, (raw / 3).max(CHANGES_MIN))
-            .max(percent(changes, self.inner.options.memory_bytes / 4))
+        percent(changes.cold_bytes, (raw / COLD_PART).max(COLD_BYTES_MIN))
+            .max(percent(changes.bytes, memory / 4))
+            .max(percent(layers.checkpoints(), (memory / MEMORY_FOR_EACH_REDO).max(32)))
             .max(percent(redo, raw.clamp(REDO_BYTES.0, REDO_BYTES.1).max(raw / REDO_PART_MIN)))
     }
 
@@ -110,7 +106,7 @@ impl State {
     pub fn is_crowded(&self) -> bool {
         let options = &self.inner.options;
         self.overlay_bytes() > options.overlay_bytes_max / 4 * 3
-            || self.inner.memory.changes() > options.memory_bytes / 2
+            || self.inner.changes_bytes.load(Ordering::Relaxed) > options.memory_bytes / 2
     }
 
     /// Whether the last checkpoint found no room on the disk. The checkpointer retries by itself.
@@ -131,18 +127,10 @@ impl State {
         let _building = self.inner.building.lock();
         self.inner.gate.check()?;
         let Some(wanted) = self.inner.durable.lock().clone() else { return Ok(None) };
-        loop {
-            let outdated = self.inner.outdated.load(Ordering::Acquire);
-            match self.base() {
-                Some(base) if base.marker.index >= wanted.index && !outdated => {
-                    return Ok(Some(base));
-                }
-                _ => {}
-            }
-            if !self.build().map_err(|error| self.stopped_by(error))? {
-                return Ok(None);
-            }
-        }
+        let is_current = self.base().is_some_and(|base| base.marker.index >= wanted.index)
+            && !self.inner.outdated.load(Ordering::Acquire);
+        let is_built = is_current || self.build().map_err(|error| self.stopped_by(error))?;
+        Ok(self.base().filter(|_| is_built))
     }
 
     /// Checks that the next base fits on the disk. If it only fits without the older base and its
@@ -191,7 +179,7 @@ impl State {
 
     /// A base must have been read whole before it becomes the only way to the state.
     fn check_rest_of_base(&self) -> Result<(), StateError> {
-        let base = Arc::clone(self.layers().base());
+        let base = self.layers().base();
         Ok(base.check_next(usize::MAX)?)
     }
 
@@ -212,44 +200,34 @@ impl State {
         Ok(())
     }
 
-    /// Builds one base from the current changes, or from those that an earlier attempt left.
+    /// Builds one base, from the last one and the redo files that lead to the last checkpoint.
     fn build(&self) -> Result<bool, StateError> {
         self.make_room()?;
-        let (sealed, older) = {
-            // Between two checkpoints, the changes end at the marker.
+        let (marker, based, rows) = {
             let durable = self.inner.durable.lock();
-            let Some(marker) = durable.as_ref() else { return Ok(false) };
-            let mut layers = self.inner.layers.write();
-            (layers.seal(marker), Arc::clone(layers.base()))
+            let (Some(marker), layers) = (durable.clone(), self.layers()) else { return Ok(false) };
+            (marker, layers.checkpointed(), Arc::clone(layers.rows()))
         };
-        let place = &self.inner.place;
+        let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
         let go_on = || {
+            if !self.inner.is_overdue.load(Ordering::Relaxed) {
+                background::give_way();
+            }
             self.inner.gate.check()?;
             Ok(!self.inner.installing.load(Ordering::Acquire))
         };
-        let made = base::write(
-            place.disk.as_ref(),
-            &place.dir,
-            &sealed.marker,
-            &older,
-            &sealed.changes,
-            &self.inner.memory,
-            &go_on,
-        )?;
+        let older = self.base().map(|base| base.marker.index);
+        let changes = RedoFiles::open(disk, dir, &redo::chain(disk, dir, older, marker.index)?)?;
+        let made = base::write(disk, dir, &marker, &rows.base(), changes, &go_on)?;
         let Some(made) = made else { return Ok(false) };
-        let replaced = self.inner.layers.write().rebase(made);
-        let base = Arc::clone(self.layers().base());
-        base.take_cached_from(&older);
-        // This frees hundreds of thousands of rows. No reader or writer waits for it here.
-        drop((replaced, sealed, older));
+        self.inner.layers.write().note_base(based);
+        rows.rebase(made, based, || matches!(go_on(), Ok(true)))?;
         self.count_memory();
-        // Only now, so that the rows in use are never in memory twice.
-        base.warm_up(|| matches!(go_on(), Ok(true)))?;
         self.inner.lonely.store(false, Ordering::Release);
         if self.inner.outdated.swap(false, Ordering::AcqRel) {
             self.remove_second_way()?;
         }
-        files::remove_outdated(place.disk.as_ref(), &place.dir)?;
+        files::remove_outdated(disk, dir)?;
         self.measure_files()?;
         self.count_memory();
         Ok(true)
@@ -273,7 +251,7 @@ impl State {
         previous: Option<u64>,
         frozen: &Frozen,
         synced: Synced<'_>,
-    ) -> Result<(), StateError> {
+    ) -> Result<u64, StateError> {
         let index = frozen.marker.index;
         synced(index).map_err(|source| StateError::Log { index, source })?;
         let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
@@ -291,7 +269,7 @@ impl State {
             self.inner.gate.stop(&error);
         }
         if damage(&error).is_some() {
-            let base = Arc::clone(self.layers().base());
+            let base = self.layers().base();
             base.distrust();
         }
         error

@@ -11,17 +11,17 @@ use super::packed::{common_prefix, sort_hint};
 const GROUP_PARTS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 /// The first bytes of a key as numbers. Kind, tenant and the beginning of an identifier fit.
-type KeyStart = [u64; 4];
+pub(super) type KeyStart = [u64; 4];
 
-fn key_start(key: &[u8]) -> KeyStart {
+pub(super) fn key_start(key: &[u8]) -> KeyStart {
     let mut bytes = [0; 32];
     let len = key.len().min(bytes.len());
     bytes[..len].copy_from_slice(&key[..len]);
     std::array::from_fn(|nth| u64::from_be_bytes(bytes.as_chunks().0[nth]))
 }
 
-/// Where a part is, until another one is inserted.
-#[derive(Clone, Copy, Debug)]
+/// Where a part is, until another one is inserted or removed. The default is the first part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     group: usize,
     nth: usize,
@@ -108,6 +108,10 @@ impl<T> Directory<T> {
         };
         debug_assert!(*self.edge(before) < *edge);
         let (group, nth) = (&mut self.groups[before.group], before.nth + 1);
+        if group.parts.len() == group.parts.capacity() {
+            // Doubling would waste a third of the directory's memory.
+            group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
+        }
         group.hints.insert(nth, sort_hint(&edge[group.shared..]));
         group.edges.insert(nth, edge);
         group.parts.insert(nth, part);
@@ -119,6 +123,25 @@ impl<T> Directory<T> {
             self.insert_group(before.group + 1, edges, parts);
             self.renew_hints(before.group);
         }
+    }
+
+    /// Removes a part, but not the first. Its keys then belong to the part before it.
+    pub(super) fn remove(&mut self, Place { group: at, nth }: Place) -> T {
+        let group = &mut self.groups[at];
+        group.hints.remove(nth);
+        group.edges.remove(nth);
+        let part = group.parts.remove(nth);
+        if nth > 0 {
+            return part;
+        }
+        if let Some(edge) = group.edges.first() {
+            self.starts[at] = key_start(edge);
+        } else {
+            self.starts.remove(at);
+            self.groups.remove(at);
+        }
+        self.renew_hints(at - 1);
+        part
     }
 
     fn insert_group(&mut self, at: usize, edges: Vec<Box<[u8]>>, parts: Vec<T>) {
@@ -134,8 +157,10 @@ impl<T> Directory<T> {
             _ => 0,
         };
         let group = &mut self.groups[at];
-        group.shared = shared;
-        group.hints = group.edges.iter().map(|edge| sort_hint(&edge[shared..])).collect();
+        if (group.shared, group.hints.len()) != (shared, group.edges.len()) {
+            group.shared = shared;
+            group.hints = group.edges.iter().map(|edge| sort_hint(&edge[shared..])).collect();
+        }
     }
 }
 
@@ -170,11 +195,15 @@ mod tests {
         fn a_key_belongs_to_the_last_part_that_begins_at_or_before_it(
             mut edges in btree_set(key(), 1..60).prop_map(Vec::from_iter).prop_shuffle(),
             asked in vec(key(), 30),
+            removed in 0_usize..40,
         ) {
             let least = (0..edges.len()).min_by_key(|at| &edges[*at]).unwrap();
             edges.swap(0, least);
             let mut directory = Directory::default();
             edges.iter().for_each(|edge| directory.insert(edge[..].into(), edge.clone()));
+            for edge in edges.split_off(edges.len().saturating_sub(removed).max(1)) {
+                prop_assert_eq!(directory.remove(directory.find(&edge).unwrap()), edge);
+            }
             edges.sort();
             for key in asked.iter().chain(&edges) {
                 let first = edges.partition_point(|edge| edge <= key).saturating_sub(1);

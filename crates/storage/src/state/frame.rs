@@ -1,23 +1,20 @@
-//! One frame of a base file: what is known about it without reading it, and its cached rows.
+//! One frame of a base file: what is known about it without reading it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use jeton_core::tables::digest::row_digest;
-use parking_lot::RwLock;
+use jeton_core::tables::{COLD_KINDS, PINNED_END};
 
 use super::filter::{Filter, hash};
-use super::memory::Memory;
-use super::packed::{Packed, Row};
 use super::row_file::{BASE_FRAME_BYTES, FramePlace};
-use super::sorted::Sorted;
 
 /// A frame with no more rows is not split, however large they are.
 const FEW_ROWS: u64 = 64;
-/// Cached rows are thinned out when one in this many may have been replaced.
-const REPLACED_SHARE: usize = 3;
-/// Fewer cached rows are not worth that.
-const THINNED_ROWS_MIN: usize = 4;
+
+/// Whether the table should have this row only while it is in use. Pinned rows are read elsewhere.
+pub(super) fn is_cold(key: &[u8]) -> bool {
+    key.first().is_none_or(|kind| *kind < PINNED_END || COLD_KINDS.contains(kind))
+}
 
 /// What is known about a frame without reading it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,60 +68,37 @@ impl FrameRows {
     }
 }
 
-/// Rows of a frame that count as used memory. Those that the changes replace may be missing.
-pub(super) struct CachedRows {
-    pub(super) rows: Packed,
-    memory: Arc<Memory>,
-}
-
-impl CachedRows {
-    pub(super) fn new(rows: Packed, memory: &Arc<Memory>) -> Self {
-        memory.take(rows.bytes());
-        Self { rows, memory: Arc::clone(memory) }
-    }
-}
-
-impl Drop for CachedRows {
-    fn drop(&mut self) {
-        self.memory.give_back(self.rows.bytes());
-    }
+/// Whether the table in memory has all rows in the span of a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    /// It has what the base before left there.
+    New,
+    Loaded,
+    Unloaded,
 }
 
 /// A frame of the base that is in use.
 pub(super) struct Frame {
     pub(super) summary: FrameSummary,
-    pub(super) cached: RwLock<Option<CachedRows>>,
-    /// Whether its rows were read lately.
-    pub(super) used: AtomicBool,
-    /// Writes in its range of keys since it was last thinned out.
-    writes: AtomicUsize,
+    /// The table's lock orders all changes.
+    presence: AtomicU8,
 }
 
 impl Frame {
-    pub(super) fn new(summary: FrameSummary, used: bool) -> Self {
-        Self { summary, cached: RwLock::new(None), used: used.into(), writes: 0.into() }
+    pub(super) fn new(summary: FrameSummary) -> Self {
+        Self { summary, presence: AtomicU8::new(Presence::New as u8) }
     }
 
-    /// Notes writes in its range of keys. After enough of them, drops the cached rows that
-    /// `changes` replace. Returns the bytes that this has freed.
-    pub(super) fn thin_out(&self, writes: usize, changes: &Sorted) -> usize {
-        let writes = self.writes.fetch_add(writes, Ordering::Relaxed) + writes;
-        let thinned = match &*self.cached.read() {
-            Some(CachedRows { rows, memory })
-                if (THINNED_ROWS_MIN..=writes * REPLACED_SHARE).contains(&rows.len()) =>
-            {
-                let mut key = Vec::new();
-                let is_current = |row: &Row<'_>| changes.get(row.key_in(&mut key)).is_none();
-                // The first row stays, so that no scan has to pass any number of empty frames.
-                let left = rows.rows_from(0).take(1).chain(rows.rows_from(1).filter(is_current));
-                CachedRows::new(Packed::of(&left.collect::<Vec<_>>(), 0), memory)
-            }
-            _ => return 0,
-        };
-        self.writes.store(0, Ordering::Relaxed);
-        let bytes = thinned.rows.bytes();
-        // The frame may have been dropped meanwhile. Then it stays dropped.
-        let old = self.cached.write().as_mut().map(|old| std::mem::replace(old, thinned));
-        old.map_or(0, |old| old.rows.bytes().saturating_sub(bytes))
+    pub(super) fn presence(&self) -> Presence {
+        let all = [Presence::New, Presence::Loaded, Presence::Unloaded];
+        all[usize::from(self.presence.load(Ordering::Relaxed))]
+    }
+
+    pub(super) fn set_presence(&self, presence: Presence) {
+        self.presence.store(presence as u8, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.presence() == Presence::Loaded
     }
 }

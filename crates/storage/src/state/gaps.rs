@@ -1,9 +1,8 @@
 //! Ranges of keys that contain no row.
 //!
 //! The sweep of expired rows always scans from the same key and removes what it finds. Between two
-//! checkpoints it would pass over all earlier removals again and again. So a scan that passed many
-//! removals records the gap, and a write into a gap shortens it. Freezing and checkpoints only move
-//! rows between layers, so they don't affect gaps.
+//! bases it would pass over all earlier removals again and again. So a scan that passed many
+//! removals records the gap, and a write into a gap shortens it.
 
 use bytes::Bytes;
 
@@ -53,10 +52,10 @@ impl Gaps {
     }
 
     /// Records that a row was written to `key`.
-    pub(super) fn filled(&mut self, key: &Bytes) {
+    pub(super) fn filled(&mut self, key: &[u8]) {
         self.gaps.retain_mut(|gap| {
-            if gap.from <= *key && *key < gap.to {
-                gap.to = key.clone();
+            if gap.from <= key && key < gap.to {
+                gap.to = Bytes::copy_from_slice(key);
             }
             gap.from < gap.to
         });
@@ -76,10 +75,10 @@ mod tests {
         assert_eq!(gaps.skip(b"c", b"d"), "d");
         assert_eq!(gaps.skip(b"a", b"z"), "a");
         assert_eq!(gaps.skip(b"m", b"z"), "m");
-        gaps.filled(&Bytes::from_static(b"f"));
+        gaps.filled(b"f");
         assert_eq!(gaps.skip(b"b", b"z"), "f");
         assert_eq!(gaps.skip(b"g", b"z"), "g");
-        gaps.filled(&Bytes::from_static(b"b"));
+        gaps.filled(b"b");
         assert_eq!(gaps.skip(b"b", b"z"), "b");
     }
 

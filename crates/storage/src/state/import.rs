@@ -20,9 +20,8 @@ use super::error::{RowsError, StateError};
 use super::files::{self, base_path, remove};
 use super::marker::Marker;
 use super::recovery::{Finding, damage};
-use super::redo;
+use super::redo::{self, RedoFiles, Unreadable};
 use super::row_file::disk_error;
-use super::sorted::Sorted;
 use crate::disk::Disk;
 
 /// Rows read at a time.
@@ -97,7 +96,7 @@ fn take_over(
     let mut index = stored.as_ref().map(|marker| marker.index);
     let newest = found.bases.last().copied();
     // A checkpoint may have been interrupted, so the rows may contain any part of it.
-    let mut changes = Sorted::default();
+    let mut interrupted = None;
     let mut marker = stored;
     for redo in found.redos.iter().rev() {
         let head = match redo::head(disk, dir, *redo) {
@@ -107,14 +106,14 @@ fn take_over(
             Err(error) => return Err(error),
         };
         match redo::read(disk, dir, &[*redo]) {
-            Ok(read) => {
-                changes = read;
+            Ok(_) => {
+                interrupted = Some(*redo);
                 index = Some(head.marker.index);
                 findings.push(Finding::CheckpointFinished { index: head.marker.index });
                 marker = Some(head.marker);
                 break;
             }
-            Err((_, error)) => {
+            Err(Unreadable { error, .. }) => {
                 let Some(why) = damage(&error) else { return Err(error) };
                 findings.push(Finding::RedoDamaged { index: *redo, why });
             }
@@ -143,7 +142,8 @@ fn take_over(
         }
         Ok(page)
     };
-    base::write_pages(disk, dir, &marker, &mut page, &changes)?;
+    let changes = RedoFiles::open(disk, dir, interrupted.as_slice())?;
+    base::write_pages(disk, dir, &marker, &mut page, changes)?;
     // The redo files lead to the new base's index, and none continues from an earlier one.
     for redo in &found.redos {
         remove(disk, &files::redo_path(dir, *redo))?;
@@ -161,7 +161,6 @@ mod tests {
 
     use super::*;
     use crate::disk::{Loss, MemDisk};
-    use crate::state::memory::Memory;
     use crate::state::recovery::{OpenReport, recover};
     use crate::state::{Location, State, StateOptions};
 
@@ -249,7 +248,7 @@ mod tests {
     fn open(disk: &MemDisk, kept: &TestRows) -> Result<OpenReport, StateError> {
         let place = Location { disk: Arc::new(disk.clone()), dir: DIR.into() };
         let open_kept: OpenKept<'_> = &|_| Ok(Box::new(kept.clone()));
-        recover(&place, &Arc::new(Memory::new(1 << 20)), open_kept, false).map(|found| found.report)
+        recover(&place, open_kept, false).map(|found| found.report)
     }
 
     /// Checks what any later start finds.

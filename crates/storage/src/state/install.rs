@@ -12,8 +12,8 @@ use super::files::{Found, base_path, find, incoming_path, index_path, redo_path,
 use super::layers::Layers;
 use super::marker::Marker;
 use super::recovery::LoadedBase;
+use super::redo::Redone;
 use super::row_file::{disk_error, publish};
-use super::sorted::Sorted;
 use super::{State, base};
 
 /// A base that was read completely and is ready to be installed.
@@ -40,7 +40,7 @@ impl State {
     pub fn receive(&self, file: &Path) -> Result<Received, StateError> {
         let disk = self.inner.place.disk.as_ref();
         self.refuse_older(base::info(disk, file)?.marker.index)?;
-        let loaded = LoadedBase::read(disk, Some(file), &Sorted::default(), &self.inner.memory)?;
+        let loaded = LoadedBase::read(disk, Some(file), &Redone::default())?;
         Ok(Received { file: file.to_owned(), loaded })
     }
 
@@ -106,21 +106,20 @@ impl State {
     }
 
     /// Makes the received base the state. Once the file has its new name, the next start uses it.
-    fn switch(&self, file: &Path, loaded: LoadedBase) -> Result<Marker, StateError> {
+    fn switch(&self, file: &Path, mut loaded: LoadedBase) -> Result<Marker, StateError> {
         let place = &self.inner.place;
         let disk = place.disk.as_ref();
-        let LoadedBase { base, pinned, marker, .. } = loaded;
-        let marker = marker.unwrap_or_else(|| unreachable!("a base has a marker"));
+        let marker = loaded.marker.clone().unwrap_or_else(|| unreachable!("a base has a marker"));
         let path = base_path(&place.dir, marker.index);
         // The receiver may not have synced the file.
         let received = disk.open(file).map_err(disk_error("open", file))?;
         received.sync().map_err(disk_error("sync", file))?;
         publish(disk, file, &path)?;
         let opened = disk.open(&path).map_err(disk_error("open", &path))?;
-        let base = base.moved(opened, path);
+        loaded.base = loaded.base.moved(opened, path);
 
         assert!(!self.inner.writing.load(Ordering::Acquire), "no entry is applied meanwhile");
-        let layers = Layers::new(base, Sorted::default(), pinned, Some(marker.clone()));
+        let layers = Layers::new(loaded, Redone::default(), self.inner.options.memory_bytes);
         let old = std::mem::replace(&mut *self.inner.layers.write(), layers);
         self.inner.lonely.store(true, Ordering::Release);
         self.inner.outdated.store(false, Ordering::Release);

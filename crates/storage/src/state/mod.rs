@@ -2,11 +2,11 @@
 //! files contain all rows.
 //!
 //! ```text
-//!   Changes ──commit──► active overlay ─┐ freeze        (memory: the Raft log has it)
-//!   View ◄───────────── frozen overlay ◄┘ ──checkpoint──► redo file
-//!     ▲                      │ merged
-//!     ├◄──────────────── changes since the base (memory) ──┐ build_base
-//!     └◄──────────────── frames of the base, as asked for ◄┴─► base file ──► followers, backups
+//!                  in memory                          on disk
+//!   Changes ──┬──► overlay ───────── checkpoint ────► redo files
+//!             │                                           │ build_base
+//!             ▼                                           ▼
+//!   View ◄── table ◄──────── frames, as asked for ─── base file ──► followers, backups
 //! ```
 //!
 //! The files contain the state at some index *i*: a base, and the redo files that continue it.
@@ -27,7 +27,7 @@
 //! The checkpoint waits for the log, so that the state on disk is never ahead of it. A redo file
 //! names the index that it continues from, and is used only there.
 //!
-//! Base at *i*, built from the previous base and the changes up to *i*, while checkpoints continue:
+//! Base at *i*, built from the previous one and the redo files up to *i*, beside checkpoints:
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
@@ -71,26 +71,28 @@ mod import;
 mod install;
 mod layers;
 mod marker;
-mod memory;
+mod overlay;
 mod packed;
-mod page;
 mod recovery;
 mod redo;
 mod row_file;
+mod rows;
 mod sled_rows;
 mod sorted;
+mod tally;
 mod touched;
 mod view;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use backup::{BackupReader, Strip, base_of_backup, publish_backup, write_backup};
 pub use base::{BaseInfo, BaseReader};
 pub use changes::Changes;
+pub use checkpoint::OVERDUE_PERCENT;
 pub use checkpointer::{Checkpointer, SyncLog};
 pub use error::{RowsError, StateError};
 pub use install::Received;
@@ -102,7 +104,6 @@ pub use view::View;
 use crate::disk::Disk;
 use backpressure::Gate;
 use layers::{Layers, Writes};
-use memory::Memory;
 use sled_rows::SledRows;
 
 /// Minimum for the overlays, even with little memory, so that some large entries fit.
@@ -121,7 +122,7 @@ pub struct StateOptions {
     /// Limit for all overlays together. Writers wait for a checkpoint when it is reached. Default
     /// 256 MiB; less if there is little memory.
     pub overlay_bytes_max: usize,
-    /// A checkpoint is due when the overlays reach this size. Default 64 MiB, less if there is
+    /// A checkpoint is due when the overlays reach this size. Default 16 MiB, less if there is
     /// little memory. More than half of `overlay_bytes_max` makes no sense.
     pub checkpoint_bytes: usize,
     /// Checkpoints are due earlier by this many percent. With different values, the nodes of a
@@ -137,7 +138,7 @@ impl Default for StateOptions {
         Self {
             memory_bytes: 1 << 30,
             overlay_bytes_max: 256 << 20,
-            checkpoint_bytes: 64 << 20,
+            checkpoint_bytes: 16 << 20,
             earlier_percent: 0,
             indexed_bytes_min: None,
         }
@@ -163,13 +164,16 @@ struct Location {
 struct Inner {
     place: Location,
     options: StateOptions,
-    memory: Arc<Memory>,
+    /// Memory of the changes at the last checkpoint. Readable while `layers` is locked.
+    changes_bytes: AtomicUsize,
     layers: RwLock<Layers>,
     gate: Gate,
     /// Held while a base is built or installed. Locked before `durable`.
     building: Mutex<()>,
     /// Stops a running base build, because a received base replaces it.
     installing: AtomicBool,
+    /// Makes a running base build hurry.
+    is_overdue: AtomicBool,
     /// The base is the only copy of the state on disk.
     lonely: AtomicBool,
     /// Some files are encrypted otherwise than new ones.
@@ -213,23 +217,23 @@ impl State {
     ) -> Result<(Self, OpenReport), StateError> {
         let options = options.fitted();
         let place = Location { disk, dir: dir.to_owned() };
-        let memory = Arc::new(Memory::new(options.memory_bytes));
         let open_kept: import::OpenKept<'_> = &|dir| Ok(Box::new(SledRows::open(dir)?));
         let uses_index = options.indexed_bytes_min.is_some();
-        let recovered = recovery::recover(&place, &memory, open_kept, uses_index)?;
+        let recovered = recovery::recover(&place, open_kept, uses_index)?;
         let recovery::Recovered { loaded, changes, lonely, report } = recovered;
-        let marker = loaded.marker;
-        let layers = Layers::new(loaded.base, changes, loaded.pinned, marker.clone());
+        let marker = loaded.marker.clone();
+        let layers = Layers::new(loaded, changes, options.memory_bytes);
         let checkpointed = AtomicU64::new(marker.as_ref().map_or(0, |marker| marker.index));
         let outdated = files::are_outdated(place.disk.as_ref(), dir)?;
         let inner = Inner {
             place,
             options,
-            memory,
+            changes_bytes: AtomicUsize::new(0),
             layers: RwLock::new(layers),
             gate: Gate::default(),
             building: Mutex::new(()),
             installing: AtomicBool::new(false),
+            is_overdue: AtomicBool::new(false),
             lonely: AtomicBool::new(lonely),
             outdated: AtomicBool::new(outdated),
             durable: Mutex::new(marker),
@@ -358,26 +362,27 @@ impl State {
         self.inner.gate.set(bytes, due);
     }
 
-    /// Updates the memory used by overlays and changes, and drops cached frames if they no longer
+    /// Updates what overlays and changes take of memory and disk, and unloads frames that no longer
     /// fit.
     fn count_memory(&self) {
         let layers = self.layers();
-        let (overlays, changes) = (layers.bytes(), layers.changes_bytes());
         // Under the lock, as in `merge`.
         self.note_overlays(&layers);
-        // Count the next overlay too: it grows while this one is written.
-        let overlays = overlays.max(self.inner.options.checkpoint_bytes);
-        self.inner.memory.set_rest(changes, overlays + layers.pinned_bytes());
+        self.inner.changes_bytes.store(layers.changes().bytes, Ordering::Relaxed);
         let spared = self.inner.spared_bytes.load(Ordering::Acquire);
         let needed = base_bytes(&layers).saturating_sub(spared);
         self.inner.left_free.store(needed, Ordering::Release);
-        let base = Arc::clone(layers.base());
+        // Count the next overlay too: it grows while this one is written.
+        let others =
+            layers.bytes().max(self.inner.options.checkpoint_bytes) + layers.pinned_bytes();
+        let rows = Arc::clone(layers.rows());
         drop(layers);
-        base.make_room(usize::MAX);
+        self.inner.is_overdue.store(self.base_due_percent() >= OVERDUE_PERCENT, Ordering::Relaxed);
+        rows.reserve(others);
     }
 }
 
 /// Approximate size of the next base, in bytes.
 fn base_bytes(layers: &Layers) -> u64 {
-    layers.base().info().map_or(0, |info| info.bytes) + layers.changes_bytes() as u64
+    layers.base().info().map_or(0, |info| info.bytes) + layers.changes().bytes as u64
 }

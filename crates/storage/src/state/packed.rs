@@ -1,24 +1,29 @@
-//! A few kilobytes of rows, in order of key. All tables in memory consist of such pieces.
+//! A few kilobytes of rows, in order of key. The table in memory consists of such pieces.
 //!
 //! ```text
 //!   slots   for each row, in order of key: the first four bytes of its key's rest, and its offset
-//!   bytes   the prefix of all keys ‖ rows in any order ‖ room for more
-//!   row   = length of the key's rest u16 ‖ length of the value u32 ‖ rest ‖ value
+//!   bytes   the prefix of all keys ‖ rows in any order, without gaps
+//!   row   = length of the key's rest u16 ‖ number u48 ‖ length of the value u32 ‖ rest ‖ value
 //! ```
 //!
 //! A search compares slots, which lie side by side, and usually reads only the row that it finds.
-//! Numbers have native byte order, because these bytes never leave the process.
 
 use std::cmp::Ordering;
 
-use bytes::Bytes;
+use bytes::{Buf as _, BufMut as _};
 
 /// Longest key, far longer than any key of the state machine.
 pub(super) const KEY_BYTES_MAX: usize = (1 << 15) - 1;
+/// Only a piece with a single row is larger.
+pub(super) const PIECE_BYTES_MAX: usize = 7 << 10;
 /// In place of a value's length: the row was removed.
 const REMOVED: u32 = u32::MAX;
 /// Bytes of a row before its key's rest.
-const LENGTHS_BYTES: usize = 2 + 4;
+const HEAD_BYTES: usize = 8 + 4;
+
+/// Counts the writes since the state was opened. A row from the base file has 0. A million writes
+/// a second would take eight years to use up its 48 bits.
+pub(super) type WriteNumber = u64;
 
 /// A row, or its removal if `value` is `None`. Its key is stored in two parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,11 +31,19 @@ pub(super) struct Row<'r> {
     head: &'r [u8],
     tail: &'r [u8],
     pub(super) value: Option<&'r [u8]>,
+    pub(super) number: WriteNumber,
+}
+
+/// What is left to know of a row that was overwritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Replaced {
+    pub(super) number: WriteNumber,
+    pub(super) value_bytes: Option<usize>,
 }
 
 impl<'r> Row<'r> {
-    pub(super) fn new(key: &'r [u8], value: Option<&'r [u8]>) -> Self {
-        Self { head: key, tail: &[], value }
+    pub(super) fn new(key: &'r [u8], value: Option<&'r [u8]>, number: WriteNumber) -> Self {
+        Self { head: key, tail: &[], value, number }
     }
 
     pub(super) fn key(&self) -> Vec<u8> {
@@ -40,7 +53,8 @@ impl<'r> Row<'r> {
     /// Its key in one piece, without a new allocation.
     pub(super) fn key_in<'b>(&self, buffer: &'b mut Vec<u8>) -> &'b [u8] {
         buffer.clear();
-        self.push_rest(0, buffer);
+        buffer.extend_from_slice(self.head);
+        buffer.extend_from_slice(self.tail);
         buffer
     }
 
@@ -59,42 +73,18 @@ impl<'r> Row<'r> {
         self.head.cmp(head).then_with(|| self.tail.cmp(tail))
     }
 
-    /// Copies the row or removal.
-    pub(super) fn to_write(self) -> (Bytes, Option<Bytes>) {
-        (self.key().into(), self.value.map(Bytes::copy_from_slice))
-    }
-
-    /// Appends its key without the first `skipped` bytes.
-    fn push_rest(&self, skipped: usize, to: &mut Vec<u8>) {
-        let of_tail = skipped.saturating_sub(self.head.len());
-        to.extend_from_slice(&self.head[skipped.min(self.head.len())..]);
-        to.extend_from_slice(&self.tail[of_tail..]);
-    }
-
-    /// Appends the row in the format of `row_file`.
-    pub(super) fn write_to(&self, file: &mut Vec<u8>) {
-        let len = |bytes: usize| u32::try_from(bytes).expect("far below 4 GiB").to_be_bytes();
-        file.extend_from_slice(&len(self.key_len()));
-        self.push_rest(0, file);
-        file.push(u8::from(self.value.is_some()));
-        if let Some(value) = self.value {
-            file.extend_from_slice(&len(value.len()));
-            file.extend_from_slice(value);
-        }
-    }
-
     /// Bytes of the row in a piece whose keys share no prefix.
     pub(super) fn cost(&self) -> usize {
-        LENGTHS_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
+        HEAD_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
     }
 
-    fn stored_value_len(&self) -> [u8; 4] {
-        self.value.map_or(REMOVED, |value| value.len() as u32).to_ne_bytes()
+    pub(super) fn replaced(&self) -> Replaced {
+        Replaced { number: self.number, value_bytes: self.value.map(<[u8]>::len) }
     }
 }
 
 /// Some rows and removals in ascending order of key.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Packed {
     slots: Vec<Slot>,
     bytes: Vec<u8>,
@@ -108,59 +98,107 @@ struct Slot {
     at: u32,
 }
 
+/// A row belongs in a piece, which must be packed again for it.
+#[derive(Debug)]
+pub(super) struct DoesNotFit;
+
+/// Rounds up to a size that allocators have anyway: four for each doubling.
+fn size_class(len: usize) -> usize {
+    len.next_multiple_of((len.next_power_of_two() / 8).clamp(1, PIECE_BYTES_MAX))
+}
+
+/// Nearly all pieces get the same capacity. Then any of them can reuse the memory of another one,
+/// whereas growing through many sizes would leave holes in each.
+fn capacity_for(len: usize, rows: usize) -> usize {
+    let is_usual = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
+    if is_usual { PIECE_BYTES_MAX } else { size_class(len) }
+}
+
 impl Packed {
-    /// Packs rows, and leaves room for this many more bytes.
-    pub(super) fn of(rows: &[Row<'_>], room: usize) -> Self {
+    pub(super) fn of(rows: &[Row<'_>]) -> Self {
         debug_assert!(rows.windows(2).all(|pair| pair[0].cmp_key(&pair[1].key()).is_lt()));
         let first = rows.first().map(Row::key).unwrap_or_default();
         let prefix = match rows {
             [_, .., last] => common_prefix(&first, &last.key()),
             _ => 0,
         };
-        let body: usize = rows.iter().map(|row| row.cost() - prefix).sum();
-        let mut bytes = Vec::with_capacity(prefix + body + room);
+        let len = prefix + rows.iter().map(|row| row.cost() - prefix).sum::<usize>();
+        let mut bytes = Vec::with_capacity(capacity_for(len, rows.len()));
         bytes.extend_from_slice(&first[..prefix]);
-        let mut packed = Self { slots: Vec::new(), bytes, prefix };
-        packed.slots = rows.iter().map(|row| packed.append(row)).collect();
+        bytes.resize(len, 0);
+        let slots = Vec::with_capacity(size_class(rows.len() + 1));
+        let (mut packed, mut at) = (Self { slots, bytes, prefix }, prefix);
+        for row in rows {
+            let slot = packed.write(at, row);
+            packed.slots.push(slot);
+            at += row.cost() - prefix;
+        }
         packed
     }
 
     /// # Panics
     /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
-    fn append(&mut self, row: &Row<'_>) -> Slot {
+    fn write(&mut self, at: usize, row: &Row<'_>) -> Slot {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
-        let at = self.bytes.len();
-        self.bytes.extend_from_slice(&((row.key_len() - self.prefix) as u16).to_ne_bytes());
-        self.bytes.extend_from_slice(&row.stored_value_len());
-        row.push_rest(self.prefix, &mut self.bytes);
-        let hint = sort_hint(&self.bytes[at + LENGTHS_BYTES..]);
-        self.bytes.extend_from_slice(row.value.unwrap_or_default());
+        assert!(row.number >> 48 == 0, "the numbers of writes are used up: restart the node");
+        let (rest_len, mut to) = (row.key_len() - self.prefix, &mut self.bytes[at..]);
+        to.put_u64_ne(row.number << 16 | rest_len as u64);
+        to.put_u32_ne(row.value.map_or(REMOVED, |value| value.len() as u32));
+        to.put_slice(&row.head[self.prefix.min(row.head.len())..]);
+        to.put_slice(&row.tail[self.prefix.saturating_sub(row.head.len())..]);
+        to.put_slice(row.value.unwrap_or_default());
+        let hint = sort_hint(&self.bytes[at + HEAD_BYTES..][..rest_len]);
         Slot { hint, at: u32::try_from(at).expect("a piece is far below 4 GiB") }
     }
 
-    /// Writes a row or its removal. Returns `false`, and changes nothing, if it doesn't fit.
-    pub(super) fn try_put(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
-        let (row, new, found) = (Row::new(key, value), value.unwrap_or_default(), self.find(key));
-        if let Ok(nth) = found
-            && let (rest, Some(old)) = self.stored(self.slots[nth])
-            && new.len() <= old.len()
-        {
-            let value_at = LENGTHS_BYTES + rest.len();
-            let stored = &mut self.bytes[self.slots[nth].at as usize..];
-            stored[2..LENGTHS_BYTES].copy_from_slice(&row.stored_value_len());
-            stored[value_at..][..new.len()].copy_from_slice(new);
-            return true;
+    /// Writes a row or its removal in place. `key` is the row's.
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        row: &Row<'_>,
+    ) -> Result<Option<Replaced>, DoesNotFit> {
+        let found = self.find_rest(key.strip_prefix(&self.bytes[..self.prefix]).ok_or(DoesNotFit)?);
+        let (at, old_bytes, replaced) = match found.map(|nth| self.slots[nth]) {
+            Ok(slot) => {
+                let old = self.row(slot);
+                (slot.at as usize, old.cost() - self.prefix, Some(old.replaced()))
+            }
+            Err(_) => (self.bytes.len(), 0, None),
+        };
+        let new_bytes = row.cost() - self.prefix;
+        let has_others = self.len() > usize::from(found.is_ok());
+        if has_others && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
+            return Err(DoesNotFit);
         }
-        let room = self.bytes.capacity() - self.bytes.len();
-        if !key.starts_with(&self.bytes[..self.prefix]) || row.cost() - self.prefix > room {
-            return false;
+        if old_bytes != new_bytes {
+            self.move_rows(at + old_bytes, at + new_bytes);
         }
-        let slot = self.append(&row);
-        match found {
-            Ok(nth) => self.slots[nth] = slot,
-            Err(nth) => self.slots.insert(nth, slot),
+        let slot = self.write(at, row);
+        if let Err(nth) = found {
+            self.slots.reserve_exact(size_class(self.len() + 1) - self.len());
+            self.slots.insert(nth, slot);
         }
-        true
+        Ok(replaced)
+    }
+
+    /// Moves all bytes from one offset on to another one.
+    fn move_rows(&mut self, from: usize, to: usize) {
+        let (old_len, len) = (self.bytes.len(), self.bytes.len() - from + to);
+        let capacity = capacity_for(len, self.len());
+        if len > old_len {
+            self.bytes.reserve_exact(capacity - old_len);
+            self.bytes.resize(len, 0);
+        }
+        if from < old_len {
+            self.bytes.copy_within(from..old_len, to);
+            for slot in self.slots.iter_mut().filter(|slot| slot.at as usize >= from) {
+                slot.at = (slot.at as usize - from + to) as u32;
+            }
+        }
+        self.bytes.truncate(len);
+        if capacity < self.bytes.capacity() / 4 {
+            self.bytes.shrink_to(capacity);
+        }
     }
 
     /// Number of rows and removals.
@@ -173,21 +211,17 @@ impl Packed {
         self.bytes.capacity() + self.slots.capacity() * size_of::<Slot>()
     }
 
-    /// The row's key without the prefix, and its value.
-    fn stored(&self, slot: Slot) -> (&[u8], Option<&[u8]>) {
-        let row = self.bytes[slot.at as usize..].split_first_chunk::<LENGTHS_BYTES>();
-        let (&[a, b, value_len @ ..], row) = row.expect("a slot leads to a row");
-        let (rest, value) = row.split_at(u16::from_ne_bytes([a, b]).into());
-        let value_len = u32::from_ne_bytes(value_len);
-        (rest, (value_len != REMOVED).then(|| &value[..value_len as usize]))
+    fn row(&self, slot: Slot) -> Row<'_> {
+        let mut stored = &self.bytes[slot.at as usize..];
+        let (first, value_len) = (stored.get_u64_ne(), stored.get_u32_ne());
+        let (tail, value) = stored.split_at(usize::from(first as u16));
+        let value = (value_len != REMOVED).then(|| &value[..value_len as usize]);
+        Row { head: &self.bytes[..self.prefix], tail, value, number: first >> 16 }
     }
 
     /// All rows and removals from index `at` on.
     pub(super) fn rows_from(&self, at: usize) -> impl Iterator<Item = Row<'_>> {
-        self.slots[at..].iter().map(|slot| {
-            let (tail, value) = self.stored(*slot);
-            Row { head: &self.bytes[..self.prefix], tail, value }
-        })
+        self.slots[at..].iter().map(|slot| self.row(*slot))
     }
 
     /// The index of a key, or the index where it would be inserted.
@@ -203,17 +237,13 @@ impl Packed {
     fn find_rest(&self, rest: &[u8]) -> Result<usize, usize> {
         let hint = sort_hint(rest);
         self.slots.binary_search_by(|slot| {
-            slot.hint.cmp(&hint).then_with(|| self.stored(*slot).0.cmp(rest))
+            slot.hint.cmp(&hint).then_with(|| self.row(*slot).tail.cmp(rest))
         })
     }
 
-    /// The value of a key. `Some(None)`: the piece contains its removal. `None`: the piece does not
-    /// contain the key.
-    pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let (start, rest) = key.split_at_checked(self.prefix)?;
-        // The prefix comes last: most searches find nothing, and then need not fetch it.
-        let nth = self.find_rest(rest).ok().filter(|_| self.bytes.starts_with(start))?;
-        Some(self.stored(self.slots[nth]).1)
+    /// The row or removal with this key.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
+        self.find(key).ok().map(|nth| self.row(self.slots[nth]))
     }
 }
 
@@ -239,17 +269,17 @@ mod tests {
     type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
     fn pack(rows: &Rows) -> Packed {
-        let rows: Vec<_> = rows.iter().map(|(k, v)| Row::new(k, v.as_deref())).collect();
-        Packed::of(&rows, 100)
+        let rows: Vec<_> = rows.iter().map(|(k, v)| Row::new(k, v.as_deref(), 1 << 47)).collect();
+        Packed::of(&rows)
     }
 
     fn rows() -> impl Strategy<Value = Rows> {
         let key = (0_usize..4, proptest::collection::vec(0_u8..2, 0..7))
             .prop_map(|(same, rest)| [vec![7; same], rest].concat());
         let value = prop_oneof![
-            8 => proptest::collection::vec(any::<u8>(), 0..9).prop_map(Some),
-            2 => Just(None),
-            1 => Just(Some(vec![1; 40_000])),
+            16 => proptest::collection::vec(any::<u8>(), 0..9).prop_map(Some),
+            4 => Just(None),
+            1 => Just(Some(vec![1; 4_000])),
         ];
         proptest::collection::btree_map(key, value, 0..20)
     }
@@ -258,21 +288,22 @@ mod tests {
         #[test]
         fn rows_are_found_as_they_were_written(mut model in rows(), asked in rows()) {
             let mut packed = pack(&model);
-            let shortened = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
-            for (key, value) in shortened.chain(asked.clone()).collect::<Vec<_>>() {
-                if packed.try_put(&key, value.as_deref()) {
-                    model.insert(key, value);
+            let resized = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
+            for (key, value) in resized.chain(asked.clone()).collect::<Vec<_>>() {
+                if let Ok(replaced) = packed.put(&key, &Row::new(&key, value.as_deref(), 1 << 47)) {
+                    let old = model.insert(key, value).map(|old| old.map(|value| value.len()));
+                    prop_assert_eq!(replaced.map(|it| it.value_bytes), old);
                 }
             }
             prop_assert_eq!(packed.len(), model.len());
             for (at, (key, value)) in model.iter().enumerate() {
                 let row = packed.rows_from(at).next().unwrap();
                 prop_assert_eq!((&row.key(), row.value), (key, value.as_deref()));
-                prop_assert_eq!(packed.find(key), Ok(at));
+                prop_assert_eq!((packed.find(key), row.number), (Ok(at), 1 << 47));
             }
             for key in asked.keys() {
                 let known = model.get(key).map(Option::as_deref);
-                prop_assert_eq!(packed.get(key), known);
+                prop_assert_eq!(packed.get(key).map(|row| row.value), known);
                 prop_assert_eq!(
                     packed.find(key).unwrap_or_else(|at| at),
                     model.range(..key.clone()).count()
@@ -280,7 +311,7 @@ mod tests {
             }
             // Packing the rows again, with their keys in two parts, gives the same piece.
             let again: Vec<_> = packed.rows_from(0).collect();
-            prop_assert_eq!(Packed::of(&again, 0).bytes, pack(&model).bytes);
+            prop_assert_eq!(Packed::of(&again).bytes, pack(&model).bytes);
         }
     }
 }

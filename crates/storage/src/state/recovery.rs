@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::tables::PINNED_END;
@@ -14,10 +13,8 @@ use super::files::{self, Found, base_path, incoming_path, index_path, remove};
 use super::frames::Frames;
 use super::import::{self, OpenKept};
 use super::marker::Marker;
-use super::memory::Memory;
-use super::packed::Row;
-use super::row_file::{Kind, Reader, disk_error};
-use super::sorted::Sorted;
+use super::redo::{Redone, Unreadable};
+use super::row_file::{Kind, Reader, base_rows, disk_error};
 use super::{Location, base_index, redo};
 use crate::disk::Disk;
 
@@ -75,7 +72,7 @@ pub enum Finding {
 /// A state that is ready for use.
 pub(super) struct Recovered {
     pub(super) loaded: LoadedBase,
-    pub(super) changes: Sorted,
+    pub(super) changes: Redone,
     /// If the base were damaged, it could not be rebuilt from other files.
     pub(super) lonely: bool,
     pub(super) report: OpenReport,
@@ -83,7 +80,6 @@ pub(super) struct Recovered {
 
 pub(super) fn recover(
     place: &Location,
-    memory: &Arc<Memory>,
     open_kept: OpenKept<'_>,
     uses_index: bool,
 ) -> Result<Recovered, StateError> {
@@ -98,7 +94,7 @@ pub(super) fn recover(
     import::run(disk, dir, open_kept, &mut findings)?;
     let found = files::find(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
-    let recovered = Recovery { place, uses_index, disk, dir, memory, found, report }.run()?;
+    let recovered = Recovery { place, uses_index, disk, dir, found, report }.run()?;
     for finding in &recovered.report.findings {
         tracing::warn!(?finding, "opening the state");
     }
@@ -110,7 +106,6 @@ struct Recovery<'p> {
     uses_index: bool,
     disk: &'p dyn Disk,
     dir: &'p Path,
-    memory: &'p Arc<Memory>,
     found: Found,
     report: OpenReport,
 }
@@ -140,14 +135,14 @@ impl Recovery<'_> {
     }
 
     /// Builds the state from a base and the redo files after it.
-    fn from(&mut self, base: Option<u64>) -> Result<(LoadedBase, Sorted), StateError> {
+    fn from(&mut self, base: Option<u64>) -> Result<(LoadedBase, Redone), StateError> {
         let path = base.map(|base| base_path(self.dir, base));
         let (changes, last) = self.follow(base)?;
         if let Some(mut loaded) = base.and_then(|base| self.by_index(base, &changes)) {
             loaded.marker = last.or(loaded.marker);
             return Ok((loaded, changes));
         }
-        let mut loaded = LoadedBase::read(self.disk, path.as_deref(), &changes, self.memory)?;
+        let mut loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
         let (Some(last), Some(sums)) = (last, loaded.sums) else { return Ok((loaded, changes)) };
         match last.check(sums.digest) {
             Ok(()) => {
@@ -158,8 +153,8 @@ impl Recovery<'_> {
                 // The log still has the content of these redo files.
                 let (index, why) = (last.index, error.to_string());
                 self.report.findings.push(Finding::RedoDamaged { index, why });
-                let changes = Sorted::default();
-                let loaded = LoadedBase::read(self.disk, path.as_deref(), &changes, self.memory)?;
+                let changes = Redone::default();
+                let loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
                 Ok((loaded, changes))
             }
         }
@@ -167,18 +162,18 @@ impl Recovery<'_> {
 
     /// Opens a base by its index, if it has a usable one. Otherwise the caller reads the whole
     /// base, which shows whether that is damaged, too.
-    fn by_index(&self, base: u64, changes: &Sorted) -> Option<LoadedBase> {
+    fn by_index(&self, base: u64, changes: &Redone) -> Option<LoadedBase> {
         if !self.uses_index || !self.found.indexes.contains(&base) {
             return None;
         }
-        let frames = base_index::read(self.place, base, self.memory);
+        let frames = base_index::read(self.place, base);
         let loaded = frames.and_then(|frames| LoadedBase::of(frames, changes, None));
         loaded.inspect_err(|error| tracing::warn!(%error, "the whole base file must be read")).ok()
     }
 
     /// Reads the redo files that continue from `index`, up to the first damaged one. Also returns
     /// the marker of the last one.
-    fn follow(&mut self, mut index: Option<u64>) -> Result<(Sorted, Option<Marker>), StateError> {
+    fn follow(&mut self, mut index: Option<u64>) -> Result<(Redone, Option<Marker>), StateError> {
         let (mut chain, mut markers) = (Vec::new(), Vec::new());
         for redo in self.found.redos.clone() {
             if Some(redo) <= index {
@@ -202,7 +197,7 @@ impl Recovery<'_> {
         loop {
             match redo::read(self.disk, self.dir, &chain) {
                 Ok(changes) => return Ok((changes, markers[..chain.len()].last().cloned())),
-                Err((damaged, error)) => {
+                Err(Unreadable { index: damaged, error }) => {
                     self.note_damaged_redo(damaged, error)?;
                     chain.retain(|redo| *redo < damaged);
                 }
@@ -219,7 +214,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    fn done(mut self, loaded: LoadedBase, changes: Sorted) -> Result<Recovered, StateError> {
+    fn done(mut self, loaded: LoadedBase, changes: Redone) -> Result<Recovered, StateError> {
         let applied = loaded.marker.as_ref().map(|marker| marker.index);
         let used = loaded.base.info().map(|info| info.marker.index);
         // Redo files beyond the opened state were damaged or don't continue it. The log has their
@@ -293,10 +288,9 @@ impl LoadedBase {
     pub(super) fn read(
         disk: &dyn Disk,
         path: Option<&Path>,
-        changes: &Sorted,
-        memory: &Arc<Memory>,
+        changes: &Redone,
     ) -> Result<Self, StateError> {
-        let (mut sums, mut news) = (Sums::default(), changes.from(b"").peekable());
+        let (mut sums, mut news) = (Sums::default(), changes.table.range((&[], None)).peekable());
         let each = |key: &[u8], digest| {
             while news.next_if(|new| new.cmp_key(key).is_lt()).is_some() {}
             if news.next_if(|new| new.cmp_key(key).is_eq()).is_none() {
@@ -304,11 +298,11 @@ impl LoadedBase {
             }
         };
         let base = match path {
-            Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, memory, each)?,
+            Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, each)?,
             None => Frames::default(),
         };
         let mut key = Vec::new();
-        for new in changes.from(b"") {
+        for new in changes.table.range((&[], None)) {
             if let Some(value) = new.value {
                 sums.add(row_digest(new.key_in(&mut key), value));
             }
@@ -317,20 +311,20 @@ impl LoadedBase {
     }
 
     /// Reads the pinned rows.
-    fn of(base: Frames, changes: &Sorted, sums: Option<Sums>) -> Result<Self, StateError> {
+    fn of(base: Frames, changes: &Redone, sums: Option<Sums>) -> Result<Self, StateError> {
         let (mut pinned, frames, end) = (BTreeMap::new(), base.frames(), [PINNED_END].as_slice());
-        let mut pin = |rows: &mut dyn Iterator<Item = Row<'_>>| {
-            for (key, value) in rows.take_while(|row| row.is_before(Some(end))).map(Row::to_write) {
-                match value {
-                    Some(value) => pinned.insert(key, value),
-                    None => pinned.remove(&key),
-                };
-            }
-        };
+        let copy = Bytes::copy_from_slice;
         for at in frames.from(b"").take_while(|at| frames.edge(*at) < end) {
-            pin(&mut base.peek(&frames[at])?.rows_from(0));
+            let payload = base.payload(at)?;
+            let rows = base_rows(&payload)?.into_iter().take_while(|(key, _)| *key < end);
+            pinned.extend(rows.map(|(key, value)| (copy(key), copy(value))));
         }
-        pin(&mut changes.from(b""));
+        for row in changes.table.range((&[], Some(end))) {
+            match row.value {
+                Some(value) => pinned.insert(row.key().into(), copy(value)),
+                None => pinned.remove(&row.key()[..]),
+            };
+        }
         let marker = base.info().map(|info| info.marker.clone());
         Ok(Self { base, pinned, marker, sums })
     }

@@ -3,43 +3,42 @@
 //! Each checkpoint writes one. Its head names the index it starts from and the one it leads to. The
 //! base and all redo files after it together make the state of the last checkpoint.
 
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::path::Path;
 
-use parking_lot::RwLock;
+use bytes::{Buf as _, Bytes};
 
+use super::directory::{KeyStart, key_start};
 use super::error::StateError;
-use super::files::{redo_path, remove_later};
+use super::files::{find, redo_path, remove_later};
 use super::layers::Frozen;
-use super::packed::Row;
-use super::row_file::{Head, Kind, Reader, Writer};
-use super::sorted::{Sorted, Write};
+use super::packed::{Row, WriteNumber};
+use super::row_file::{Head, Kind, Reader, StoredRow, Writer, put_row, row_bytes, take_row};
+use super::sorted::Sorted;
+use super::tally::Tally;
 use crate::disk::{Disk, tmp_path};
 
-/// Redo files that a start has open at once.
-const FILES_AT_ONCE: usize = 64;
-/// Bytes of their rows that are added to the changes at once.
+/// The number of all writes that a start finds in redo files.
+pub(super) const REDONE: WriteNumber = 1;
+/// Bytes of those that are added to the table at once.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// Upper estimate for the size of a frozen overlay's file, in bytes.
 pub(super) fn bytes(frozen: &Frozen) -> u64 {
-    const ROW_BYTES: usize = 10;
     const REST_BYTES: usize = 4096;
-    *frozen.file_bytes.get_or_init(|| {
-        let rows: usize = frozen.overlay.from(b"").map(|row| row.cost() + ROW_BYTES).sum();
-        (rows + frozen.marker.opaque.len() + REST_BYTES) as u64
-    })
+    (frozen.overlay.row_bytes() + frozen.marker.opaque.len() + REST_BYTES) as u64
 }
 
-/// Makes a frozen overlay durable, as changes to the state at `previous`.
+/// Makes a frozen overlay durable, as changes to the state at `previous`. Returns the bytes of
+/// the file.
 pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
     previous: Option<u64>,
     frozen: &Frozen,
-) -> Result<(), StateError> {
+) -> Result<u64, StateError> {
     let path = redo_path(dir, frozen.marker.index);
     let written = write_to(disk, &path, previous, frozen);
     if written.is_err() {
@@ -54,12 +53,11 @@ fn write_to(
     path: &Path,
     previous: Option<u64>,
     frozen: &Frozen,
-) -> Result<(), StateError> {
+) -> Result<u64, StateError> {
     let head = Head { marker: frozen.marker.clone(), previous };
     let mut writer = Writer::create(disk, path, Kind::Redo, &head)?;
-    frozen.overlay.from(b"").try_for_each(|row| writer.push(&row))?;
-    writer.finish()?;
-    Ok(())
+    frozen.overlay.sorted().try_for_each(|row| writer.push(row))?;
+    writer.finish()
 }
 
 /// Reads the head of a redo file.
@@ -68,78 +66,163 @@ pub(super) fn head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Head, Stat
     Ok(reader.head().clone())
 }
 
-/// The index of a redo file that can't be read, and why not.
-pub(super) type Unreadable = (u64, StateError);
-
-/// Reads the changes of redo files, which are named from the oldest to the newest.
-pub(super) fn read(disk: &dyn Disk, dir: &Path, indexes: &[u64]) -> Result<Sorted, Unreadable> {
-    let changes = RwLock::default();
-    for some in indexes.chunks(FILES_AT_ONCE) {
-        let files = some.iter().map(|index| OpenRedo::open(disk, dir, *index));
-        merge(&mut files.collect::<Result<Vec<_>, _>>()?, &changes)?;
+/// The redo files that lead from one index to another.
+pub(super) fn chain(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut from: Option<u64>,
+    to: u64,
+) -> Result<Vec<u64>, StateError> {
+    let mut redos = find(disk, dir)?.redos;
+    redos.retain(|redo| from < Some(*redo) && *redo <= to);
+    let missing =
+        |index| StateError::Damaged { path: redo_path(dir, index), why: "it is missing".into() };
+    for &redo in &redos {
+        if let Some(previous) = head(disk, dir, redo)?.previous.filter(|it| Some(*it) > from) {
+            return Err(missing(previous));
+        }
+        from = Some(redo);
     }
-    Ok(changes.into_inner())
+    if from < Some(to) { Err(missing(to)) } else { Ok(redos) }
 }
 
-/// Reads files side by side, so that each part of the changes is packed only once.
-fn merge(files: &mut [OpenRedo], changes: &RwLock<Sorted>) -> Result<(), Unreadable> {
-    // The next write of each file. The least key comes first, and of equal keys the newest.
-    let entry = |nth: usize, (key, value): Write| (Reverse(key), nth, value);
-    let mut heads = BinaryHeap::new();
-    for (nth, file) in files.iter_mut().enumerate() {
-        heads.extend(file.next()?.map(|write| entry(nth, write)));
+/// A redo file that can't be read.
+pub(super) struct Unreadable {
+    pub(super) index: u64,
+    pub(super) error: StateError,
+}
+
+impl From<Unreadable> for StateError {
+    fn from(unreadable: Unreadable) -> Self {
+        unreadable.error
     }
-    let add = |batch: &[Write]| {
-        Sorted::merge(changes, batch.iter().map(|(key, value)| Row::new(key, value.as_deref())));
-    };
-    let (mut batch, mut bytes) = (Vec::<Write>::new(), 0);
-    while let Some(mut head) = heads.peek_mut() {
-        let nth = head.1;
-        let (Reverse(key), _, value) = match files[nth].next()? {
-            Some(write) => std::mem::replace(&mut *head, entry(nth, write)),
-            None => PeekMut::pop(head),
-        };
-        if batch.last().is_some_and(|(last, _)| *last == key) {
-            continue;
-        }
-        if bytes >= BATCH_BYTES {
-            add(&batch);
+}
+
+/// The changes in some redo files, in memory.
+#[derive(Default)]
+pub(super) struct Redone {
+    pub(super) table: Sorted,
+    pub(super) tally: Tally,
+}
+
+/// Reads the changes of redo files.
+pub(super) fn read(disk: &dyn Disk, dir: &Path, indexes: &[u64]) -> Result<Redone, Unreadable> {
+    let (mut files, mut redone) = (RedoFiles::open(disk, dir, indexes)?, Redone::default());
+    let mut batch = Vec::new();
+    while let Some((key, value)) = files.peek() {
+        redone.tally.add(key, value, None);
+        put_row(&mut batch, (key, value));
+        files.advance()?;
+        if batch.len() >= BATCH_BYTES || files.peek().is_none() {
+            let mut rest = &batch[..];
+            let rows = std::iter::from_fn(|| take_row(&mut rest));
+            let rows: Vec<_> = rows.map(|(key, value)| Row::new(key, value, REDONE)).collect();
+            redone.table.merge(&rows);
             batch.clear();
-            bytes = 0;
         }
-        bytes += Row::new(&key, value.as_deref()).cost();
-        batch.push((key, value));
     }
-    add(&batch);
-    Ok(())
+    Ok(redone)
 }
 
-/// A redo file that is read write by write.
-struct OpenRedo {
+/// Reads redo files side by side: the last write of each key, in order of key.
+pub(super) struct RedoFiles<'d> {
+    disk: &'d dyn Disk,
+    /// Those that have rows left.
+    files: BinaryHeap<Box<RedoFile>>,
+    passed: Vec<u8>,
+}
+
+impl<'d> RedoFiles<'d> {
+    pub(super) fn open(
+        disk: &'d dyn Disk,
+        dir: &Path,
+        indexes: &[u64],
+    ) -> Result<Self, Unreadable> {
+        let mut files = BinaryHeap::new();
+        for &index in indexes {
+            let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo);
+            let reader = reader.map_err(|error| Unreadable { index, error })?;
+            let mut file =
+                RedoFile { index, reader, rest: Bytes::new(), start: KeyStart::default() };
+            if file.find_row(disk)? {
+                files.push(Box::new(file));
+            }
+        }
+        Ok(Self { disk, files, passed: Vec::new() })
+    }
+
+    /// The next write. `None` after the last one, and only if all files were intact.
+    pub(super) fn peek(&self) -> Option<StoredRow<'_>> {
+        self.files.peek().map(|file| file.row())
+    }
+
+    /// Passes over the next write, and over the earlier ones of its key.
+    pub(super) fn advance(&mut self) -> Result<(), Unreadable> {
+        let Some(first) = self.files.peek() else { return Ok(()) };
+        first.row().0.clone_into(&mut self.passed);
+        while let Some(mut file) = self.files.peek_mut().filter(|it| it.row().0 == self.passed) {
+            let bytes = row_bytes(file.row());
+            file.rest.advance(bytes);
+            let has_row = file.find_row(self.disk);
+            if !matches!(has_row, Ok(true)) {
+                PeekMut::pop(file);
+            }
+            has_row?;
+        }
+        Ok(())
+    }
+}
+
+/// A redo file that is read write by write. The greatest has the least key, and is the newest one
+/// with that key.
+struct RedoFile {
     index: u64,
     reader: Reader,
-    page: std::vec::IntoIter<Write>,
+    /// What is left of a frame.
+    rest: Bytes,
+    /// Of the first key in there.
+    start: KeyStart,
 }
 
-impl OpenRedo {
-    fn open(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Self, Unreadable> {
-        let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo);
-        Ok(Self {
-            index,
-            reader: reader.map_err(|error| (index, error))?,
-            page: Vec::new().into_iter(),
-        })
+impl RedoFile {
+    fn row(&self) -> StoredRow<'_> {
+        take_row(&mut &self.rest[..]).expect("the reader has checked the frame")
     }
 
-    fn next(&mut self) -> Result<Option<Write>, Unreadable> {
-        while self.page.as_slice().is_empty()
-            && let Some(page) = self.reader.next_rows().map_err(|error| (self.index, error))?
-        {
-            self.page = page.into_iter();
+    /// Returns `false` at the end of the file.
+    fn find_row(&mut self, disk: &dyn Disk) -> Result<bool, Unreadable> {
+        while self.rest.is_empty() {
+            match self.reader.next_payload(disk) {
+                Ok(Some(payload)) => self.rest = payload,
+                Ok(None) => return Ok(false),
+                Err(error) => return Err(Unreadable { index: self.index, error }),
+            }
         }
-        Ok(self.page.next())
+        self.start = key_start(self.row().0);
+        Ok(true)
     }
 }
+
+impl Ord for RedoFile {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let keys = other.start.cmp(&self.start).then_with(|| other.row().0.cmp(self.row().0));
+        keys.then(self.index.cmp(&other.index))
+    }
+}
+
+impl PartialOrd for RedoFile {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for RedoFile {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for RedoFile {}
 
 /// Whether a redo file continues from the state at `index`. It may contain changes that the state
 /// already has. That is harmless, because it contains the last change of each key.

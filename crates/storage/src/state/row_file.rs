@@ -24,15 +24,14 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::Xxh3;
 use zstd::bulk::{Compressor, Decompressor};
 
 use super::error::{RowsError, StateError};
 use super::files::remove_later;
 use super::marker::Marker;
-use super::packed::{KEY_BYTES_MAX, Packed, Row};
-use super::sorted::Write;
+use super::packed::KEY_BYTES_MAX;
 use crate::disk::{self, Disk, DiskFile, tmp_path};
 
 const VERSION: u16 = 1;
@@ -51,6 +50,9 @@ const END_BYTES: usize = FRAME_HEAD_BYTES + 8 + 16;
 const HEAD: u8 = 1;
 const ROWS: u8 = 2;
 const END: u8 = 3;
+
+/// A key with its value, or with `None` for its removal.
+pub(super) type StoredRow<'r> = (&'r [u8], Option<&'r [u8]>);
 
 /// The kind of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,7 +148,8 @@ pub(super) struct Writer<'d> {
     file: Arc<dyn DiskFile>,
     kind: Kind,
     at: u64,
-    synced: u64,
+    /// The bytes before `at` that the file doesn't have yet. All earlier ones are synced.
+    unwritten: Vec<u8>,
     hash: Xxh3,
     squeezer: Option<Compressor<'static>>,
     frame: Vec<u8>,
@@ -174,7 +177,7 @@ impl<'d> Writer<'d> {
             file,
             kind,
             at: 0,
-            synced: 0,
+            unwritten: Vec::new(),
             hash: Xxh3::new(),
             squeezer,
             frame: Vec::with_capacity(kind.frame_bytes() + 4096),
@@ -189,7 +192,7 @@ impl<'d> Writer<'d> {
     }
 
     /// Adds a row or a removal. Keys must be in ascending order.
-    pub(super) fn push(&mut self, row: &Row<'_>) -> Result<(), StateError> {
+    pub(super) fn push(&mut self, row: StoredRow<'_>) -> Result<(), StateError> {
         self.add(row);
         if self.frame.len() >= self.kind.frame_bytes() {
             self.close_frame()?;
@@ -198,8 +201,8 @@ impl<'d> Writer<'d> {
     }
 
     /// Adds a row without closing the frame; the caller does that.
-    pub(super) fn add(&mut self, row: &Row<'_>) {
-        row.write_to(&mut self.frame);
+    pub(super) fn add(&mut self, row: StoredRow<'_>) {
+        put_row(&mut self.frame, row);
         self.frame_rows += 1;
     }
 
@@ -235,7 +238,7 @@ impl<'d> Writer<'d> {
         let mut end = self.rows.to_be_bytes().to_vec();
         end.extend_from_slice(&self.hash.digest128().to_be_bytes());
         self.frame(END, &end)?;
-        self.file.sync().map_err(disk_error("sync", &self.tmp))?;
+        self.sync()?;
         publish(self.disk, &self.tmp, &self.path)
     }
 
@@ -280,14 +283,17 @@ impl<'d> Writer<'d> {
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), StateError> {
-        self.file.write_at(bytes, self.at).map_err(disk_error("write", &self.tmp))?;
+        self.unwritten.extend_from_slice(bytes);
         self.hash.update(bytes);
         self.at += bytes.len() as u64;
-        if self.at - self.synced >= disk::UNSYNCED_BYTES_MAX {
-            self.file.sync().map_err(disk_error("sync", &self.tmp))?;
-            self.synced = self.at;
-        }
-        Ok(())
+        if self.unwritten.len() as u64 >= disk::UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
+    }
+
+    fn sync(&mut self) -> Result<(), StateError> {
+        let from = self.at - self.unwritten.len() as u64;
+        self.file.write_at(&self.unwritten, from).map_err(disk_error("write", &self.tmp))?;
+        self.unwritten.clear();
+        self.file.sync().map_err(disk_error("sync", &self.tmp))
     }
 }
 
@@ -301,12 +307,12 @@ pub(super) fn publish(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Sta
 /// Reads one file from its beginning.
 pub(super) struct Reader {
     path: PathBuf,
-    file: Arc<dyn DiskFile>,
+    /// `None` after [`Reader::next_payload`].
+    file: Option<Arc<dyn DiskFile>>,
     len: u64,
     at: u64,
     hash: Xxh3,
     head: Head,
-    unsqueezer: Decompressor<'static>,
     /// Position of the last frame read.
     place: FramePlace,
     rows: u64,
@@ -333,12 +339,11 @@ impl Reader {
             Head { marker: Marker { index: 0, rows: 0, opaque: Bytes::new() }, previous: None };
         let mut reader = Self {
             path: path.to_owned(),
-            file,
+            file: Some(file),
             len,
             at: 0,
             hash: Xxh3::new(),
             head,
-            unsqueezer: Decompressor::new().map_err(disk_error("decompress", path))?,
             place: FramePlace { at: 0, stored: 0, raw: 0 },
             rows: 0,
             last: None,
@@ -362,10 +367,10 @@ impl Reader {
     }
 
     pub(super) fn file(&self) -> &Arc<dyn DiskFile> {
-        &self.file
+        self.file.as_ref().expect("only `next_payload` closes the file, and it opens it again")
     }
 
-    /// Position of the rows that [`Reader::next_rows`] returned last.
+    /// Position of the rows that were read last.
     pub(super) fn place(&self) -> FramePlace {
         self.place
     }
@@ -378,32 +383,33 @@ impl Reader {
     /// The bytes at the place of the end frame, unchecked, and the file's length.
     pub(super) fn last_frame(&self) -> Result<Bytes, StateError> {
         let place = FramePlace { at: self.len - END_BYTES as u64, stored: END_BYTES, raw: 0 };
-        Ok([&read_frame(self.file.as_ref(), place)?[..], &self.len.to_be_bytes()].concat().into())
+        Ok([&read_frame(self.file().as_ref(), place)?[..], &self.len.to_be_bytes()].concat().into())
     }
 
-    /// Returns the next rows, in order of key; `None` after the last, and only if the whole file
-    /// was intact.
-    pub(super) fn next_rows(&mut self) -> Result<Option<Vec<Write>>, StateError> {
-        let mut rows = Vec::new();
-        let has_more = self.visit_rows(|frame, key, value| {
-            rows.push((frame.slice_ref(key), value.map(|value| frame.slice_ref(value))));
-        })?;
-        Ok(has_more.then_some(rows))
+    /// Returns the next frame of rows, and leaves the file closed: its caller reads more files side
+    /// by side than a process may have open.
+    pub(super) fn next_payload(&mut self, disk: &dyn Disk) -> Result<Option<Bytes>, StateError> {
+        if self.file.is_none() {
+            self.file = Some(disk.open(&self.path).map_err(disk_error("open", &self.path))?);
+        }
+        let payload = self.visit_rows(|_, _, _| ());
+        self.file = None;
+        payload
     }
 
-    /// As [`Reader::next_rows`], but passes each row to `each`, after the frame that contains it.
-    /// Returns `false` after the last frame.
+    /// Passes the next rows to `each`, each after the frame that contains it, and returns that
+    /// frame. Returns `None` after the last one, and only if the whole file was intact.
     pub(super) fn visit_rows(
         &mut self,
         each: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
-    ) -> Result<bool, StateError> {
+    ) -> Result<Option<Bytes>, StateError> {
         if self.ended {
-            return Ok(false);
+            return Ok(None);
         }
         let before = self.hash.digest128();
         let (frame, payload) = self.frame()?;
         match frame {
-            ROWS => self.rows_of(&payload, each).map(|()| true),
+            ROWS => self.rows_of(&payload, each).map(|()| Some(payload)),
             END => {
                 let expected = [self.rows.to_be_bytes().as_slice(), &before.to_be_bytes()].concat();
                 if payload != expected {
@@ -413,7 +419,7 @@ impl Reader {
                     return Err(self.damaged("bytes follow its end"));
                 }
                 self.ended = true;
-                Ok(false)
+                Ok(None)
             }
             _ => Err(self.damaged("a frame is of an unknown kind")),
         }
@@ -421,8 +427,11 @@ impl Reader {
 
     /// Returns the next rows of a file without removals.
     pub(super) fn next_page(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, StateError> {
-        let page = self.next_rows()?.map(Vec::into_iter);
-        Ok(page.map(|rows| rows.filter_map(|(key, value)| Some((key, value?))).collect()))
+        let mut rows = Vec::new();
+        let read = self.visit_rows(|frame, key, value| {
+            rows.extend(value.map(|value| (frame.slice_ref(key), frame.slice_ref(value))));
+        })?;
+        Ok(read.map(|_| rows))
     }
 
     fn rows_of(
@@ -471,8 +480,7 @@ impl Reader {
         let head = self.take(FRAME_HEAD_BYTES)?;
         let head = FrameHead::decode(&head).map_err(|why| self.damaged(why))?;
         let stored = self.take(head.stored)?;
-        let payload = head.payload(stored, &mut self.unsqueezer);
-        let payload = payload.map_err(|why| self.damaged(why))?;
+        let payload = head.payload(stored).map_err(|why| self.damaged(why))?;
         self.place = FramePlace { at, stored: FRAME_HEAD_BYTES + head.stored, raw: payload.len() };
         Ok((head.kind, payload))
     }
@@ -482,7 +490,7 @@ impl Reader {
             return Err(self.damaged("it ends too early"));
         }
         let mut buffer = vec![0; bytes];
-        self.file.read_exact_at(&mut buffer, self.at).map_err(disk_error("read", &self.path))?;
+        self.file().read_exact_at(&mut buffer, self.at).map_err(disk_error("read", &self.path))?;
         self.hash.update(&buffer);
         self.at += bytes as u64;
         Ok(buffer.into())
@@ -517,18 +525,14 @@ impl FrameHead {
     }
 
     /// Checks and decompresses the payload `stored`, which follows this head.
-    fn payload(
-        &self,
-        stored: Bytes,
-        unsqueezer: &mut Decompressor<'_>,
-    ) -> Result<Bytes, &'static str> {
+    fn payload(&self, stored: Bytes) -> Result<Bytes, &'static str> {
         if frame_crc(&self.under_crc, &stored) != self.crc {
             return Err("a frame's checksum does not match");
         }
         if self.raw == 0 {
             return Ok(stored);
         }
-        match unsqueezer.decompress(&stored, self.raw) {
+        match UNSQUEEZER.with_borrow_mut(|it| it.decompress(&stored, self.raw)) {
             Ok(payload) if payload.len() == self.raw => Ok(payload.into()),
             _ => Err("a frame can't be decompressed"),
         }
@@ -537,7 +541,7 @@ impl FrameHead {
 
 thread_local! {
     /// Creating a decompressor costs more than a small frame.
-    static UNSQUEEZER: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
+    static UNSQUEEZER: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
 /// Reads the bytes of one frame of an open file, unchecked.
@@ -562,30 +566,42 @@ pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
 /// Checks a frame and returns its rows, uncompressed.
 pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
     let head = FrameHead::decode(frame).map_err(RowsError::Damaged)?;
-    let payload = UNSQUEEZER.with_borrow_mut(|unsqueezer| {
-        let unsqueezer = match unsqueezer {
-            Some(unsqueezer) => unsqueezer,
-            none => none.insert(Decompressor::new().map_err(RowsError::Disk)?),
-        };
-        let stored = frame.slice(FRAME_HEAD_BYTES..);
-        head.payload(stored, unsqueezer).map_err(RowsError::Damaged)
-    })?;
+    let payload = head.payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
     if head.kind == ROWS { Ok(payload) } else { Err(RowsError::Damaged("a frame has no rows")) }
 }
 
-/// Packs the rows of a base's frame for use in memory.
-pub(super) fn packed(payload: &[u8]) -> Result<Packed, RowsError> {
-    let (mut rows, mut rest) = (Vec::new(), payload);
-    while !rest.is_empty() {
-        let row = take_row(&mut rest).filter(|(_, value)| value.is_some());
-        let (key, value) = row.ok_or(RowsError::Damaged("a row does not fit its frame"))?;
-        rows.push(Row::new(key, value));
+/// A key of a base, and its value.
+pub(super) type BaseRow<'r> = (&'r [u8], &'r [u8]);
+
+/// The rows in a frame of a base.
+pub(super) fn base_rows(mut payload: &[u8]) -> Result<Vec<BaseRow<'_>>, RowsError> {
+    let mut rows = Vec::new();
+    while !payload.is_empty() {
+        let Some((key, Some(value))) = take_row(&mut payload) else {
+            return Err(RowsError::Damaged("a row does not fit its frame"));
+        };
+        rows.push((key, value));
     }
-    Ok(Packed::of(&rows, 0))
+    Ok(rows)
+}
+
+/// The number of bytes that [`put_row`] writes.
+pub(super) fn row_bytes((key, value): StoredRow<'_>) -> usize {
+    4 + key.len() + 1 + value.map_or(0, |value| 4 + value.len())
+}
+
+pub(super) fn put_row(mut to: impl BufMut, (key, value): StoredRow<'_>) {
+    to.put_u32(len_u32(key.len()));
+    to.put_slice(key);
+    to.put_u8(value.is_some().into());
+    if let Some(value) = value {
+        to.put_u32(len_u32(value.len()));
+        to.put_slice(value);
+    }
 }
 
 /// Takes the next row or removal from the payload of a frame.
-fn take_row<'p>(from: &mut &'p [u8]) -> Option<(&'p [u8], Option<&'p [u8]>)> {
+pub(super) fn take_row<'p>(from: &mut &'p [u8]) -> Option<StoredRow<'p>> {
     let key = take_slice(from)?;
     match from.split_off_first()? {
         0 => Some((key, None)),

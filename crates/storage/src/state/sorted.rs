@@ -1,31 +1,87 @@
-//! Writes in memory, in order of key: an overlay, or all changes since the last base file.
+//! The table in memory: rows and removals in order of key, each with the number of its write.
 //!
-//! An overlay takes its writes one by one, into the room that its parts have left. The changes take
-//! a sorted batch: each affected part is packed again beside the old one, without room, and
-//! replaces it under a short lock. So readers don't wait for a merge. Either way, a write costs
-//! at most the copy of one part, however large the table is.
+//! It consists of small parts, which are changed in place. So a write costs at most the copy of
+//! a few parts, however large the table is. A full part shares its rows with its neighbours before
+//! it is split, which keeps the parts about five sixths full.
 
-use bytes::Bytes;
-use parking_lot::RwLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::directory::{Directory, Place};
-use super::packed::{Packed, Row};
+use super::packed::{PIECE_BYTES_MAX, Packed, Replaced, Row, WriteNumber, common_prefix};
 
-/// A part whose rows take more is split.
-const PART_BYTES_MAX: usize = 8 << 10;
 /// Memory of a part in addition to its bytes.
-const PART_COST: usize = 128;
-/// Number of writes merged into one part at once.
-const BATCH_ROWS_MAX: usize = 1_024;
+const PART_COST: usize = 144;
+/// Parts that share their rows when the first of them is full.
+const SHARING_PARTS: usize = 3;
+/// Packed parts are no fuller on average, so that each takes a few more writes.
+const FILLED_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
+/// One step of [`Sorted::trim`] looks at this many parts at most, and packs this many again.
+const TRIM_PARTS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
 
-/// A row, or `None` for its removal.
-pub(super) type Write = (Bytes, Option<Bytes>);
+/// The first key of a range, and the key behind it, unless it has no end.
+pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
 
-/// Writes in order of key.
-#[derive(Default)]
+/// Rows and removals in order of key.
 pub(super) struct Sorted {
-    parts: Directory<Packed>,
+    /// The first part begins at the empty key. No other part is empty.
+    parts: Directory<Part>,
     bytes: usize,
+}
+
+#[derive(Default)]
+struct Part {
+    rows: Packed,
+    /// No row has a lower number.
+    oldest: WriteNumber,
+    may_have_removals: bool,
+    /// Whether one of its rows was read lately. New parts don't inherit this, or it would spread.
+    used: AtomicBool,
+}
+
+/// What [`Sorted::trim`] drops: all removals up to a number, and perhaps those rows, too.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Dropped {
+    pub(super) up_to: WriteNumber,
+    pub(super) rows: bool,
+}
+
+impl Part {
+    fn of(rows: &[Row<'_>]) -> Self {
+        Self {
+            rows: Packed::of(rows),
+            oldest: rows.iter().map(|row| row.number).min().unwrap_or(0),
+            may_have_removals: rows.iter().any(|row| row.value.is_none()),
+            used: false.into(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        PART_COST + self.rows.bytes()
+    }
+
+    fn note_use(&self) {
+        // A store would take the memory away from the caches of other cores.
+        if !self.used.load(Ordering::Relaxed) {
+            self.used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The index of the first row at or after a key.
+    fn seek(&self, key: &[u8]) -> usize {
+        self.rows.find(key).unwrap_or_else(|at| at)
+    }
+
+    fn has_large_row(&self) -> bool {
+        self.rows.len() == 1 && self.rows.bytes() > PIECE_BYTES_MAX
+    }
+}
+
+impl Default for Sorted {
+    fn default() -> Self {
+        let mut parts = Directory::default();
+        parts.insert(Box::default(), Part::default());
+        Self { parts, bytes: PART_COST }
+    }
 }
 
 impl Sorted {
@@ -34,108 +90,175 @@ impl Sorted {
         self.bytes
     }
 
-    /// The value of a key. `Some(None)`: it was removed. `None`: the table doesn't contain the key.
-    pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.parts[self.parts.find(key)?].get(key)
+    fn place(&self, key: &[u8]) -> Place {
+        self.parts.find(key).expect("the first part is never removed")
     }
 
-    /// All writes from a key on, in order.
-    pub(super) fn from<'s>(&'s self, key: &'s [u8]) -> impl Iterator<Item = Row<'s>> {
-        self.parts.from(key).enumerate().flat_map(move |(nth, place)| {
+    /// The parts that may have keys of a span.
+    fn places<'s>(&'s self, (from, end): Span<'s>) -> impl Iterator<Item = Place> {
+        self.parts.from(from).take_while(move |at| end.is_none_or(|end| self.parts.edge(*at) < end))
+    }
+
+    /// The row or removal with this key.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
+        let part = &self.parts[self.place(key)];
+        part.rows.get(key).inspect(|_| part.note_use())
+    }
+
+    /// The rows and removals of a span, in order.
+    pub(super) fn range<'s>(&'s self, span: Span<'s>) -> impl Iterator<Item = Row<'s>> {
+        let rows = self.places(span).enumerate().flat_map(move |(nth, place)| {
             let part = &self.parts[place];
-            part.rows_from(if nth == 0 { part.find(key).unwrap_or_else(|at| at) } else { 0 })
-        })
+            part.note_use();
+            part.rows.rows_from(if nth == 0 { part.seek(span.0) } else { 0 })
+        });
+        rows.take_while(move |row| row.is_before(span.1))
     }
 
-    /// Writes a row, or its removal.
-    pub(super) fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let place = self.parts.find(key);
-        if let Some(part) = place.map(|place| &mut self.parts[place]) {
-            let before = part.bytes();
-            if part.try_put(key, value) {
-                self.bytes += part.bytes() - before;
-                return;
+    /// Whether rows in or beside a span were read since the last call.
+    pub(super) fn take_use(&self, span: Span<'_>) -> bool {
+        let is_used = |at: &Place| self.parts[*at].used.swap(false, Ordering::Relaxed);
+        self.places(span).take(TRIM_PARTS.0).filter(is_used).count() > 0
+    }
+
+    /// Writes a row or its removal, whose number is the highest so far.
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        number: WriteNumber,
+    ) -> Option<Replaced> {
+        let (place, row) = (self.place(key), Row::new(key, value, number));
+        let part = &mut self.parts[place];
+        let before = part.bytes();
+        if let Ok(replaced) = part.rows.put(key, &row) {
+            part.may_have_removals |= value.is_none();
+            self.bytes = self.bytes - before + part.bytes();
+            return replaced;
+        }
+        let replaced = part.rows.get(key).map(|old| old.replaced());
+        self.merge(&[row]);
+        replaced
+    }
+
+    /// Adds rows, which are in order of key, except those of which it has a later write.
+    pub(super) fn merge(&mut self, mut rows: &[Row<'_>]) {
+        while let Some(first) = rows.first() {
+            let mut places = self.parts.from(&first.key());
+            let mut run = Vec::from_iter(places.next());
+            run.extend(
+                places.take(SHARING_PARTS - 1).take_while(|at| !self.parts[*at].has_large_row()),
+            );
+            let end = self.parts.end(run[run.len() - 1]);
+            let (inside, later) = rows.split_at(rows.partition_point(|row| row.is_before(end)));
+            let made = split(&merged(&self.rows_of(&run), inside));
+            self.replace(&run, made);
+            rows = later;
+        }
+    }
+
+    /// Drops rows at the beginning of a span. Returns the key at which the next step must go on.
+    pub(super) fn trim(&mut self, span: Span<'_>, dropped: Dropped) -> Option<Vec<u8>> {
+        let (mut run, mut next) = (Vec::new(), None);
+        for (nth, place) in self.places(span).enumerate() {
+            let part = &self.parts[place];
+            let is_affected =
+                part.oldest <= dropped.up_to && (dropped.rows || part.may_have_removals);
+            if nth == TRIM_PARTS.0 || run.len() == TRIM_PARTS.1 || !is_affected && !run.is_empty() {
+                next = Some(self.parts.edge(place).to_vec());
+                break;
+            }
+            run.extend(is_affected.then_some(place));
+        }
+        let mut rows = self.rows_of(&run);
+        let [from, end] =
+            [Some(span.0), span.1].map(|key| rows.partition_point(|row| row.is_before(key)));
+        let goes = |row: &mut Row<'_>| {
+            row.number <= dropped.up_to && (dropped.rows || row.value.is_none())
+        };
+        if rows.extract_if(from.min(end)..end, goes).count() > 0 {
+            let made = split(&rows);
+            self.replace(&run, made);
+        }
+        next
+    }
+
+    fn rows_of(&self, run: &[Place]) -> Vec<Row<'_>> {
+        let mut rows = Vec::with_capacity(run.iter().map(|at| self.parts[*at].rows.len()).sum());
+        run.iter().for_each(|at| rows.extend(self.parts[*at].rows.rows_from(0)));
+        rows
+    }
+
+    /// Replaces parts that follow each other. The first new part keeps the first edge.
+    fn replace(&mut self, run: &[Place], mut made: Vec<(Vec<u8>, Part)>) {
+        if made.is_empty() && run[0] == Place::default() {
+            made.push(Default::default());
+        }
+        // From the last one on, so that the other places stay valid.
+        for place in run[usize::from(!made.is_empty())..].iter().rev() {
+            self.bytes -= self.parts.remove(*place).bytes();
+        }
+        for (nth, (edge, part)) in made.into_iter().enumerate() {
+            self.bytes += part.bytes();
+            match nth {
+                0 => self.bytes -= std::mem::replace(&mut self.parts[run[0]], part).bytes(),
+                _ => self.parts.insert(edge[..].into(), part),
             }
         }
-        // The room grows with the part, so that small writes don't keep copying a large row.
-        let room = |bytes: usize| bytes.min(PART_BYTES_MAX / 2).max(bytes / 8);
-        let made = self.repack(place, &[Row::new(key, value)], room);
-        self.replace(place, made);
-    }
-
-    /// Merges writes, which must be in ascending order of key, while others read. Only one merge
-    /// may run at a time.
-    pub(super) fn merge<'w>(this: &RwLock<Self>, rows: impl Iterator<Item = Row<'w>>) {
-        let mut rows = rows.peekable();
-        let (mut batch, mut key) = (Vec::new(), Vec::new());
-        while let Some(first) = rows.peek() {
-            let sorted = this.read();
-            let place = sorted.parts.find(first.key_in(&mut key));
-            let end = place.and_then(|place| sorted.parts.end(place));
-            let inside = std::iter::from_fn(|| rows.next_if(|row| row.is_before(end)));
-            batch.clear();
-            batch.extend(inside.take(BATCH_ROWS_MAX));
-            let made = sorted.repack(place, &batch, |_| 0);
-            drop(sorted);
-            let replaced = this.write().replace(place, made);
-            // Free the old part outside the lock.
-            drop(replaced);
-        }
-    }
-
-    /// Merges newer rows into a copy of a part, which may become several. `room` says how much
-    /// room a part of some size gets.
-    fn repack(
-        &self,
-        place: Option<Place>,
-        newer: &[Row<'_>],
-        room: fn(usize) -> usize,
-    ) -> Vec<Packed> {
-        let Some(old) = place.map(|place| &self.parts[place]) else { return split(newer, room) };
-        let mut merged = Vec::with_capacity(old.len() + newer.len());
-        let (mut next, mut key) = (0, Vec::new());
-        for row in newer {
-            let found = old.find(row.key_in(&mut key));
-            let at = found.unwrap_or_else(|at| at);
-            merged.extend(old.rows_from(next).take(at - next));
-            merged.push(*row);
-            next = at + usize::from(found.is_ok());
-        }
-        merged.extend(old.rows_from(next));
-        split(&merged, room)
-    }
-
-    /// Returns the part that was replaced. Only an empty table has none.
-    fn replace(&mut self, place: Option<Place>, made: Vec<Packed>) -> Option<Packed> {
-        let cost = |part: &Packed| PART_COST + part.bytes();
-        self.bytes += made.iter().map(cost).sum::<usize>();
-        let mut made = made.into_iter();
-        let (first, mut old) = (made.next()?, None);
-        match place {
-            Some(place) => old = Some(std::mem::replace(&mut self.parts[place], first)),
-            None => self.parts.insert(Box::default(), first),
-        }
-        for part in made {
-            let edge = part.rows_from(0).next().expect("no part is empty").key();
-            self.parts.insert(edge.into(), part);
-        }
-        old.inspect(|old| self.bytes -= cost(old))
     }
 }
 
-/// Packs rows into parts of similar size. A very large row gets a part of its own.
-fn split(rows: &[Row<'_>], room: fn(usize) -> usize) -> Vec<Packed> {
-    let total: usize = rows.iter().map(Row::cost).sum();
-    let share = total.div_ceil(total.div_ceil(PART_BYTES_MAX).max(1));
-    let (mut parts, mut from, mut bytes) = (Vec::new(), 0, 0);
+/// Merges rows that are in order. Of two with one key, the later write stays.
+fn merged<'r>(mut own: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
+    let (mut merged, mut key) = (Vec::with_capacity(own.len() + others.len()), Vec::new());
+    for other in others {
+        let key = other.key_in(&mut key);
+        let found = match own.first().is_some_and(|row| row.cmp_key(key).is_le()) {
+            true => own.binary_search_by(|row| row.cmp_key(key)),
+            false => Err(0),
+        };
+        let at = found.unwrap_or_else(|at| at);
+        merged.extend_from_slice(&own[..at]);
+        merged.push(if found.is_ok() && own[at].number > other.number { own[at] } else { *other });
+        own = &own[at + usize::from(found.is_ok())..];
+    }
+    merged.extend_from_slice(own);
+    merged
+}
+
+/// Packs rows into parts of similar size, each with its edge. A very large row gets a part of its
+/// own.
+fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
+    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
+    let prefix = common_prefix(&first.key(), &last.key());
+    let mut left: usize = rows.iter().map(|row| row.cost() - prefix).sum();
+    let share_of = |left: usize| left / left.div_ceil(FILLED_BYTES).max(1);
+    let (mut parts, mut edge, mut from, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
+    let mut share = share_of(left);
     for (at, row) in rows.iter().enumerate() {
-        bytes += row.cost();
-        if bytes >= share || rows.get(at + 1).is_none_or(|next| next.cost() > PART_BYTES_MAX) {
-            parts.push(Packed::of(&rows[from..=at], room(bytes)));
-            (from, bytes) = (at + 1, 0);
+        bytes += row.cost() - prefix;
+        let next = rows.get(at + 1);
+        if bytes >= share || next.is_none_or(|next| bytes + next.cost() > PIECE_BYTES_MAX) {
+            parts.push((edge, Part::of(&rows[from..=at])));
+            edge = next.map(|next| edge_between(row, next)).unwrap_or_default();
+            (from, left, bytes) = (at + 1, left - bytes, 0);
+            share = share_of(left);
         }
     }
     parts
+}
+
+/// A short key that parts two rows. The keys between them don't belong with a very large row, since
+/// each of them would copy it.
+fn edge_between(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
+    let (below, mut edge) = (before.key(), after.key());
+    if before.cost() > PIECE_BYTES_MAX {
+        return [&below[..], &[0]].concat();
+    }
+    if after.cost() <= PIECE_BYTES_MAX {
+        edge.truncate(common_prefix(&below, &edge) + 1);
+    }
+    edge
 }
 
 #[cfg(test)]
@@ -146,52 +269,57 @@ mod tests {
 
     use super::*;
 
-    type Writes = BTreeMap<Bytes, Option<Bytes>>;
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        (0_u16..600).prop_map(|key| key.to_string().into_bytes())
+    }
 
-    fn writes() -> impl Strategy<Value = Writes> {
-        let key = (0_u16..600).prop_map(|key| Bytes::copy_from_slice(&key.to_be_bytes()));
+    fn writes() -> impl Strategy<Value = BTreeMap<Vec<u8>, Option<Vec<u8>>>> {
         let value = prop_oneof![
             20 => Just(None),
-            40 => (0_usize..900).prop_map(|len| Some(Bytes::from(vec![len as u8; len]))),
-            1 => Just(Some(Bytes::from(vec![1; 2 * PART_BYTES_MAX]))),
+            40 => (0_usize..2_000).prop_map(|len| Some(vec![len as u8; len])),
+            1 => Just(Some(vec![1; 2 * PIECE_BYTES_MAX])),
         ];
-        proptest::collection::btree_map(key, value, 0..200)
+        proptest::collection::btree_map(key(), value, 0..200)
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn merged_writes_are_the_newest_in_order(
-            batches in proptest::collection::vec((writes(), any::<bool>()), 1..8),
-            from in 0_u16..600,
+        fn the_table_has_the_latest_writes_that_were_not_dropped(
+            steps in proptest::collection::vec(
+                (writes(), writes(), key(), proptest::option::of(key()), 0_u64..6, any::<bool>()),
+                1..6,
+            ),
         ) {
-            let sorted = RwLock::new(Sorted::default());
-            let mut model = Writes::new();
-            for (batch, one_by_one) in batches {
-                let rows = batch.iter().map(|(key, value)| Row::new(key, value.as_deref()));
-                if one_by_one {
-                    rows.rev().for_each(|row| sorted.write().put(&row.key(), row.value));
-                } else {
-                    Sorted::merge(&sorted, rows);
+            let (mut sorted, mut model) = (Sorted::default(), BTreeMap::new());
+            for ((written, loaded, from, end, up_to, rows), number) in steps.into_iter().zip(1..) {
+                for (key, value) in written.into_iter().rev() {
+                    let replaced = sorted.put(&key, value.as_deref(), number).map(|it| it.number);
+                    prop_assert_eq!(replaced, model.insert(key, (value, number)).map(|it| it.1));
                 }
-                model.extend(batch);
-                let sorted = sorted.read();
-                let all: Vec<_> = sorted.from(b"").map(Row::to_write).collect();
-                prop_assert_eq!(all, model.clone().into_iter().collect::<Vec<_>>());
-                let from = from.to_be_bytes();
-                let rest: Vec<_> = sorted.from(&from).map(Row::to_write).collect();
-                let expected = model.range(Bytes::copy_from_slice(&from)..);
-                let expected: Vec<_> = expected.map(|(k, v)| (k.clone(), v.clone())).collect();
-                prop_assert_eq!(rest, expected);
-                for key in 0_u16..600 {
-                    let key = key.to_be_bytes();
-                    let known = model.get(key.as_slice()).map(|value| value.as_deref());
-                    prop_assert_eq!(sorted.get(&key), known);
+                let older = loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
+                sorted.merge(&older.collect::<Vec<_>>());
+                for (key, value) in loaded {
+                    if model.get(&key).is_none_or(|(_, number)| *number == 0) {
+                        model.insert(key, (value, 0));
+                    }
                 }
-                let bytes: usize = sorted.parts.parts().map(|part| PART_COST + part.bytes()).sum();
-                prop_assert_eq!(sorted.bytes(), bytes);
-                prop_assert!(sorted.parts.parts().all(|part| part.len() > 0));
+                let (end, mut next) = (end.as_deref(), Some(from.clone()));
+                let is_inside = |key: &[u8]| *key >= *from && end.is_none_or(|end| key < end);
+                let keys = sorted.range((&from, end)).map(|row| row.key());
+                prop_assert!(keys.eq(model.keys().filter(|key| is_inside(key)).cloned()));
+                while let Some(from) = next {
+                    next = sorted.trim((&from, end), Dropped { up_to, rows });
+                }
+                model.retain(|key, it| !is_inside(key) || it.1 > up_to || it.0.is_some() && !rows);
+                for key in (0..600).map(|key| key.to_string().into_bytes()) {
+                    let found = sorted.get(&key).map(|row| (row.value, row.number));
+                    prop_assert_eq!(found, model.get(&key).map(|it| (it.0.as_deref(), it.1)));
+                }
+                let parts = || sorted.parts.parts();
+                prop_assert_eq!(sorted.bytes(), parts().map(Part::bytes).sum::<usize>());
+                prop_assert!(parts().skip(1).all(|part| part.rows.len() > 0));
             }
         }
     }

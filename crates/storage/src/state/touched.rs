@@ -6,27 +6,28 @@
 /// Most bytes of keys that wait for the reader.
 const BYTES_MAX: usize = 32 << 20;
 
-/// Selects the keys that the reader follows.
-pub type Follows = fn(&[u8]) -> bool;
+/// Selects the writes that the reader follows, by key and value, and makes a note of each for it.
+pub type Follows = fn(&[u8], Option<&[u8]>) -> Option<u32>;
 
 /// The keys that were written between two calls of [`super::View::touched`].
 #[derive(Debug, Default)]
 pub struct TouchedKeys {
-    /// Each key after its length.
+    /// Each key after its length and its note.
     bytes: Vec<u8>,
     /// Whether these are all. If not, the reader must read everything again.
     pub complete: bool,
 }
 
 impl TouchedKeys {
-    /// The keys, in the order of their entries. A key may occur several times.
-    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    /// The keys and their notes, in the order of their entries. A key may occur several times.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
             let (len, more) = rest.split_first_chunk::<2>()?;
+            let (note, more) = more.split_first_chunk()?;
             let (key, more) = more.split_at_checked(usize::from(u16::from_ne_bytes(*len)))?;
             rest = more;
-            Some(key)
+            Some((key, u32::from_ne_bytes(*note)))
         })
     }
 
@@ -36,12 +37,13 @@ impl TouchedKeys {
         self.bytes.len()
     }
 
-    fn add(&mut self, key: &[u8]) {
+    fn add(&mut self, key: &[u8], note: u32) {
         let Ok(len) = u16::try_from(key.len()) else { return self.drop_all() };
         if self.bytes.len() + key.len() > BYTES_MAX {
             return self.drop_all();
         }
         self.bytes.extend_from_slice(&len.to_ne_bytes());
+        self.bytes.extend_from_slice(&note.to_ne_bytes());
         self.bytes.extend_from_slice(key);
     }
 
@@ -58,9 +60,11 @@ pub(super) struct Touched {
 }
 
 impl Touched {
-    pub(super) fn add<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
-        let Some(follows) = self.follows.filter(|_| self.keys.complete) else { return };
-        keys.filter(|key| follows(key)).for_each(|key| self.keys.add(key));
+    pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let follows = self.follows.filter(|_| self.keys.complete);
+        if let Some(note) = follows.and_then(|follows| follows(key, value)) {
+            self.keys.add(key, note);
+        }
     }
 
     pub(super) fn take(&mut self, follows: Follows) -> TouchedKeys {
@@ -75,20 +79,20 @@ mod tests {
     use super::*;
 
     fn add(touched: &mut Touched, keys: &[&[u8]]) {
-        touched.add(keys.iter().copied());
+        keys.iter().for_each(|key| touched.add(key, None));
     }
 
     #[test]
     fn a_reader_gets_the_keys_that_it_follows_or_learns_that_some_are_missing() {
         let mut touched = Touched::default();
-        let take = |touched: &mut Touched| touched.take(|key| key[0] == b'a');
+        let take = |touched: &mut Touched| touched.take(|key, _| (key[0] == b'a').then_some(7));
         add(&mut touched, &[b"a0"]);
         assert!(!take(&mut touched).complete, "nobody followed");
         add(&mut touched, &[b"a1", b"b1"]);
         add(&mut touched, &[b"a", b"a1"]);
         let keys = take(&mut touched);
         assert!(keys.complete);
-        assert_eq!(keys.iter().collect::<Vec<_>>(), [&b"a1"[..], b"a", b"a1"]);
+        assert_eq!(keys.iter().collect::<Vec<_>>(), [(&b"a1"[..], 7), (b"a", 7), (b"a1", 7)]);
         assert!(take(&mut touched).iter().next().is_none(), "they were taken");
 
         let long = vec![b'a'; 60_000];

@@ -5,9 +5,9 @@ use jeton_core::tables::{ReadTables, TablesError};
 use parking_lot::RwLockReadGuard;
 
 use super::error::RowsError;
-use super::frames::Reach;
 use super::layers::Layers;
 use super::marker::Marker;
+use super::rows::Reach;
 use super::touched::{Follows, TouchedKeys};
 
 /// The state after the last complete entry. It holds a shared lock, which blocks the apply thread.

@@ -87,6 +87,31 @@ pub fn every_flipped_bit_of_a_base_is_noticed_and_made_good() {
 }
 
 #[test]
+fn no_base_is_built_from_a_damaged_or_missing_redo_file_and_a_restart_repairs_that() {
+    let log = log();
+    for (index, is_missing) in [(2, true), (4, true), (2, false), (4, false)] {
+        let (world, state) = world(&log, &[1]);
+        let path = file(&world, &format!("redo-{index:020}"));
+        match is_missing {
+            true => world.stored().remove(&path).unwrap(),
+            false => world
+                .disk
+                .flip_bit(&path, world.disk.content(&path).unwrap().len() as u64 * 8 - 400),
+        }
+        let error = state.build_base().unwrap_err().to_string();
+        assert!(error.contains(path.to_str().unwrap()), "{error}");
+        assert!(state.check().is_err());
+        drop(state);
+        let (state, report) = world.open().unwrap();
+        assert_eq!(report.applied, Some(log.marker(index - 1)));
+        log.replay(&state).unwrap();
+        state.checkpoint(&synced).unwrap();
+        assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(5));
+        log.compare(&state);
+    }
+}
+
+#[test]
 fn a_node_whose_bases_are_all_damaged_says_what_to_do() {
     let log = log();
     let (world, state) = world(&log, &[1, 3]);

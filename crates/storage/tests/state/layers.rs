@@ -1,4 +1,4 @@
-//! Reads through own writes, active and frozen overlay, and rows.
+//! Reads of own writes, and of rows before, during and after their checkpoint.
 
 use std::collections::BTreeMap;
 

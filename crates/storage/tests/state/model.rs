@@ -144,7 +144,6 @@ pub fn receive(world: &World, bytes: &[u8], file: &Path) -> std::io::Result<()> 
     received.write_at(bytes, 0)
 }
 
-/// A start reads only so many redo files at once.
 #[test]
 fn the_newest_of_very_many_redo_files_counts() {
     let mut node = Node::new();

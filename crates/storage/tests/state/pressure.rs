@@ -71,8 +71,7 @@ fn writers_wait_until_the_checkpoint_made_room() {
         }
     });
     let largest = largest.into_inner();
-    // The last write may have split a part, and left room in both halves.
-    assert!(largest <= BOUND + VALUE + (9 << 10), "the overlay grew to {largest}");
+    assert!(largest <= BOUND + 2 * VALUE, "the overlay grew to {largest}");
     log.compare(&state);
     drop(grant);
     drop(asks);

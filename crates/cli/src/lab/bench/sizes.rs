@@ -3,7 +3,7 @@
 //! ```text
 //!   for each size: three nodes, filled
 //!   in turn, repeatedly: rotations on the smallest, the next, … the largest
-//!   for each size: SIGKILL to one node; a new one joins under load; all families are checked
+//!   for each size: SIGKILL to one node; a new one replaces it under load; all families are checked
 //! ```
 //!
 //! All clusters run at the same time. So if the machine is busier for a while, it is for all sizes,

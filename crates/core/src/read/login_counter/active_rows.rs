@@ -11,6 +11,8 @@ use hashbrown::hash_table::Entry;
 /// A table that grows moves all its rows, while writes wait. So there are many small ones.
 const TABLES: usize = 1_024;
 const PERIOD_S: u32 = 600;
+/// Set if no other row limits the life of this one.
+const OWN_END: u64 = 1 << 48;
 
 /// A family or session that only expiry can end without a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub(super) struct OwnerRows {
     pub(super) active: u64,
 }
 
-/// Rows by the hash of their key.
+/// Rows by the hash of their key, in which one bit is [`OWN_END`] instead.
 #[derive(Default)]
 pub(super) struct ActiveRows {
     tables: Vec<HashTable<(u64, Active)>>,
@@ -47,17 +49,20 @@ struct Tally {
 
 impl ActiveRows {
     /// Adds, changes or removes a row. Returns what it was before.
-    pub(super) fn set(&mut self, hash: u64, new: Option<Active>) -> Option<Active> {
-        self.tables.resize_with(TABLES, HashTable::new);
-        // A table itself uses the lowest and the highest bits.
-        let table = &mut self.tables[(hash >> 32) as usize % TABLES];
-        let old = match (table.entry(hash, |row| row.0 == hash, |row| row.0), new) {
+    pub(super) fn set(
+        &mut self,
+        hash: u64,
+        new: Option<Active>,
+        has_own_end: bool,
+    ) -> Option<Active> {
+        let marked = if has_own_end { hash | OWN_END } else { hash & !OWN_END };
+        let old = match (self.entry(hash), new) {
             (Entry::Occupied(row), Some(new)) => {
-                Some(std::mem::replace(&mut row.into_mut().1, new))
+                Some(std::mem::replace(row.into_mut(), (marked, new)).1)
             }
             (Entry::Occupied(row), None) => Some(row.remove().0.1),
             (Entry::Vacant(place), Some(new)) => {
-                place.insert((hash, new));
+                place.insert((marked, new));
                 None
             }
             (Entry::Vacant(_), None) => None,
@@ -65,6 +70,20 @@ impl ActiveRows {
         old.inspect(|old| self.tally.add(*old, -1));
         new.inspect(|new| self.tally.add(*new, 1));
         old
+    }
+
+    /// Moves the end of a row that no other one limits. Returns `false` for any other row.
+    pub(super) fn move_own_end(&mut self, hash: u64, ends_s: u32) -> bool {
+        let Entry::Occupied(row) = self.entry(hash) else { return false };
+        let (marked, old) = *row.get();
+        marked & OWN_END != 0 && self.set(hash, Some(Active { ends_s, ..old }), true).is_some()
+    }
+
+    fn entry(&mut self, hash: u64) -> Entry<'_, (u64, Active)> {
+        self.tables.resize_with(TABLES, HashTable::new);
+        // A table itself uses the lowest and the highest bits.
+        let (table, hash) = (&mut self.tables[(hash >> 32) as usize % TABLES], hash | OWN_END);
+        table.entry(hash, |row| row.0 | OWN_END == hash, |row| row.0 | OWN_END)
     }
 
     /// The rows of each of this many owners.
@@ -131,7 +150,7 @@ mod tests {
             for (hash, new, now) in steps {
                 let new = new.map(|(ends, owner)| Active { ends_s: seconds(ends), owner });
                 let old = std::mem::replace(&mut model[hash as usize], new);
-                prop_assert_eq!(rows.set(hash, new), old);
+                prop_assert_eq!(rows.set(hash, new, now % 2 == 0), old);
                 let mut expected = [OwnerRows::default(); 3];
                 for row in model.iter().flatten() {
                     expected[row.owner as usize].known += 1;

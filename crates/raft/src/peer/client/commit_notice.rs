@@ -12,7 +12,7 @@
 use std::pin::Pin;
 use std::task::Context;
 
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use crate::peer::pb;
 use crate::store::follower_waiters::{FollowerWaiters, HOLD};
@@ -29,8 +29,10 @@ pub(crate) struct HeldNotice {
 impl HeldNotice {
     /// Delays a notice. It replaces an earlier one.
     pub(crate) fn hold(&mut self, append: pb::AppendRequest) {
-        self.append = Some(append);
-        self.leaves.get_or_insert_with(|| Box::pin(sleep(HOLD)));
+        let leaves = self.leaves.get_or_insert_with(|| Box::pin(sleep(HOLD)));
+        if self.append.replace(append).is_none() {
+            leaves.as_mut().reset(Instant::now() + HOLD);
+        }
     }
 
     /// Takes the notice, whether it is due or not. An append with entries replaces it.
@@ -59,8 +61,6 @@ mod tests {
     use std::sync::Arc;
     use std::task::Poll;
     use std::time::Duration;
-
-    use tokio::time::Instant;
 
     use super::*;
 

@@ -20,6 +20,7 @@ use openraft::{OptionalSend, RaftNetworkV2};
 use super::connect::{Lane, PeerCallError};
 use super::known_log::{KnownLog, end_of};
 use super::replicate::{PIPELINE_REQUESTS, Pipeline, check_size};
+use super::rests::Rests;
 use super::{Peers, send_snapshot, within};
 use crate::peer::convert::{
     append_to_pb, required, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
@@ -144,7 +145,8 @@ impl PeerNetwork {
         }
         let answers = answers?;
         let waited = Arc::clone(&self.peers.waited);
-        Ok(Pipeline::new(address.clone(), input, requests, answers, waited))
+        let rests = Rests::new(Arc::clone(&self.peers.sent_by_resting));
+        Ok(Pipeline::new(address.clone(), input, requests, answers, waited, rests))
     }
 }
 

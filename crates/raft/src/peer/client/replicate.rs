@@ -9,7 +9,7 @@
 //! The stream ends after the first answer that is not a success, and at the first error. openraft
 //! then starts another session from the last acknowledged entry.
 //!
-//! Requests without entries may be delayed: see [`super::commit_notice`].
+//! Requests may be delayed: see [`super::commit_notice`] and [`super::rests`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,6 +24,7 @@ use tonic::Streaming;
 
 use super::commit_notice::HeldNotice;
 use super::connect::PeerCallError;
+use super::rests::{Append, Rests};
 use crate::peer::convert::{append_result_from_pb, append_to_pb};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
 use crate::store::follower_waiters::FollowerWaiters;
@@ -47,21 +48,23 @@ pub(crate) struct Pipeline<S> {
     /// Requests that were sent, and have no answer yet.
     unanswered: usize,
     notice: HeldNotice,
+    rests: Rests,
     waited: Arc<FollowerWaiters>,
 }
 
 impl<S> Pipeline<S> {
     /// Continues a stream whose first request was sent.
-    pub(crate) fn new(
+    pub(super) fn new(
         address: String,
         input: S,
         requests: mpsc::Sender<pb::AppendRequest>,
         answers: Streaming<pb::AppendResponse>,
         waited: Arc<FollowerWaiters>,
+        rests: Rests,
     ) -> Self {
         let (input, requests) = (Some(input), Some(requests));
         let (over, notice) = (false, HeldNotice::default());
-        Self { address, input, requests, answers, over, unanswered: 1, notice, waited }
+        Self { address, input, requests, answers, over, unanswered: 1, notice, rests, waited }
     }
 }
 
@@ -69,6 +72,9 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     /// Passes requests to the transport until it or openraft is not ready.
     fn feed(&mut self, cx: &mut Context<'_>) -> Result<(), PeerCallError> {
         while let (Some(input), Some(requests)) = (&mut self.input, &mut self.requests) {
+            if self.rests.now(&self.waited, cx) {
+                return Ok(());
+            }
             match requests.poll_ready(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Ok(())) => {}
@@ -80,12 +86,15 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             }
             let request = match Pin::new(input).poll_next(cx) {
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
+                    self.rests.note_append(indexes(&request), 0);
                     self.notice.hold(append_to_pb(&request));
                     continue;
                 }
                 Poll::Ready(Some(request)) => {
                     self.notice.take();
-                    append_to_pb(&request)
+                    let message = append_to_pb(&request);
+                    self.rests.note_append(indexes(&request), message.encoded_len());
+                    message
                 }
                 Poll::Ready(None) => {
                     self.input = None;
@@ -116,6 +125,12 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         self.requests = None;
         Poll::Ready(Some(last))
     }
+}
+
+fn indexes(request: &AppendEntriesRequest<TypeConfig>) -> Append {
+    let [before, committed] =
+        [request.prev_log_id, request.leader_commit].map(|id| id.map_or(0, |id| id.index()));
+    Append { before, last: before + request.entries.len() as u64, committed }
 }
 
 /// Refuses a request that the peer would refuse, with an error instead of a broken connection.
@@ -155,7 +170,10 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
             }
         };
         match answer {
-            Ok(matched @ Ok(_)) => Poll::Ready(Some(Ok(matched))),
+            Ok(Ok(matched)) => {
+                this.rests.note_answer(matched.map_or(0, |id| id.index()));
+                Poll::Ready(Some(Ok(Ok(matched))))
+            }
             last => this.end(last.map_err(RPCError::from)),
         }
     }

@@ -34,11 +34,21 @@ pub async fn restart(cluster: &mut Cluster) -> Result<Option<Duration>> {
     Ok(back.then(|| began.elapsed()))
 }
 
-/// Adds a new, empty node. Measures how long it takes until the node has caught up and serves.
+/// Adds a new, empty node: in place of a follower, if the cluster can lose one. Measures how long
+/// it takes until the node has caught up and serves.
 pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
     let leader = cluster.leader(PATIENCE).await?;
+    let node = if cluster.len() < 3 {
+        cluster.grow()?
+    } else {
+        let lost = (leader + 1) % cluster.len();
+        let id = cluster.status(lost).await?.node_id;
+        cluster.kill(lost).await?;
+        cluster.forget(lost, id).await?;
+        cluster.restart(lost)?;
+        lost
+    };
     let began = Instant::now();
-    let node = cluster.grow()?;
     let address = cluster.peer_address(node);
     let admin = cluster.client(leader)?.admin();
     loop {

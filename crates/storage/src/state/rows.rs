@@ -1,0 +1,268 @@
+//! All rows of the state: one table in memory, over the base file.
+//!
+//! Writes go straight into the table, and a read that needs a frame of the base adds that frame's
+//! rows to it. So a row is in memory once, and one search finds it. Two rules keep reads right:
+//!
+//! 1. The table has every row and removal that was written after the base.
+//! 2. It has all rows in the span of a frame that is marked as loaded.
+//!
+//! Anything else may be dropped at any time. The marks change only under the table's lock, which
+//! nobody holds while waiting for the disk.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use super::directory::Place;
+use super::error::RowsError;
+use super::filter::hash;
+use super::frame::{Presence, is_cold};
+use super::frames::Frames;
+use super::packed::{Row, WriteNumber};
+use super::row_file::{BaseRow, base_rows};
+use super::sorted::{Dropped, Sorted};
+
+/// After this many frames that were used lately, the next one is unloaded even if it was, too.
+const SPARED_FRAMES_MAX: usize = 64;
+/// Loaded frames may always use one part in 16 of the memory; otherwise each read would go to disk.
+const FRAMES_LEAST: usize = 16;
+/// Of a base up to this size, even the cold rows stay in memory.
+const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
+
+/// Whether a read may wait for the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Disk,
+    /// [`RowsError::Waits`] if the rows are not in memory.
+    Memory,
+}
+
+/// The rows. Callers must keep writes away while they read.
+pub(super) struct Rows(RwLock<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    table: Sorted,
+    base: Arc<Frames>,
+    /// The base has all writes up to this one.
+    based: WriteNumber,
+    /// The loaded frames. The first one is the next to be unloaded, unless it was used.
+    loaded: VecDeque<Place>,
+    loaded_bytes: usize,
+    memory_bytes: usize,
+    /// The part of that memory that the table may not take.
+    reserved_bytes: usize,
+}
+
+impl Inner {
+    /// The frame of a key, unless the table has its rows.
+    fn missing_frame(&self, key: &[u8]) -> Option<Place> {
+        self.base.frames().find(key).filter(|at| !self.base.frames()[*at].is_loaded())
+    }
+
+    fn mark_loaded(&mut self, at: Place) {
+        let frame = &self.base.frames()[at];
+        frame.set_presence(Presence::Loaded);
+        self.loaded_bytes += frame.summary.place.raw;
+        self.loaded.push_back(at);
+    }
+
+    fn has_room(&self) -> bool {
+        self.table.bytes() + self.reserved_bytes <= self.memory_bytes
+            || self.loaded_bytes <= self.memory_bytes / FRAMES_LEAST
+    }
+
+    /// Unloads a frame, if possible one that was not used lately. Its rows are still in the table.
+    fn unload_next(&mut self) -> Option<Place> {
+        let is_used = |at: &&Place| self.table.take_use(self.base.span(**at));
+        let spared = self.loaded.iter().take(SPARED_FRAMES_MAX).take_while(is_used).count();
+        self.loaded.rotate_left(spared);
+        let at = self.loaded.pop_front()?;
+        let frame = &self.base.frames()[at];
+        frame.set_presence(Presence::Unloaded);
+        self.loaded_bytes -= frame.summary.place.raw;
+        Some(at)
+    }
+}
+
+/// Whether the rows of a frame should be in memory before anybody has read them.
+fn is_worth_memory(base: &Frames, at: Place) -> bool {
+    let (from, end) = base.span(at);
+    let has_several_kinds = end.is_none_or(|end| end.first() != from.first());
+    base.raw_bytes() <= SMALL_BASE_BYTES || has_several_kinds || !is_cold(from)
+}
+
+impl Rows {
+    pub(super) fn new(base: Frames, changes: Sorted, memory_bytes: usize) -> Self {
+        let (table, base) = (changes, Arc::new(base));
+        Self(RwLock::new(Inner { table, base, memory_bytes, ..Inner::default() }))
+    }
+
+    pub(super) fn base(&self) -> Arc<Frames> {
+        Arc::clone(&self.0.read().base)
+    }
+
+    /// The table, for writes.
+    pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = Sorted> {
+        RwLockWriteGuard::map(self.0.write(), |inner| &mut inner.table)
+    }
+
+    /// Takes the lock, unless a newer base has replaced this one.
+    fn lock(&self, base: &Arc<Frames>) -> Option<RwLockWriteGuard<'_, Inner>> {
+        Some(self.0.write()).filter(|inner| Arc::ptr_eq(&inner.base, base))
+    }
+
+    pub(super) fn get(&self, key: &[u8], reach: Reach) -> Result<Option<Bytes>, RowsError> {
+        let inner = self.0.read();
+        if let Some(row) = inner.table.get(key) {
+            return Ok(row.value.map(Bytes::copy_from_slice));
+        }
+        let may_have = |at: &Place| inner.base.frames()[*at].summary.keys.may_have(hash(key));
+        let Some(at) = inner.missing_frame(key).filter(may_have) else { return Ok(None) };
+        let (base, payload) = fetch(inner, at, reach)?;
+        let rows = base_rows(&payload)?;
+        let found = rows.binary_search_by_key(&key, |(key, _)| key).ok();
+        if found.is_some() || is_worth_memory(&base, at) {
+            drop(self.load(&base, at, &rows));
+        }
+        Ok(found.map(|nth| Bytes::copy_from_slice(rows[nth].1)))
+    }
+
+    /// Passes the rows with `from <= key < to` to `each`, in order, and some removals among them.
+    pub(super) fn visit(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        reach: Reach,
+        mut each: impl FnMut(Row<'_>) -> ControlFlow<()>,
+    ) -> Result<(), RowsError> {
+        let mut from = from.to_vec();
+        while *from < *to {
+            let mut inner = self.0.read();
+            if let Some(at) = inner.missing_frame(&from) {
+                let (base, payload) = fetch(inner, at, reach)?;
+                let Some(loaded) = self.load(&base, at, &base_rows(&payload)?) else { continue };
+                inner = RwLockWriteGuard::downgrade(loaded);
+            }
+            let frames = inner.base.frames();
+            let end = frames.find(&from).and_then(|at| frames.end(at)).map_or(to, |it| it.min(to));
+            if inner.table.range((&from, Some(end))).try_for_each(&mut each).is_break() {
+                break;
+            }
+            from = end.to_vec();
+        }
+        Ok(())
+    }
+
+    /// Adds the rows of a frame to the table. They stay there while the caller keeps the lock.
+    fn load(
+        &self,
+        base: &Arc<Frames>,
+        at: Place,
+        rows: &[BaseRow<'_>],
+    ) -> Option<RwLockWriteGuard<'_, Inner>> {
+        // Enough to get back below the limit, but so little that a read never takes long.
+        self.make_room(2 * base.frames()[at].summary.place.raw);
+        let rows: Vec<_> = rows.iter().map(|(key, value)| Row::new(key, Some(value), 0)).collect();
+        let mut inner = self.lock(base)?;
+        if !base.frames()[at].is_loaded() {
+            inner.table.merge(&rows);
+            inner.mark_loaded(at);
+        }
+        Some(inner)
+    }
+
+    /// Sets how much of the memory others take, and unloads frames that no longer fit.
+    pub(super) fn reserve(&self, bytes: usize) {
+        self.0.write().reserved_bytes = bytes;
+        self.make_room(usize::MAX);
+    }
+
+    /// While memory is short, unloads frames of about this many bytes at most.
+    fn make_room(&self, mut bytes: usize) {
+        while bytes > 0 && !self.0.read().has_room() {
+            let mut inner = self.0.write();
+            let (Some(at), base) = (inner.unload_next(), Arc::clone(&inner.base)) else { return };
+            RwLockWriteGuard::unlock_fair(inner);
+            self.trim(&base, at);
+            bytes = bytes.saturating_sub(base.frames()[at].summary.place.raw);
+        }
+    }
+
+    /// Drops everything in the span of a frame that the two rules don't need, in short steps.
+    fn trim(&self, base: &Arc<Frames>, at: Place) {
+        let (from, end) = base.span(at);
+        let mut next = Some(from.to_vec());
+        while let Some(from) = next
+            && let Some(mut inner) = self.lock(base)
+        {
+            let dropped = Dropped { up_to: inner.based, rows: !base.frames()[at].is_loaded() };
+            next = inner.table.trim((&from, end), dropped);
+            RwLockWriteGuard::unlock_fair(inner);
+        }
+    }
+
+    /// Replaces the base by one that has all writes up to `based`. Rows that are worth their memory
+    /// stay where they are, so that readers notice nothing. The others leave while `go_on` agrees.
+    pub(super) fn rebase(
+        &self,
+        base: Frames,
+        based: WriteNumber,
+        go_on: impl Fn() -> bool,
+    ) -> Result<(), RowsError> {
+        let (base, mut inner) = (Arc::new(base), self.0.write());
+        let older = std::mem::replace(&mut inner.base, Arc::clone(&base));
+        (inner.based, inner.loaded_bytes) = (based, 0);
+        inner.loaded.clear();
+        drop(inner);
+        for at in base.frames().from(b"").filter(|at| older.is_loaded(base.span(*at))) {
+            let mut inner = self.0.write();
+            // A frame that was loaded and unloaded meanwhile has lost its rows.
+            if base.frames()[at].presence() == Presence::New
+                && (is_worth_memory(&base, at) || inner.table.take_use(base.span(at)))
+            {
+                inner.mark_loaded(at);
+            }
+            RwLockWriteGuard::unlock_fair(inner);
+        }
+        drop(older);
+        for at in base.frames().from(b"").take_while(|_| go_on()) {
+            if !base.frames()[at].is_loaded() && is_worth_memory(&base, at) {
+                self.complete(at)?;
+            }
+            self.trim(&base, at);
+        }
+        Ok(())
+    }
+
+    /// Loads a frame if there is room, and the table has half of its rows anyway.
+    fn complete(&self, at: Place) -> Result<(), RowsError> {
+        let inner = self.0.read();
+        let half = inner.base.frames()[at].summary.rows as usize / 2;
+        if inner.has_room() && inner.table.range(inner.base.span(at)).nth(half).is_some() {
+            let (base, payload) = fetch(inner, at, Reach::Disk)?;
+            drop(self.load(&base, at, &base_rows(&payload)?));
+        }
+        Ok(())
+    }
+}
+
+/// Gives up the lock, and reads the rows of a frame from the file.
+fn fetch(
+    inner: RwLockReadGuard<'_, Inner>,
+    at: Place,
+    reach: Reach,
+) -> Result<(Arc<Frames>, Bytes), RowsError> {
+    if reach == Reach::Memory {
+        return Err(RowsError::Waits);
+    }
+    let base = Arc::clone(&inner.base);
+    drop(inner);
+    let payload = base.payload(at)?;
+    Ok((base, payload))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,169 @@
+//! What stays in memory, and that reads are right whatever does.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use jeton_core::tables::digest::row_digest;
+use jeton_core::tables::{COLD_KINDS, ReadTables as _, Tables as _};
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::*;
+use crate::disk::MemDisk;
+use crate::state::{Marker, State, StateOptions};
+
+const WARM: u8 = 0x40;
+const COLD: u8 = COLD_KINDS[0];
+
+/// A state, and the rows that it must have.
+struct Model {
+    state: State,
+    rows: BTreeMap<Bytes, Bytes>,
+    digest: u128,
+}
+
+fn key(kind: u8, number: u16) -> Bytes {
+    [&[kind][..], &number.to_be_bytes()].concat().into()
+}
+
+impl Model {
+    fn new(memory_bytes: usize) -> Self {
+        let options = StateOptions { memory_bytes, checkpoint_bytes: 1, ..StateOptions::default() };
+        let (state, _) = State::open(Arc::new(MemDisk::new()), Path::new("/s"), options).unwrap();
+        Self { state, rows: BTreeMap::new(), digest: 0 }
+    }
+
+    /// Writes values of these lengths in one entry.
+    fn write(&mut self, writes: impl Iterator<Item = (Bytes, Option<usize>)>) {
+        let index = self.state.marker().map_or(1, |marker| marker.index + 1);
+        let mut changes = self.state.begin().unwrap();
+        for (key, len) in writes {
+            let old = self.rows.remove(&key).map_or(0, |old| row_digest(&key, &old));
+            self.digest = self.digest.wrapping_sub(old);
+            changes.delete(&key);
+            if let Some(value) = len.map(|len| vec![index as u8; len]) {
+                self.digest = self.digest.wrapping_add(row_digest(&key, &value));
+                changes.put(key.to_vec(), value.clone());
+                self.rows.insert(key, value.into());
+            }
+        }
+        changes.commit(Marker { index, rows: self.digest, opaque: Bytes::new() });
+    }
+
+    fn fill(&mut self, kind: u8, len: Option<usize>) {
+        self.write((0..4_000).map(|number| (key(kind, number), len)));
+        self.state.checkpoint(&|_| Ok(())).unwrap();
+        self.state.build_base().unwrap();
+    }
+
+    fn table_bytes(&self) -> usize {
+        self.state.layers().rows().table().bytes()
+    }
+
+    fn in_memory(&self, kind: u8) -> usize {
+        let is_in_memory = |key: Bytes| self.state.layers().get(&key, Reach::Memory).is_ok();
+        (0..4_000).filter(|number| is_in_memory(key(kind, *number))).count()
+    }
+
+    /// Writes some rows that lie close together, and compares others.
+    fn step(&mut self, random: &mut SmallRng) {
+        let (kind, first) = ([WARM, COLD][random.random_range(0..2)], random.random_range(0..400));
+        let share = random.random();
+        self.write((first..first + random.random_range(0..40)).map(|number| {
+            let most = if random.random_ratio(1, 50) { 40_000 } else { 2_000 };
+            (key(kind, number), random.random_bool(share).then(|| random.random_range(0..most)))
+        }));
+        let [one, from] = [0; 2].map(|_| key(kind, random.random_range(0..400)));
+        assert!(self.state.view().get(&one).unwrap().as_ref() == self.rows.get(&one), "{one:?}");
+        let found = self.state.view().scan(&from, &[0xff], 30).unwrap();
+        assert!(found.iter().map(|(key, value)| (key, value)).eq(self.rows.range(from..).take(30)));
+    }
+}
+
+#[test]
+fn rows_that_memory_does_not_hold_are_read_and_memory_keeps_its_bound() {
+    let mut model = Model::new(256 << 10);
+    model.fill(WARM, Some(250));
+    for number in 0..4_000_u32 {
+        let key = key(WARM, (number * 2_473 % 4_000) as u16);
+        assert_eq!(model.state.view().get(&key).unwrap().as_ref(), model.rows.get(&key));
+        assert!(model.table_bytes() < 300 << 10, "{}", model.table_bytes());
+    }
+}
+
+#[test]
+fn large_values_push_as_many_small_ones_out_of_memory_even_if_those_are_in_use() {
+    let mut model = Model::new(1 << 20);
+    model.write((0..8).map(|number| (key(COLD, number), Some(400 << 10))));
+    model.fill(WARM, Some(250));
+    model.state.view().scan(&[WARM], &[COLD], 4_000).unwrap();
+    for number in 0..8 {
+        assert!(model.state.view().get(&key(COLD, number)).unwrap().is_some());
+        assert!(model.table_bytes() < 3 << 19, "{}", model.table_bytes());
+    }
+}
+
+#[test]
+fn room_for_the_next_base_includes_rows_that_were_removed_after_its_checkpoint() {
+    let mut model = Model::new(1 << 30);
+    model.write([(key(WARM, 0), Some(100_000))].into_iter());
+    model.state.inner.layers.write().freeze();
+    model.write([(key(WARM, 0), None)].into_iter());
+    model.state.checkpoint(&|_| Ok(())).unwrap();
+    assert!(model.state.left_free().load(Ordering::Relaxed) > 100_000);
+    model.state.build_base().unwrap();
+    assert_eq!(model.state.layers().changes().bytes, 0);
+}
+
+#[test]
+fn a_base_takes_cold_rows_and_removals_out_of_memory_and_leaves_the_others() {
+    let mut model = Model::new(1 << 30);
+    model.fill(COLD, Some(250));
+    assert!(model.in_memory(COLD) < 200);
+    for len in [200, 250] {
+        model.fill(WARM, Some(len));
+        assert_eq!(model.in_memory(WARM), 4_000);
+        assert!(model.table_bytes() < 4_000 * len * 3 / 2, "{}", model.table_bytes());
+    }
+    model.state.view().scan(&key(COLD, 0), &[0xff], 2_000).unwrap();
+    model.fill(WARM, None);
+    assert!((1_900..2_300).contains(&model.in_memory(COLD)), "those in use stay");
+    assert_eq!(model.state.layers().rows().table().range((&[WARM], Some(&[COLD]))).count(), 0);
+}
+
+#[test]
+fn reads_are_right_with_any_memory_and_any_order_of_checkpoints_and_bases() {
+    for seed in 0..12 {
+        let (mut model, mut random) =
+            (Model::new(1 << (15 + seed % 6)), SmallRng::seed_from_u64(seed));
+        for _ in 0..200 {
+            model.step(&mut random);
+            if random.random_ratio(1, 4) {
+                model.state.checkpoint(&|_| Ok(())).unwrap();
+            } else if random.random_ratio(1, 8) {
+                model.state.build_base().unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn reads_are_right_while_other_threads_load_and_unload_frames_and_replace_the_base() {
+    let (mut model, mut random) = (Model::new(256 << 10), SmallRng::seed_from_u64(0));
+    let (state, is_over) = (model.state.clone(), AtomicBool::new(false));
+    let repeat = |work: fn(&State)| {
+        while !is_over.load(Ordering::Relaxed) {
+            work(&state);
+            std::thread::yield_now();
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| repeat(|state| drop(state.checkpoint(&|_| Ok(())).unwrap())));
+        scope.spawn(|| repeat(|state| drop(state.build_base().unwrap())));
+        scope.spawn(|| repeat(|state| drop(state.view().scan(&[WARM], &[0xff], 99).unwrap())));
+        let stepped = scope.spawn(|| (0..1_000).for_each(|_| model.step(&mut random))).join();
+        is_over.store(true, Ordering::Relaxed);
+        stepped.unwrap();
+    });
+}
