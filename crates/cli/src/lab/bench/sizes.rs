@@ -38,7 +38,7 @@ use crate::runtime::parallel;
 use crate::runtime::progress::grouped;
 use report::{SizeReport, SizesReport};
 
-/// Nodes count as idle if together they use less than a tenth of a core per node for this long.
+/// Nodes count as idle if each uses less than a fifth of a core for this long.
 /// They always use some CPU time, since leaders send heartbeats.
 const REST_LOOK: Duration = Duration::from_millis(500);
 /// After this time, the next measurement begins even if nodes are busy.
@@ -150,15 +150,13 @@ async fn wait_until_idle(all: &[SizedCluster]) {
     if all.is_empty() {
         return;
     }
-    let cpu = || all.iter().map(|sized| sized.cluster.cpu_time()).sum::<Duration>();
-    // A tenth of a core for each node. A debug build uses most of that for its heartbeats.
-    let nodes = all.iter().map(|sized| sized.cluster.endpoints().len() as u32).sum::<u32>();
-    let idle = REST_LOOK / 10 * nodes;
+    let of_nodes = |cluster: &Cluster| cluster.cpu_times(&Vec::from_iter(0..cluster.len()));
+    let cpu = || all.iter().flat_map(|sized| of_nodes(&sized.cluster)).collect::<Vec<_>>();
     let (began, mut before) = (Instant::now(), cpu());
     while began.elapsed() < REST_WITHIN {
         sleep(REST_LOOK).await;
         let now = cpu();
-        if now.saturating_sub(before) < idle {
+        if now.iter().zip(before).all(|(now, before)| *now < before + REST_LOOK / 5) {
             return;
         }
         before = now;
