@@ -31,7 +31,7 @@ pub(crate) struct CommandGroup {
     /// One for each request, in order. `None`: the answer of the next step.
     answers: Vec<Option<RedisAnswer>>,
     steps: Vec<RedisCommand>,
-    names: Vec<&'static str>,
+    specs: Vec<&'static RedisCommandSpec>,
     writes: bool,
     bytes: usize,
     /// The result of checking the client's login, which is done once for a group.
@@ -89,7 +89,7 @@ impl Session {
                 group.writes |= spoken.writes;
                 group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
                 group.answers.push(None);
-                group.names.push(spoken.name);
+                group.specs.push(spoken);
                 group.steps.push(step);
                 group.permits.push(permit);
             }
@@ -140,7 +140,7 @@ impl Session {
         group: &mut CommandGroup,
         out: &mut Output,
     ) -> io::Result<()> {
-        let CommandGroup { answers, mut steps, names, writes, tenant, permits, held_until, .. } =
+        let CommandGroup { answers, mut steps, specs, writes, tenant, permits, held_until, .. } =
             std::mem::take(group);
         let begun = Instant::now();
         if let Some(until) = held_until {
@@ -150,7 +150,13 @@ impl Session {
         while let (Some(Ok(tenant)), Some(permit), false) =
             (&tenant, permits.first(), steps.is_empty())
         {
-            let ran = match self.run_steps(permit, tenant, &steps, writes).await {
+            let mut ran = self.run_steps(permit, tenant, &steps, writes).await;
+            let first = specs[specs.len() - steps.len()];
+            if writes && !first.writes && ran.as_ref().is_ok_and(Vec::is_empty) {
+                // A read has more room for its answer than an entry.
+                ran = self.run_steps(permit, tenant, &steps[..1], false).await;
+            }
+            let ran = match ran {
                 // Not even the first answer fits.
                 Ok(ran) if ran.is_empty() => vec![RedisError::TooMuch.into()],
                 Ok(ran) => ran,
@@ -173,7 +179,7 @@ impl Session {
             self.reply(out, known).await?;
         }
         drop(permits);
-        names.into_iter().for_each(|name| self.count(name, begun));
+        specs.into_iter().for_each(|spec| self.count(spec.name, begun));
         Ok(())
     }
 
@@ -225,9 +231,18 @@ impl Session {
         writes: bool,
     ) -> GuardedResult {
         let services = self.server.services()?;
-        // If this node lags, the state machine answers with newer rows than this node has.
-        if writes || services.node.lags() {
-            return propose(permit, services, &self.server.subjects, tenant, run).await;
+        let as_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
+        if writes {
+            return as_entry(run).await;
+        }
+        // If this node lags, the state machine answers with newer rows than this node has. Answers
+        // that are too large for an entry must wait for this node.
+        if services.node.lags() {
+            let ran = as_entry(run.clone()).await?;
+            let needed = if run.whole { run.steps.len() } else { 1 };
+            if ran.as_ref().is_none_or(|answers| answers.len() >= needed) {
+                return Ok(ran);
+            }
         }
         let (keys, db) = (self.key_reader(tenant, "redis").await?, run.db);
         let look = |rows: &MeteredRows<'_, '_>, now| {

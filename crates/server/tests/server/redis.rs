@@ -423,3 +423,17 @@ async fn with_access_control_the_password_is_an_api_key() {
     }
     rig.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_read_between_the_writes_of_a_pipeline_is_answered_in_its_place() {
+    let rig = Rig::start().await;
+    let (mut redis, large) = (Redis::log_in(&rig).await, "x".repeat(200_000));
+    assert_eq!(redis.ask(&["SET", "a", &large]).await, "OK");
+    let count = command(&["INCR", "n"]);
+    redis.send(&[count.clone(), command(&["MGET", "a", "a", "n"]), count].concat()).await;
+    for expected in ["1", &format!("[{large} {large} 1]"), "2"] {
+        let answer = redis.answer().await;
+        assert!(answer == expected, "{answer:.99}");
+    }
+    rig.stop().await;
+}
