@@ -90,8 +90,8 @@ impl Compaction {
                 let error = error_chain(&error);
                 tracing::error!(
                     %error,
-                    "the state can't be made durable: check the disk, and restart the node, \
-                     which repairs a damaged file"
+                    "the state can't be made durable: check the disk, and restart the node. \
+                     If it can't repair its files then, replace it"
                 );
                 self.replica.fail("its state can't be made durable");
                 // A node that can't write must not delay the others: it stops taking part.

@@ -58,7 +58,13 @@ impl State {
         let base = self.layers().base();
         let tended = match base.info() {
             Some(info) if self.lacks_index(&base) => write(&self.inner.place, &base, info),
-            _ => base.check_next(CHECKED_BYTES).map_err(StateError::Rows),
+            Some(info) => base.check_next(CHECKED_BYTES).map_err(|error| match error {
+                RowsError::Damaged(why) => {
+                    StateError::Damaged { path: info.path.clone(), why: why.into() }
+                }
+                other => other.into(),
+            }),
+            None => Ok(()),
         };
         tended.map_err(|error| self.stopped_by(error))
     }

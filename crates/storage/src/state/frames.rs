@@ -26,7 +26,7 @@ pub(super) struct Frames {
     file: Option<(Arc<dyn DiskFile>, BaseInfo)>,
     frames: Directory<Frame>,
     raw_bytes: usize,
-    /// The first frame that has not been read since the start.
+    /// The first frame that has not been read since the start, or that a read found damaged.
     unchecked: Mutex<Option<Place>>,
     index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
     is_distrusted: AtomicBool,
@@ -146,9 +146,11 @@ impl Frames {
         self.fetch(frame, |stored| check_frame(&stored).map(|()| stored))
     }
 
-    /// The frame's rows, uncompressed.
+    /// The frame's rows, uncompressed. If that fails, [`Frames::check_next`] tries again.
     pub(super) fn payload(&self, at: Place) -> Result<Bytes, RowsError> {
-        self.fetch(&self.frames[at], |stored| rows_in_frame(&stored))
+        self.fetch(&self.frames[at], |stored| rows_in_frame(&stored)).inspect_err(|_| {
+            self.unchecked.lock().get_or_insert(at);
+        })
     }
 
     /// The keys that belong in a frame. Every key belongs in one.

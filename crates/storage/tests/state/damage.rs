@@ -137,6 +137,9 @@ pub fn damage_that_is_met_by_a_read_is_an_error_and_no_missing_row() {
     world.disk.flip_bit(&path, bits * 3 / 4);
     assert!(state.view().get(&[0x50, 1]).is_err());
     assert!(state.view().scan(b"\x50", b"\x60", 9).is_err());
+    assert!(state.base_needs_tending() && state.tend_base().is_err());
+    let stopped = state.check().unwrap_err().to_string();
+    assert!(stopped.contains(path.to_str().unwrap()), "{stopped}");
     drop(state);
     let (state, report) = world.open().unwrap();
     assert!(report.rebuilt);
