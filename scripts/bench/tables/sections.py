@@ -114,7 +114,7 @@ def settings(session: Session) -> str:
 
 
 def size(session: Session) -> str:
-    flags = "--families 10000,1000000 --rate 3000 --seconds 8 --plot docs/pictures/sizes.svg"
+    flags = "--families 10000,100000,1000000 --rate 3000 --seconds 8 --plot docs/pictures/sizes.svg"
     sizes = session.jeton(f"bench sizes {flags}")["sizes"]
     speeds = ("rotations_per_s", "rotations_per_s_least", "rotations_per_s_most")
     figures: dict[str, Callable[[Any], str]] = {
