@@ -80,6 +80,14 @@ pub(crate) async fn open(
         let holds = applied.is_some() || base.is_some();
         parts.check(&log, holds).map_err(boxed(StartError::Ownership))?;
         meet(&log.state(), applied, base)?;
+        // After a repair from the older base, the log begins behind that. Consensus needs a base
+        // from which the log continues, for members that are behind.
+        if log.state().purged.map(|(index, _)| index) > base
+            && let Err(error) = state.build_base()
+            && !error.is_disk_full()
+        {
+            return Err(boxed(StartError::State)(error));
+        }
         Ok(Stores { log, state })
     };
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?

@@ -72,6 +72,29 @@ async fn a_replica_that_lost_a_row_fences_itself_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_repairs_its_newest_base_has_one_again_from_which_its_log_continues() {
+    let mut cluster = Cluster::start(1).await;
+    let (node, until) = (&cluster.nodes[0], deadline());
+    let family = family(node).await;
+    node.rebase().await.unwrap();
+    done(node, family.rotate().0).await;
+    node.rebase().await.unwrap();
+    let base = |node: &Node| node.status().base.unwrap().0;
+    while (1..=base(node)).contains(&node.status().first_log) {
+        pause(until).await;
+    }
+    let newest = base(node);
+    node.shutdown().await;
+    let path = cluster.places[0].dir.path().join(format!("data/state/base-{newest:020}"));
+    RealDisk.open(&path).unwrap().write_at(b"damage", 20).unwrap();
+    cluster.restart(0).await;
+    assert!(base(&cluster.nodes[0]) >= newest);
+    let view = read(&cluster.nodes[0], &family, Consistency::Linearizable).await.unwrap();
+    assert_eq!(view.generation, Generation(1));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn log_is_kept_for_a_follower_that_is_away_for_a_while() {
     let mut cluster = Cluster::start(3).await;
     let mut family = family(&cluster.nodes[0]).await;
