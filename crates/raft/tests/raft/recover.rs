@@ -63,8 +63,7 @@ async fn lost() -> (Cluster, Family, NodeConfig) {
         family.head = next;
     }
     let survivor = (cluster.leader().await + 1) % 3;
-    let position = cluster.nodes[0].status().position;
-    cluster.nodes[survivor].read_point(Consistency::AtLeast(position), deadline()).await.unwrap();
+    cluster.nodes[survivor].read_point(Consistency::Linearizable, deadline()).await.unwrap();
     let from = cluster.places[survivor].config();
     // Not stopped properly: the last entries are in the log alone.
     cluster.nodes.clear();

@@ -46,7 +46,7 @@ async fn a_write_forwarded_to_a_leader_that_dies_gets_its_answer_from_the_next()
         (cluster.nodes[(old + 1) % 3].clone(), cluster.nodes[(old + 2) % 3].clone());
     // The stream for what is forwarded is open.
     new_family(&asked).await;
-    let applied = other.status().position;
+    let applied = other.read_point(Consistency::Linearizable, deadline()).await.unwrap().position;
     network.cut([(&*cluster.places[old].addr, &*cluster.places[(old + 1) % 3].addr)]);
     let create = Family::new().create();
     let proposed = tokio::spawn(async move { asked.propose(create, deadline()).await });
