@@ -31,6 +31,9 @@ const SPARED_FRAMES_MAX: usize = 64;
 const FRAMES_LEAST: usize = 16;
 /// Of a base up to this size, even the cold rows stay in memory.
 const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
+/// Beyond this, reading a cold row no longer loads its frame. A sweep reads such rows in no order,
+/// and would otherwise load all of them.
+const COLD_BYTES_MAX: usize = 4 * SMALL_BASE_BYTES;
 
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +55,8 @@ struct Inner {
     /// The loaded frames. The first one is the next to be unloaded, unless it was used.
     loaded: VecDeque<Place>,
     loaded_bytes: usize,
+    /// Those of these bytes that are in frames of cold rows.
+    cold_bytes: usize,
     memory_bytes: usize,
     /// The part of that memory that the table may not take.
     reserved_bytes: usize,
@@ -67,6 +72,7 @@ impl Inner {
         let frame = &self.base.frames()[at];
         frame.set_presence(Presence::Loaded);
         self.loaded_bytes += frame.summary.place.raw;
+        self.cold_bytes += cold_bytes(&self.base, at);
         self.loaded.push_back(at);
     }
 
@@ -84,6 +90,7 @@ impl Inner {
         let frame = &self.base.frames()[at];
         frame.set_presence(Presence::Unloaded);
         self.loaded_bytes -= frame.summary.place.raw;
+        self.cold_bytes -= cold_bytes(&self.base, at);
         Some(at)
     }
 }
@@ -93,6 +100,10 @@ fn is_worth_memory(base: &Frames, at: Place) -> bool {
     let (from, end) = base.span(at);
     let has_several_kinds = end.is_none_or(|end| end.first() != from.first());
     base.raw_bytes() <= SMALL_BASE_BYTES || has_several_kinds || !is_cold(from)
+}
+
+fn cold_bytes(base: &Frames, at: Place) -> usize {
+    if is_worth_memory(base, at) { 0 } else { base.frames()[at].summary.place.raw }
 }
 
 impl Rows {
@@ -122,10 +133,11 @@ impl Rows {
         }
         let may_have = |at: &Place| inner.base.frames()[*at].summary.keys.may_have(hash(key));
         let Some(at) = inner.missing_frame(key).filter(may_have) else { return Ok(None) };
+        let has_room_for_cold = inner.cold_bytes < COLD_BYTES_MAX;
         let (base, payload) = fetch(inner, at, reach)?;
         let rows = base_rows(&payload)?;
         let found = rows.binary_search_by_key(&key, |(key, _)| key).ok();
-        if found.is_some() || is_worth_memory(&base, at) {
+        if found.is_some() && has_room_for_cold || is_worth_memory(&base, at) {
             drop(self.load(&base, at, &rows));
         }
         Ok(found.map(|nth| Bytes::copy_from_slice(rows[nth].1)))
@@ -214,7 +226,7 @@ impl Rows {
     ) -> Result<(), RowsError> {
         let (base, mut inner) = (Arc::new(base), self.0.write());
         let older = std::mem::replace(&mut inner.base, Arc::clone(&base));
-        (inner.based, inner.loaded_bytes) = (based, 0);
+        (inner.based, inner.loaded_bytes, inner.cold_bytes) = (based, 0, 0);
         inner.loaded.clear();
         drop(inner);
         for at in base.frames().from(b"").filter(|at| older.is_loaded(base.span(*at))) {

@@ -93,13 +93,24 @@ fn rows_that_memory_does_not_hold_are_read_and_memory_keeps_its_bound() {
 }
 
 #[test]
+fn reading_each_cold_row_once_does_not_fill_the_memory() {
+    let mut model = Model::new(1 << 30);
+    model.fill(COLD, Some(250));
+    for (key, value) in &model.rows {
+        assert_eq!(model.state.view().get(key).unwrap().as_ref(), Some(value));
+    }
+    assert!(model.table_bytes() < 2 * COLD_BYTES_MAX, "{}", model.table_bytes());
+}
+
+#[test]
 fn large_values_push_as_many_small_ones_out_of_memory_even_if_those_are_in_use() {
+    const LARGE: u8 = 0x43;
     let mut model = Model::new(1 << 20);
-    model.write((0..8).map(|number| (key(COLD, number), Some(400 << 10))));
+    model.write((0..8).map(|number| (key(LARGE, number), Some(400 << 10))));
     model.fill(WARM, Some(250));
     model.state.view().scan(&[WARM], &[COLD], 4_000).unwrap();
     for number in 0..8 {
-        assert!(model.state.view().get(&key(COLD, number)).unwrap().is_some());
+        assert!(model.state.view().get(&key(LARGE, number)).unwrap().is_some());
         assert!(model.table_bytes() < 3 << 19, "{}", model.table_bytes());
     }
 }
