@@ -124,8 +124,8 @@ def size(session: Session) -> str:
         "longest wait at that rate": lambda it: ms(
             max(turn["longest_us"] for turn in it["steady"])
         ),
-        "longest pause of the machine meanwhile": lambda it: ms(
-            max(turn["standstill_us"] for turn in it["steady"])
+        "longest pause of the disk meanwhile": lambda it: ms(
+            max(turn["disk_standstill_us"] for turn in it["steady"])
         ),
         "memory of the largest node, when empty": lambda it: megabytes(
             max(it["memory_empty_bytes"])

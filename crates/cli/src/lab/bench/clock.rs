@@ -3,6 +3,7 @@
 //! Most values are counters, which are read at both moments. Nodes don't count their checkpoints
 //! and base files. But their status names the newest ones, so it is read repeatedly.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,11 @@ pub trait Nodes {
 
     /// CPU time of all nodes. `None` if only their status has it.
     fn cpu_time(&self) -> Option<Duration>;
+
+    /// A directory on their disk, if they run on this machine.
+    fn dir(&self) -> Option<&Path> {
+        None
+    }
 }
 
 impl Nodes for Cluster {
@@ -36,6 +42,10 @@ impl Nodes for Cluster {
 
     fn cpu_time(&self) -> Option<Duration> {
         Some(self.cpu_time())
+    }
+
+    fn dir(&self) -> Option<&Path> {
+        Some(self.dir())
     }
 }
 
@@ -48,6 +58,7 @@ pub struct Clock {
     /// Ends when this is dropped.
     _watch: JoinSet<()>,
     probe: Probe,
+    disk_probe: Option<Probe>,
     cpu: Duration,
     at: Instant,
 }
@@ -61,6 +72,8 @@ pub struct ResourceUsage {
     pub cpu: Duration,
     /// The longest time for which the callers' machine stood still.
     pub standstill: Duration,
+    /// The same for the nodes' disk, if it is in that machine.
+    pub disk_standstill: Option<Duration>,
     /// Syncs of all nodes' logs.
     pub log_syncs: u64,
     /// Entries of one node's log.
@@ -90,16 +103,27 @@ impl Clock {
         for (node, client) in clients.iter().cloned().enumerate() {
             watch.spawn(count_files(client, before[node].clone(), node, Arc::clone(&upkeep)));
         }
-        let probe = Probe::start()?;
+        let probe = Probe::of_machine()?;
+        let disk_probe = nodes.dir().map(Probe::of_disk).transpose()?;
         // Read last, so that the requests above don't count.
         let cpu = nodes.cpu_time().map_or_else(|| reported_cpu_time(&before), Ok)?;
-        Ok(Self { clients, before, upkeep, _watch: watch, probe, cpu, at: Instant::now() })
+        Ok(Self {
+            clients,
+            before,
+            upkeep,
+            _watch: watch,
+            probe,
+            disk_probe,
+            cpu,
+            at: Instant::now(),
+        })
     }
 
     /// Ends the measurement.
     pub async fn stop(self, nodes: &impl Nodes) -> Result<ResourceUsage> {
         let (time, cpu) = (self.at.elapsed(), nodes.cpu_time());
         let standstill = self.probe.stop()?;
+        let disk_standstill = self.disk_probe.map(Probe::stop).transpose()?;
         let upkeep = self.upkeep.lock().clone();
         let after = statuses(&self.clients).await?;
         let cpu = cpu.map_or_else(|| reported_cpu_time(&after), Ok)?.saturating_sub(self.cpu);
@@ -112,6 +136,7 @@ impl Clock {
             time,
             cpu,
             standstill,
+            disk_standstill,
             log_syncs: grown(|status| status.log_syncs).sum(),
             entries: of_first(|status| status.log_entries),
             commands: of_first(|status| status.commands_applied),

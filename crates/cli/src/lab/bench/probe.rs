@@ -1,5 +1,8 @@
-//! Finds out whether the machine itself stands still. Then a long wait is not the nodes' fault.
+//! Finds out whether the machine or its disk stands still while calls wait.
 
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
@@ -7,27 +10,38 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::time::Instant;
 
-const SLEEP: Duration = Duration::from_millis(10);
+const SLEEP: Duration = Duration::from_millis(20);
 
-/// A thread that only sleeps, and notes how late it wakes. It ends when this is dropped.
+/// A thread that mostly sleeps, and notes its longest delay. It ends when this is dropped.
 #[derive(Debug)]
 pub struct Probe {
     running: mpsc::Sender<()>,
-    thread: JoinHandle<Duration>,
+    thread: JoinHandle<io::Result<Duration>>,
 }
 
 impl Probe {
-    /// Starts the thread.
-    pub fn start() -> Result<Self> {
+    /// Starts a thread that only sleeps.
+    pub fn of_machine() -> Result<Self> {
+        Self::start(|| Ok(()))
+    }
+
+    /// Starts a thread that syncs one byte in this directory after each sleep.
+    pub fn of_disk(dir: &Path) -> Result<Self> {
+        let file = tempfile::tempfile_in(dir).context("can't create the probe's file")?;
+        Self::start(move || file.write_all_at(&[0], 0).and_then(|()| file.sync_data()))
+    }
+
+    fn start(step: impl Fn() -> io::Result<()> + Send + 'static) -> Result<Self> {
         let (running, stopped) = mpsc::channel();
         let watch = move || {
             let (mut longest, mut last) = (Duration::ZERO, Instant::now());
             loop {
+                step()?;
                 let goes_on = stopped.recv_timeout(SLEEP) == Err(RecvTimeoutError::Timeout);
                 let slept = std::mem::replace(&mut last, Instant::now()).elapsed();
                 longest = longest.max(slept.saturating_sub(SLEEP));
                 if !goes_on {
-                    return longest;
+                    return Ok(longest);
                 }
             }
         };
@@ -38,6 +52,6 @@ impl Probe {
     /// Returns the longest time for which the thread could not run.
     pub fn stop(self) -> Result<Duration> {
         drop(self.running);
-        self.thread.join().ok().context("the probe panicked")
+        self.thread.join().ok().context("the probe panicked")?.context("the probe can't write")
     }
 }

@@ -20,6 +20,8 @@ pub struct Figures {
     pub longest_us: u64,
     /// The longest time for which the callers' machine stood still.
     pub standstill_us: u64,
+    /// The same for the nodes' disk, if it is in that machine.
+    pub disk_standstill_us: Option<u64>,
     /// CPU seconds of all nodes for 1,000 operations.
     pub server_cpu_s_per_1k: f64,
     /// Syncs of all nodes' logs while the clock ran.
@@ -43,6 +45,7 @@ impl Figures {
             p999_us: latencies.value_at_quantile(0.999),
             longest_us: latencies.max(),
             standstill_us: micros(spent.standstill),
+            disk_standstill_us: spent.disk_standstill.map(micros),
             server_cpu_s_per_1k: per(spent.cpu.as_secs_f64() * 1_000.0, operations),
             log_syncs: spent.log_syncs,
             commands_per_entry: per(as_f64(spent.commands), as_f64(spent.entries)),
@@ -63,6 +66,10 @@ impl Figures {
         let printout = latency(printout, "p99_us", "p99", self.p99_us);
         let printout = latency(printout, "p999_us", "p99.9", self.p999_us);
         let printout = latency(printout, "longest_us", "longest wait", self.longest_us);
+        let printout = match self.disk_standstill_us {
+            Some(us) => latency(printout, "disk_standstill_us", "disk's longest pause", us),
+            None => printout,
+        };
         latency(printout, "standstill_us", "machine's longest pause", self.standstill_us)
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .row("nodes' CPU per 1,000", format!("{:.4} s", self.server_cpu_s_per_1k))
@@ -118,6 +125,7 @@ mod tests {
             time: Duration::from_millis(500),
             cpu: Duration::from_millis(60),
             standstill: Duration::from_millis(2),
+            disk_standstill: None,
             log_syncs: 30,
             entries: 10,
             commands: 1_005,

@@ -57,10 +57,11 @@ impl SizeReport {
         let worst = self.steady_turns.iter().max_by_key(|turn| turn.longest_us)?;
         let p99 = median(&self.steady_turns, |turn| turn.p99_us);
         let [p99, longest, standstill] =
-            [p99, worst.longest_us, worst.standstill_us].map(|us| as_f64(us) / 1_000.0);
+            [p99, worst.longest_us, worst.standstill_us.max(worst.disk_standstill_us.unwrap_or(0))]
+                .map(|us| as_f64(us) / 1_000.0);
         Some(format!(
             "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
-             {longest:.0} ms, in a turn in which the machine paused for {standstill:.0} ms.",
+             {longest:.0} ms, in a turn in which machine or disk paused for {standstill:.0} ms.",
             grouped(self.families)
         ))
     }
