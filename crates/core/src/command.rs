@@ -68,9 +68,10 @@ pub use record::{
     SeenOnce, SetRecordKind, UpdateRecord,
 };
 pub use redis::{
-    AnyCommand, Combination, EndChange, EndWhen, HashCommand, ListCommand, NewEnd, OwnerRule,
-    OwnerRuleError, RedisCommand, RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys, ScoreWhen,
-    SetAnswer, SetCommand, SetText, SetWhen, SortedCommand, SortedRange, SortedSpan, TextCommand,
+    Aggregate, AnyCommand, ChannelMessage, Combination, EndChange, EndWhen, FieldCommand,
+    HashCommand, ListCommand, MemberScan, NewEnd, OwnerRule, OwnerRuleError, RedisCommand,
+    RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys, ScoreWhen, SetAnswer, SetCommand,
+    SetText, SetWhen, SortedCombination, SortedCommand, SortedRange, SortedSpan, TextCommand,
 };
 pub(crate) use redis::{float, integer};
 pub use revocation::{Criteria, Except, RevokeGrant, RevokeWhere, SweepRevocation};

@@ -178,8 +178,11 @@ pub const TRANSACTION_REPLY_BYTES_MAX: usize = 384 * 1024;
 /// Databases of a tenant for keys of the Redis protocol.
 pub const KEY_DATABASES: u8 = 16;
 /// Bytes of the name of such a key.
-pub const KEY_NAME_BYTES_MAX: usize = 1_024;
-/// Bytes of its value. An element of a hash, list or set counts with [`KEY_ELEMENT_BYTES`] more.
+pub const KEY_NAME_BYTES_MAX: usize = 16 * 1024;
+/// Bytes of a name that is a part of its row's key. Levels below 13 have no longer names.
+pub(crate) const KEY_SHORT_NAME_BYTES: usize = 1_024;
+/// Bytes of a string, or of one element of a collection. It also limits a hash that belongs to a
+/// user, and any collection below level 13. Their elements count with [`KEY_ELEMENT_BYTES`] more.
 pub const KEY_VALUE_BYTES_MAX: usize = 256 * 1024;
 /// See [`KEY_VALUE_BYTES_MAX`].
 pub const KEY_ELEMENT_BYTES: usize = 8;

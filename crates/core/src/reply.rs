@@ -32,7 +32,7 @@ use crate::limits;
 pub use lock::{Flight, Granted, HeldView, LeaseNotice, LockView};
 pub use login::{LoginEvent, LoginEventKind};
 pub use record::{CodeRefusal, ConsumedRecord, RecordPage, RecordView};
-pub use redis::{KeysRan, RedisAnswer, float_text};
+pub use redis::{KeyNotice, KeysRan, RedisAnswer, float_text};
 pub use revocation::{MatchCount, RevocationView, RevokedWhere, SweepProgress};
 pub use rotation::{Adopted, FamilyCreated, OriginMatch, Replayed, Rotated};
 pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};
@@ -516,6 +516,12 @@ pub trait Replies {
     /// [`Replies::wanted`].
     fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         let _ = (tenant, subject, event);
+    }
+
+    /// Receives what subscribers of the Redis protocol get. Called even without
+    /// [`Replies::wanted`], because they listen on any node.
+    fn key_notice(&mut self, tenant: &TenantId, db: u8, notice: KeyNotice) {
+        let _ = (tenant, db, notice);
     }
 
     /// Receives a change for callers that wait for locks. Called even without [`Replies::wanted`],

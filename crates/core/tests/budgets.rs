@@ -121,14 +121,11 @@ fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
         (9_000, "INCRBYFLOAT text 1"),
         (9_000, "SUNIONSTORE {} set"),
         (9_000, "SINTERCARD 2 set long"),
-        (9_000, "SRANDMEMBER set"),
-        (9_000, "SPOP set"),
-        (9_000, "HRANDFIELD hash"),
         (9_000, "HSCAN hash 0 MATCH nothing"),
-        (9_000, "ZRANK sorted m5"),
-        (9_000, "ZRANGE sorted 0 0"),
-        (9_000, "ZPOPMIN sorted"),
-        (9_000, "ZCOUNT sorted 0 1"),
+        (9_000, "ZUNIONSTORE {} 2 sorted set"),
+        (9_000, "COPY sorted {}"),
+        (9_000, "ZLEXCOUNT sorted - +"),
+        (9_000, "PUBLISH news x*100000"),
         (9_000, "LPOS list none"),
         (9_000, "LREM list 0 none"),
         (9_000, "LINSERT list BEFORE none e"),
@@ -160,10 +157,10 @@ fn the_longest_transactions_of_ordinary_commands_fit() {
         (10_000, "HINCRBYFLOAT hash sum 0.25"),
         (10_000, "HSET hash f{} v"),
         (10_000, "EXPIRE hash 1{}"),
-        (100, "ZREMRANGEBYSCORE sorted -inf {}"),
-        (100, "ZRANK sorted m5000"),
-        (100, "ZRANGE sorted 0 0"),
-        (100, "ZPOPMIN sorted"),
+        (3_000, "ZREMRANGEBYSCORE sorted -inf {}"),
+        (3_000, "ZRANK sorted m5000"),
+        (3_000, "ZRANGE sorted 0 0"),
+        (3_000, "ZPOPMIN sorted"),
     ] {
         succeeds(&mut state, steps(count, |at| line.replace("{}", &at.to_string())));
     }
@@ -182,9 +179,9 @@ fn a_read_is_refused_like_a_write() {
     };
     let scan = steps(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
     assert_eq!(read(&scan, false), Ok(vec![RedisError::TooCostly.into()]));
-    let ranks = steps(9_000, |_| "ZRANK sorted m5".to_owned());
-    assert_eq!(read(&ranks, true), Err(()));
-    assert!((1..100).contains(&read(&ranks, false).unwrap().len()), "a pipeline goes on later");
+    let searches = steps(9_000, |_| "LPOS list none".to_owned());
+    assert_eq!(read(&searches, true), Err(()));
+    assert!((1..100).contains(&read(&searches, false).unwrap().len()), "a pipeline goes on later");
 }
 
 #[test]
@@ -393,13 +390,14 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     let budget = Budget::new(Work::COMMAND);
     let rows = Metered::new(&state.tables, &budget);
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"list").unwrap();
-    assert!(budget.spent() < Work::built(28_000));
+    assert!(guard.changed.is_some() && budget.spent() < Work::ORDINARY);
+    let guard = redis::guard(&rows, state.now, &acme(), 0, b"text").unwrap();
     let guards = vec![guard; 1_000];
     let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, ..RunKeys::default() };
     assert_eq!(within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
 
     succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));
     let steps = finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 }));
-    assert!((3..10).contains(&steps), "{steps}: each step removes the keys that it reads");
+    assert!((3..15).contains(&steps), "{steps}: each step removes the keys that it reads");
     assert!(state.tables.rows().all(|(_, row)| row.len() < 50_000));
 }

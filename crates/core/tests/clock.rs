@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jeton_core::ids::{KeyDigest, Position, RecordKind, TenantId};
-use jeton_core::redis::{self, Draft, FoundKey, KeySource};
+use jeton_core::redis::{self, Draft, FoundKey, KeySource, PagesOrigin};
 use jeton_core::tables::TablesError;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::{inspect, read};
@@ -139,6 +139,10 @@ struct KeysOf<'a>(&'a Memory, &'a TenantId);
 impl KeySource for KeysOf<'_> {
     fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
         Ok(redis::find(self.0, self.0.meta().clock, self.1, 0, name).unwrap())
+    }
+
+    fn page(&self, origin: &PagesOrigin, number: u64) -> Result<Option<Bytes>, TablesError> {
+        redis::find_page(self.0, self.1, 0, origin, number)
     }
 }
 

@@ -466,3 +466,37 @@ fn rules_owners_and_marks_keep_their_bytes() {
         assert!(!shown.contains("damaged"), "{shown}");
     }
 }
+
+#[test]
+fn a_session_in_pages_or_with_a_long_name_ends_with_its_user_and_can_not_outgrow_that() {
+    let (many, name) =
+        (String::from_iter((0..300).map(|at| format!(" f{at} v"))), "s".repeat(9_000));
+    for (rules, field) in [(PREFIXED, "id alice"), (&["id"], "any @alice")] {
+        let mut app = App::new(rules);
+        app.run(&format!("HSET {name} {field}{many}"));
+        app.run(&format!("HSETEX {name} EX 100 FIELDS 1 more 1"));
+        assert!(app.answers(&format!("HSET {name} large x*260000"))[0].contains("has at most"));
+        assert_eq!(app.owner(&name), "alice");
+        app.erase();
+        assert_eq!(app.run(&format!("HSET {name} {field}{many}")).late, 1);
+        assert_eq!([app.rows("redis_key"), app.rows("redis_page")].concat(), []);
+    }
+}
+
+#[test]
+fn a_late_save_never_leaves_two_keys_with_the_same_pages() {
+    let mut app = App::new(PREFIXED);
+    app.run("SET s1 @alice");
+    app.revoke();
+    app.run("RPUSH s1 x*20000");
+    let ran = app.try_run("RENAME s1 other ; SET s1 @alice", true).unwrap();
+    assert_eq!(ran.refused, Some(RedisError::OwnerRevoked));
+}
+
+#[test]
+fn a_hash_that_is_too_large_for_a_session_does_not_become_one_by_its_name() {
+    let mut app = App::new(PREFIXED);
+    app.run("HSET large id alice a x*200000 b x*200000");
+    assert!(app.answers("RENAME large s")[0].contains("has at most"));
+    assert_eq!([app.owner("large"), app.owner("s")], ["nobody", "gone"]);
+}

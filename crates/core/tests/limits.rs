@@ -546,7 +546,7 @@ fn identities_and_members_are_bounded() {
 #[test]
 fn keys_of_the_redis_protocol_have_limits() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let mut run = |db, age, line: &str| {
         let steps = vec![parse(line, 0).0.unwrap()];
         let run = RunKeys { db, steps, ..RunKeys::default() };

@@ -4,6 +4,7 @@
 
 mod budgets;
 mod clock;
+mod collections;
 mod erasure;
 mod fixture;
 mod golden;

@@ -15,7 +15,7 @@ use crate::fixture::{State, acme};
 use crate::golden::{entry, golden};
 use crate::story::redis::parse;
 
-/// Every command, at least once.
+/// Every command of level 10, at least once.
 const LINES: &[&str] = &[
     "EXISTS a b",
     "TOUCH a",
@@ -153,7 +153,8 @@ fn run(steps: Vec<RedisCommand>) -> Operation {
 fn commands_and_keys_keep_their_bytes() {
     for spec in RedisCommandSpec::all() {
         let named = |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spec.name;
-        assert!(LINES.iter().any(|line| named(&line)), "{} is not in the list", spec.name);
+        let mut all = LINES.iter().chain(crate::collections::NEWER_LINES);
+        assert!(all.any(|line| named(&line)), "{} is not in the list", spec.name);
     }
     let all: Vec<_> = LINES.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();
     let mut lines: Vec<_> = all

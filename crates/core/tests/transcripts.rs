@@ -210,6 +210,8 @@ transcripts! {
     a_record_is_changed: "a record is changed.txt",
     a_consumed_code_is_still_shown: "a consumed code is still shown.txt",
     keys_hold_strings: "keys hold strings.txt",
+    fields_of_a_hash_end: "fields of a hash end.txt",
+    subscribers_are_notified: "subscribers are notified.txt",
     keys_end: "keys end.txt",
     keys_have_a_budget: "keys have a budget.txt",
     keys_hold_collections: "keys hold collections.txt",

@@ -50,6 +50,11 @@ impl Services {
         self.account.taken(Resource::Operations)
     }
 
+    /// Number of open connections of all protocols.
+    pub fn connections(&self) -> usize {
+        self.account.taken(Resource::Connections)
+    }
+
     /// The feed of a tenant, for its watchers.
     pub fn feed(&self, tenant: &TenantId) -> Result<Arc<Feed>, Failure> {
         let feed = self.feeds.of(&self.node, tenant, &self.metrics.watching);

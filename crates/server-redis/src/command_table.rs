@@ -2,9 +2,13 @@
 
 use jeton_core::command::RedisError;
 
+/// The release of Redis whose commands these are. Clients decide by it what they use.
+pub(crate) const REDIS_VERSION: &str = "7.2.0";
+pub(crate) const REDIS_VERSION_NUMBER: u32 = 0x07_02_00;
+
 /// Commands that are answered here, besides those on keys: with the number of their words as in
 /// [`jeton_core::command::RedisCommandSpec`], and a flag of `COMMAND`.
-pub(crate) const OWN: [(&str, i64, &str); 41] = [
+pub(crate) const OWN: [(&str, i64, &str); 43] = [
     ("asking", 1, "fast"),
     ("auth", -2, "noscript"),
     ("client", -2, "noscript"),
@@ -28,6 +32,7 @@ pub(crate) const OWN: [(&str, i64, &str); 41] = [
     ("multi", 1, "noscript"),
     ("ping", -1, "fast"),
     ("psubscribe", -2, "pubsub"),
+    ("pubsub", -2, "pubsub"),
     ("punsubscribe", -1, "pubsub"),
     ("quit", -1, "noscript"),
     ("randomkey", 1, "readonly"),
@@ -41,6 +46,7 @@ pub(crate) const OWN: [(&str, i64, &str); 41] = [
     ("sentinel", -2, "noscript"),
     ("ssubscribe", -2, "pubsub"),
     ("subscribe", -2, "pubsub"),
+    ("sunsubscribe", -1, "pubsub"),
     ("time", 1, "fast"),
     ("unsubscribe", -1, "pubsub"),
     ("unwatch", 1, "noscript"),
@@ -50,26 +56,20 @@ pub(crate) const OWN: [(&str, i64, &str); 41] = [
 
 const QUEUES: &str = "Jeton keeps sessions, tokens, locks and counters, no queues or streams: \
                       leave these in Redis";
-const PUB_SUB: &str = "Jeton has no pub/sub and sends no keyspace events: leave these in Redis";
 const OTHERS: &str = "Jeton has no bit fields, HyperLogLogs, geodata or modules: leave these in \
                       Redis";
 const SERVER: &str = "operators of Jeton use its own commands, see `jeton --help`";
 const ONE_BY_ONE: &str = "Jeton doesn't have this way to combine or sort values";
-const FIELDS: &str = "fields of a hash can't expire here: use a key for each";
+
+const MODULES: [&str; 8] = ["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
 
 /// Commands of Redis that are refused, by the reason. Blanks separate their names.
-const REFUSED: [(&str, &str); 6] = [
-    (
-        FIELDS,
-        "hexpire hpexpire hexpireat hpexpireat hexpiretime hpexpiretime httl hpttl hpersist \
-         hsetex hgetex",
-    ),
+const REFUSED: [(&str, &str); 4] = [
     (
         QUEUES,
         "blpop brpop blmove blmpop brpoplpush bzpopmin bzpopmax bzmpop xadd xread xreadgroup \
          xgroup xack xlen xrange xrevrange xdel xtrim xinfo xpending xclaim xautoclaim xsetid",
     ),
-    (PUB_SUB, "publish spublish pubsub subscribe psubscribe ssubscribe"),
     (
         OTHERS,
         "setbit getbit bitcount bitpos bitop bitfield bitfield_ro pfadd pfcount pfmerge geoadd \
@@ -82,11 +82,7 @@ const REFUSED: [(&str, &str); 6] = [
          bgrewriteaof failover acl slowlog latency memory psync sync replconf swapdb move \
          waitaof",
     ),
-    (
-        ONE_BY_ONE,
-        "sort sort_ro lcs lmpop zmpop zunion zunionstore zinter zinterstore zintercard zdiff \
-         zdiffstore zrangestore zrandmember hgetdel",
-    ),
+    (ONE_BY_ONE, "sort sort_ro lcs lmpop zmpop zintercard zrangestore zrandmember"),
 ];
 
 /// A name or an option in the form in which it is compared.
@@ -114,6 +110,9 @@ pub(crate) fn in_script(name: &str) -> RedisError {
 
 /// A command that Jeton doesn't have, and why.
 pub(crate) fn reason(name: &str) -> Option<(&'static str, &'static str)> {
+    // The commands of modules have names like `json.set`.
+    let module = name.split_once('.').filter(|(module, _)| MODULES.contains(module));
+    let name = if module.is_some() { "module" } else { name };
     REFUSED.iter().find_map(|(why, names)| {
         names.split(' ').find(|known| *known == name).map(|known| (known, *why))
     })

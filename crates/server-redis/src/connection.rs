@@ -4,10 +4,15 @@
 
 pub(crate) mod eval;
 pub(crate) mod handshake;
+mod info;
 pub(crate) mod key_commands;
 pub(crate) mod key_owner;
+mod many_keys;
+mod output;
 mod scan;
+mod script_texts;
 pub(crate) mod sentinel_cluster;
+mod subscribe;
 pub(crate) mod transaction;
 pub(crate) mod unsupported;
 
@@ -30,11 +35,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::server::Connected as _;
-use tracing::info;
 
+use crate::channels::Subscriber;
 use crate::command_table::{self, lower};
 use crate::connection::eval::{EVAL, is_script};
 use crate::connection::key_commands::CommandGroup;
+use crate::connection::many_keys::may_need_parts;
+use crate::connection::output::Output;
+use crate::connection::subscribe::subscription_command;
 use crate::connection::transaction::{Queue, Watched};
 use crate::errors::error_of;
 use crate::lua::Departure;
@@ -55,8 +63,6 @@ const REQUESTS_MAX: usize = 1_000;
 const READ_BYTES: usize = 16 * 1024;
 /// Bytes of later requests that are read while a script waits or runs.
 const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
-/// Bytes of answers that are sent at once.
-const SEND_BYTES: usize = 64 * 1024;
 
 /// The answer to a command, or its error.
 type CommandResult = Result<RedisAnswer, RedisError>;
@@ -82,54 +88,8 @@ pub(super) struct Session {
     pub(super) departure: Departure,
     /// The permits of the next scripts of a pipeline: each counts once towards the limits.
     admitted: Vec<Permit>,
-}
-
-/// Answers on their way to the client.
-pub(super) struct Output {
-    connection: Connection,
-    slot: Arc<ConnectionSlot>,
-    pub(super) bytes: Vec<u8>,
-}
-
-impl Output {
-    /// Sends what is ready. The bytes count towards what clients have not read.
-    pub(super) async fn send(&mut self) -> io::Result<()> {
-        let _held = self.slot.unread.hold(self.bytes.len());
-        let mut rest = &self.bytes[..];
-        while !rest.is_empty() {
-            let sent = tokio::select! {
-                biased;
-                sent = self.connection.write(rest) => sent?,
-                () = self.slot.unread.in_the_way() => {
-                    info!("a connection was closed because the client does not read its answers");
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-            };
-            if sent == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            rest = &rest[sent..];
-        }
-        self.connection.flush().await?;
-        self.bytes.clear();
-        self.bytes.shrink_to(SEND_BYTES);
-        Ok(())
-    }
-
-    /// Writes an answer, and sends what is ready if it is much. Only its encoded form stays in
-    /// memory until then.
-    pub(super) async fn put(&mut self, version: Version, answer: RedisAnswer) -> io::Result<()> {
-        if self.slot.unread.takes(answer.bytes()) {
-            version.write(&answer, &mut self.bytes);
-        } else {
-            let words = "ERR the command was executed, but its answer is too large now, since \
-                         other clients don't read theirs: ask for less at once, or use another \
-                         node";
-            version.write(&RedisError::new(words).into(), &mut self.bytes);
-        }
-        drop(answer);
-        if self.bytes.len() >= SEND_BYTES { self.send().await } else { Ok(()) }
-    }
+    /// `None`: it has no subscription.
+    subscriber: Option<Subscriber>,
 }
 
 impl Session {
@@ -151,18 +111,19 @@ impl Session {
             ends: false,
             departure: Departure::default(),
             admitted: Vec::new(),
+            subscriber: None,
         }
     }
 
     /// Resets the connection's state, except for its library.
     pub(super) fn reset(&mut self) {
         self.caller = Arc::new(Caller::with_key(b"", &self.slot.remote));
-        self.tenant = None;
+        (self.tenant, self.subscriber) = (None, None);
         (self.db, self.version, self.name) = (0, Version::Two, Bytes::new());
         (self.queue, self.watched) = (None, Watched::default());
     }
 
-    /// Serves the connection until it ends. Its first byte, a `*`, was already read.
+    /// Serves the connection until it ends.
     pub(super) async fn run(mut self, connection: Connection, mut closing: watch::Receiver<bool>) {
         let slot = Arc::clone(&self.slot);
         let mut out = Output { connection, slot, bytes: Vec::new() };
@@ -172,10 +133,10 @@ impl Session {
             let _ = out.send().await;
             return;
         }
-        let (mut requests, mut arrived) = (Requests::default(), BytesMut::from(&b"*"[..]));
+        let (mut requests, mut arrived) = (Requests::default(), BytesMut::new());
         // The most that an incomplete request has taken of the current buffer.
         let mut input = self.server.pinned.claim(None);
-        loop {
+        while self.forward_messages(&mut out).await.is_ok() {
             let (mut taken, mut broken) = (Vec::new(), None);
             while taken.len() < REQUESTS_MAX {
                 match requests.next(&mut arrived) {
@@ -200,6 +161,7 @@ impl Session {
                     biased;
                     _ = closing.wait_for(|closing| *closing) => return,
                     read = out.connection.read_buf(&mut arrived) => read,
+                    () = self.news() => continue,
                 };
                 match read {
                     Ok(1..) => continue,
@@ -248,21 +210,30 @@ impl Session {
         let mut group = CommandGroup::default();
         let mut requests = requests.into_iter().peekable();
         while let Some(request) = requests.next() {
-            let words = match request {
-                Request::Words(words) => words,
+            let (words, is_oversized) = match request {
+                Request::Words(words) => (words, false),
+                Request::ManyKeys(words) => (words, true),
                 Request::TooLarge { words, bytes } => {
-                    let error = too_large(words, bytes);
-                    group.answer(match &mut self.queue {
-                        Some(queue) => queue.refuse(error),
-                        None => error.into(),
-                    });
+                    group.answer(self.refuse_too_large(words, bytes));
                     continue;
                 }
             };
-            let name = lower(&words[0]);
+            let (name, args) = (lower(&words[0]), &words[1..]);
+            if let Some(answer) = self.answer_as_subscriber(&name, args) {
+                group.answer(answer);
+                continue;
+            }
             if let Some(spoken) = RedisCommandSpec::find(&name) {
                 match &mut self.queue {
+                    Some(_) if is_oversized => {
+                        let bytes = words.iter().map(Bytes::len).sum();
+                        group.answer(self.refuse_too_large(words.len(), bytes));
+                    }
                     Some(queue) => group.answer(queue.push(spoken, &words)),
+                    None if is_oversized || may_need_parts(&name, args) => {
+                        self.run_group(&mut group, out).await?;
+                        self.many_keys(spoken, args, out).await?;
+                    }
                     None => self.add(&mut group, spoken, &words, out).await?,
                 }
                 continue;
@@ -279,9 +250,10 @@ impl Session {
                 while !commands.is_empty() && !self.ends {
                     commands = &commands[self.script_commands(commands, arrived, out).await?..];
                 }
-            } else if let Some(answer) =
-                self.other_command(&name, &words[1..], &mut out.bytes).await
-            {
+            } else if let (Some(change), None) = (subscription_command(&name), &self.queue) {
+                self.change_subscriptions(&name, change, args, out).await?;
+            } else {
+                let answer = self.other_command(&name, args).await;
                 self.reply(out, answer).await?;
             }
             if self.ends {
@@ -289,6 +261,13 @@ impl Session {
             }
         }
         self.run_group(&mut group, out).await
+    }
+
+    fn refuse_too_large(&mut self, words: usize, bytes: usize) -> RedisAnswer {
+        match &mut self.queue {
+            Some(queue) => queue.refuse(too_large(words, bytes)),
+            None => too_large(words, bytes).into(),
+        }
     }
 
     /// Answers the first of some commands that may run scripts, and returns how many. Reads on
@@ -315,14 +294,14 @@ impl Session {
                 return answers;
             }
             let (name, args) = (lower(&commands[0][0]), &commands[0][1..]);
-            self.other_command(&name, args, &mut out.bytes).await.into_iter().collect()
+            vec![self.other_command(&name, args).await]
         };
         let answers: Vec<RedisAnswer> = tokio::select! {
             biased;
             answers = run => answers,
             never = read_ahead => never,
         };
-        let count = answers.len().max(1);
+        let count = answers.len();
         for answer in answers {
             self.reply(out, answer).await?;
         }
@@ -334,13 +313,8 @@ impl Session {
         Ok(count)
     }
 
-    /// Answers a command that isn't one on single keys. `None`: the answer was already written.
-    async fn other_command(
-        &mut self,
-        name: &str,
-        args: &[Bytes],
-        out: &mut Vec<u8>,
-    ) -> Option<RedisAnswer> {
+    /// Answers a command that isn't one on single keys.
+    async fn other_command(&mut self, name: &str, args: &[Bytes]) -> RedisAnswer {
         let begun = Instant::now();
         let answered = match self.connecting(name, args).await {
             Some(answered) => answered,
@@ -352,7 +326,6 @@ impl Session {
                     }
                     Err(error)
                 }
-                Ok(_) if self.confirm_subscription(name, args, out) => return None,
                 Ok(tenant) => match name {
                     "exec" => self.exec(&tenant).await,
                     "watch" => self.watch(&tenant, args).await,
@@ -360,6 +333,9 @@ impl Session {
                     "scan" | "keys" | "dbsize" | "randomkey" => {
                         self.scan(&tenant, name, args).await
                     }
+                    "script" => self.script_texts(&tenant, args).await,
+                    "info" => self.info(&tenant, args).await,
+                    "pubsub" => self.about_channels(&tenant, args).await,
                     "jeton.owner" => self.key_owner(&tenant, args).await,
                     "jeton.subjects" if args.is_empty() => {
                         Ok(self.server.subjects.entries_of(&tenant))
@@ -376,9 +352,9 @@ impl Session {
         match answered {
             Ok(answer) => {
                 self.count(command_table::known(name), begun);
-                Some(answer)
+                answer
             }
-            Err(error) => Some(error.into()),
+            Err(error) => error.into(),
         }
     }
 

@@ -1,20 +1,30 @@
-//! Distinguishes connections of the Redis protocol from all others by their first byte.
+//! Distinguishes connections of the Redis protocol from all others by their first bytes.
+//!
+//! Libraries begin with `*`. People and load balancers send a command as a line of text. A web page
+//! can send neither: its first line always has a path and a version of HTTP.
 
 use std::io;
 use std::sync::Arc;
 
+use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
+use jeton_core::command::RedisCommandSpec;
 use jeton_server_base::access::Caller;
 use jeton_server_base::connections::accept::Connection;
+use jeton_wire::resp::INLINE_BYTES_MAX;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tonic::transport::server::Connected as _;
 
+use crate::command_table::{is_of_redis, lower};
 use crate::connection::Session;
 use crate::server::RedisServer;
 
 /// Connections that wait for the server of gRPC and HTTP to take them.
 const WAITING_MAX: usize = 64;
+
+/// No command has a longer name.
+const NAME_BYTES_MAX: usize = 32;
 
 /// Serves the connections that speak Redis, and passes on the others. Each connection has a task
 /// until then, so that TLS handshakes run side by side.
@@ -49,25 +59,79 @@ async fn open(
         connection.opened().await?;
         // A certificate identifies a caller that has no request yet.
         server.access.recognize(&Caller::with_key(b"", &slot.remote));
-        connection.read_u8().await
+        // Without access control, a pool has no reason to send anything before its first command.
+        slot.probation().set_idle(!server.access.is_on());
+        let first = connection.read_u8().await?;
+        slot.probation().set_idle(false);
+        let (start, is_redis) = read_start(&mut connection, first).await?;
+        connection.put_back(start);
+        io::Result::Ok(is_redis)
     };
     let first = tokio::select! {
         _ = closing.wait_for(|closing| *closing) => return,
         first = first => first,
     };
     match first {
-        Ok(b'*') => tokio::select! {
+        Ok(true) => tokio::select! {
             biased;
             () = Box::pin(Session::new(server, &connection).run(connection, closing)) => {}
             // A session that waits, as after a wrong password, doesn't look at its connection.
             () = slot.probation().closed() => {}
         },
-        Ok(first) => {
-            connection.put_back(first);
+        Ok(false) => {
             // If the server has ended, the connection is closed.
             let _ = others.send(connection).await;
         }
         // The caller has gone, or sent nothing for too long.
         Err(_) => {}
+    }
+}
+
+/// Reads until the protocol is clear. Returns these bytes, and whether it is that of Redis.
+async fn read_start(connection: &mut Connection, first: u8) -> io::Result<(Bytes, bool)> {
+    let mut start = BytesMut::from(&[first][..]);
+    loop {
+        if let Some(is_redis) = is_redis(&start) {
+            return Ok((start.freeze(), is_redis));
+        }
+        if connection.read_buf(&mut start).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+}
+
+/// `None`: more bytes must decide.
+fn is_redis(start: &[u8]) -> Option<bool> {
+    // People press Enter first, and files begin with empty lines.
+    let blanks = start.iter().take(NAME_BYTES_MAX).take_while(|it| it.is_ascii_whitespace());
+    let start = &start[blanks.count()..];
+    let is_in_name = |byte: &&u8| byte.is_ascii_alphabetic() || b"._".contains(byte);
+    let name_bytes = start.iter().take(NAME_BYTES_MAX).take_while(is_in_name).count();
+    let (name, rest) = (lower(&start[..name_bytes]), &start[name_bytes..]);
+    let is_command = RedisCommandSpec::find(&name).is_some() || is_of_redis(&name);
+    if !rest.first()?.is_ascii_whitespace() || !is_command || rest.starts_with(b" /") {
+        return Some(start[0] == b'*');
+    }
+    match memchr::memchr(b'\n', rest) {
+        Some(end) => Some(memchr::memmem::find(&rest[..end], b" HTTP/").is_none()),
+        None => (start.len() >= INLINE_BYTES_MAX).then_some(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_request_of_http_is_a_command_in_whatever_pieces_it_arrives() {
+        let long = format!("GET http://a/{} HTTP/1.1\r\n", "a".repeat(INLINE_BYTES_MAX));
+        let http =
+            ["GET / ", "SET http://a/ HTTP/1.1\n", "POST a\n", "PRI * ", "\r\nGET / ", &long];
+        let redis = ["*1", "PING\r\n", "\r\nget a\n", "SET a \"b c\"\n", "XADD a\n"];
+        for (line, expected) in http.map(|it| (it, false)).iter().chain(&redis.map(|it| (it, true)))
+        {
+            let found = (1..=line.len()).find_map(|len| is_redis(&line.as_bytes()[..len]));
+            assert_eq!(found, Some(*expected), "{line:.40}");
+        }
     }
 }

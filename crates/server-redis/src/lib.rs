@@ -4,12 +4,13 @@
 //!  detect_protocol ─┬─ `*` ─▶ connection ─┬─ handshake: HELLO, AUTH, CLIENT, INFO …
 //!                   │                     ├─ key_commands, transaction ─▶ a read, or a `RunKeys`
 //!                   │                     ├─ scan: pages of names
+//!                   │                     ├─ subscribe ◀─ channels ◀─ applied entries
 //!                   │                     └─ eval ─▶ scripts ─▶ lua ─▶ one `RunKeys` for many
 //!                   └─ else ─▶ gRPC and HTTP
 //! ```
 //!
-//! No HTTP request begins with `*`, so no web page can send commands here. The state machine
-//! defines what keys are, and what commands do. This crate never changes a key itself.
+//! No request of a web page counts as a command. The state machine defines what keys are, and what
+//! commands do. This crate never changes a key itself.
 
 // Parts that know no connection.
 mod command_table;
@@ -18,6 +19,9 @@ mod lua;
 mod pinned_memory;
 mod session_subjects;
 mod time;
+
+// The subscribers of this node.
+mod channels;
 
 // From commands to an entry of the log.
 mod proposal;

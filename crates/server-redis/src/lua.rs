@@ -4,12 +4,16 @@
 //! code. The scripts of one transaction share one, and its budget. This module knows no keys: its
 //! creator runs the commands that scripts call.
 
+mod arguments;
+mod bit;
 mod budget;
 mod cjson;
+mod cmsgpack;
 mod errors;
 mod globals;
 mod matcher;
 mod patterns;
+mod structs;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -26,6 +30,7 @@ use mlua::{
     Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState,
 };
 
+use crate::command_table::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 use budget::SCRIPT_MEMORY_BYTES_MAX;
 pub(crate) use budget::{Departure, SLOW, ScriptBudget, thread_time};
 
@@ -78,7 +83,6 @@ impl Interpreter {
         let globals = lua.globals();
         let pcall = globals.get("pcall")?;
         globals.set("redis", globals::read_only(&lua, &library(&lua, budget, commands)?)?)?;
-        globals.set("cjson", globals::read_only(&lua, &cjson::library(&lua, budget)?)?)?;
         let environment = globals::of_scripts(&lua, &globals, budget)?;
         let compiled = lua.create_table()?;
         lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
@@ -161,12 +165,16 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::R
         let call = move |lua: &Lua, parts: MultiValue| {
             budget.spend(COMMAND_STEPS)?;
             let words = values::words_of(&budget, &parts)?;
-            if words.is_empty() {
-                let words = "Please specify at least one argument for this redis.call() call";
-                return Err(mlua::Error::runtime(words));
-            }
             drop(parts);
-            match commands(&words)? {
+            let wrong = |why: &str| RedisError::new(&format!("ERR {why}")).into();
+            let answer = match words.as_deref() {
+                None => wrong("Lua redis lib command arguments must be strings or integers"),
+                Some([]) => {
+                    wrong("Please specify at least one argument for this redis.call() call")
+                }
+                Some(words) => commands(words)?,
+            };
+            match answer {
                 RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
                 answer => values::value_of(lua, &budget, &answer),
             }
@@ -201,5 +209,7 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::R
     {
         redis.set(*name, level)?;
     }
+    redis.set("REDIS_VERSION", REDIS_VERSION)?;
+    redis.set("REDIS_VERSION_NUM", REDIS_VERSION_NUMBER)?;
     Ok(redis)
 }

@@ -1,5 +1,5 @@
 //! Memory that clients keep in use for as long as they like, or while they wait: incomplete
-//! requests, queued transactions, watched keys, and scripts with their answers.
+//! requests, queued transactions, watched keys, subscriptions, and scripts with their answers.
 //!
 //! Each of these has a limit of its own, but a tenant can have thousands of connections. So large
 //! ones are also counted for the node. A tenant may hold as much as remains free, so some always
@@ -76,6 +76,13 @@ impl Claim {
 
     pub(crate) fn add(&mut self, more: usize) -> Result<(), RedisError> {
         self.set_for(self.tenant.clone().as_ref(), self.bytes + more)
+    }
+
+    pub(crate) fn release(&mut self, less: usize) {
+        let mut held = self.pinned.held.lock();
+        held.give_back(&self.tenant, self.bytes);
+        self.bytes -= less;
+        held.take(&self.tenant, self.bytes);
     }
 
     /// Changes the claim and its tenant. If that is refused, the claim stays as it is.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use jeton_core::command::{Command, Operation, RedisError, RequestName, RunKeys};
+use jeton_core::command::{Command, Operation, RedisCommand, RedisError, RequestName, RunKeys};
 use jeton_core::ids::{DurationMs, RequestId, TenantId};
+use jeton_core::level::Level;
 use jeton_core::reply::{Done, RedisAnswer, Reply};
-use jeton_raft::ProposeError;
+use jeton_raft::{Node, ProposeError};
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::failures;
 use jeton_server_base::resources::random;
@@ -34,7 +35,10 @@ pub(crate) async fn propose(
     mut run: RunKeys,
 ) -> GuardedResult {
     let node = &services.node;
-    subjects.add_to(&mut run, node, tenant);
+    run.steps.iter().try_for_each(|step| check_level(node, step))?;
+    if run.db != RunKeys::SCRIPTS_DB {
+        subjects.add_to(&mut run, node, tenant);
+    }
     let (begun, id) = (Instant::now(), random::random().map_err(error_of)?);
     let (until, operation) = (begun + PATIENCE, Operation::RunKeys(Box::new(run)));
     loop {
@@ -64,6 +68,19 @@ fn answers(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResul
         Ok(other) => Err(RedisError::new(&format!("ERR the node answered {other:?}"))),
         Err(refusal) => Err(by_state(tenant, &refusal)),
     }
+}
+
+/// The level by whose rules commands on keys run. If that is unknown or has no keys yet, this is
+/// the newest: proposals then wait for it, or are refused.
+pub(crate) fn level(node: &Node) -> Level {
+    let in_force = node.view(|rows, _| Level::in_force(rows)).ok();
+    in_force.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)
+}
+
+/// Refuses a command that an older member doesn't know.
+pub(crate) fn check_level(node: &Node, step: &RedisCommand) -> Result<(), RedisError> {
+    let is_known = step.level() == Level::OF_KEYS || step.level() <= level(node);
+    is_known.then_some(()).ok_or(RedisError::BeyondLevel)
 }
 
 /// A random number.

@@ -38,6 +38,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::channels::Channels;
 use crate::lua::{Departure, Script};
 use crate::pinned_memory::PinnedMemory;
 use crate::proposal::{GuardedResult, PATIENCE};
@@ -123,6 +124,7 @@ type Turn = (TenantId, u8, Bytes);
 pub(crate) struct Scripts {
     pinned: Arc<PinnedMemory>,
     subjects: Arc<SessionSubjects>,
+    channels: Arc<Channels>,
     pub(crate) cache: Mutex<ScriptCache>,
     /// What waits for a key. There is an entry as long as a task works it off.
     waiting: Mutex<HashMap<Turn, VecDeque<Waiting>>>,
@@ -131,9 +133,13 @@ pub(crate) struct Scripts {
 }
 
 impl Scripts {
-    pub(crate) fn new(pinned: Arc<PinnedMemory>, subjects: Arc<SessionSubjects>) -> Arc<Self> {
+    pub(crate) fn new(
+        pinned: Arc<PinnedMemory>,
+        subjects: Arc<SessionSubjects>,
+        channels: Arc<Channels>,
+    ) -> Arc<Self> {
         let (cache, waiting, contended, threads) = Default::default();
-        Arc::new(Self { pinned, subjects, cache, waiting, contended, threads })
+        Arc::new(Self { pinned, subjects, channels, cache, waiting, contended, threads })
     }
 
     /// Runs the first of a connection's jobs when its key is free, and as many of the following

@@ -1,18 +1,23 @@
 //! What all connections of the Redis protocol share.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
+use jeton_raft::EventSink;
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_base::access::Access;
 use jeton_server_base::resources::memory;
 use jeton_server_base::resources::shares::Shares;
 use jeton_server_base::services::Services;
+use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
+use crate::channels::Channels;
 use crate::errors::error_of;
 use crate::pinned_memory::PinnedMemory;
 use crate::scripts::{Scripts, relay};
@@ -32,9 +37,12 @@ pub struct RedisServer {
     pub(crate) closing: watch::Receiver<bool>,
     pub(crate) subjects: Arc<SessionSubjects>,
     pub(crate) scripts: Arc<Scripts>,
+    pub(crate) channels: Arc<Channels>,
     pub(crate) pinned: Arc<PinnedMemory>,
     /// Commands that read all keys of a database.
     pub(crate) walks: Shares<TenantId>,
+    /// What `INFO` has last said about the keys of tenants that have many, and when.
+    pub(crate) keyspaces: Mutex<BTreeMap<TenantId, (Instant, String)>>,
     connections: AtomicU64,
 }
 
@@ -48,17 +56,29 @@ impl RedisServer {
     ) -> Arc<Self> {
         let pinned = PinnedMemory::beside_state(memory::for_state());
         let subjects = Arc::new(SessionSubjects::new(subjects));
+        let channels = Arc::default();
         Arc::new(Self {
             progress,
             access,
             services: OnceLock::new(),
             closing,
-            scripts: Scripts::new(Arc::clone(&pinned), Arc::clone(&subjects)),
+            scripts: Scripts::new(
+                Arc::clone(&pinned),
+                Arc::clone(&subjects),
+                Arc::clone(&channels),
+            ),
+            channels,
             subjects,
             pinned,
             walks: Shares::new(WALKS_MAX),
+            keyspaces: Mutex::default(),
             connections: AtomicU64::new(0),
         })
+    }
+
+    /// Receives the messages for its subscribers from the node.
+    pub fn subscribers(&self) -> Arc<dyn EventSink> {
+        self.channels.clone()
     }
 
     /// From now on commands on keys are answered.

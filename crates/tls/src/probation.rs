@@ -1,7 +1,7 @@
 //! Every incoming connection is on probation until its caller has identified itself. The port's
 //! owner decides what counts as that. On probation, a connection is closed
 //!
-//! - after [`IDENTIFY_WITHIN`], whatever it sends meanwhile;
+//! - after [`IDENTIFY_WITHIN`], whatever it sends, unless it is [idle](Probation::set_idle);
 //! - when a newer connection needs its room;
 //! - when the connections on probation take too much memory together.
 //!
@@ -89,6 +89,7 @@ pub struct Probation {
     /// It was evicted for its memory, and so gets no time to finish a request.
     is_too_large: AtomicBool,
     has_tls: AtomicBool,
+    is_idle: AtomicBool,
     received: AtomicUsize,
     socket: Mutex<Option<OwnedSemaphorePermit>>,
 }
@@ -182,6 +183,7 @@ impl OpenConnections {
             evicted: Notify::new(),
             is_too_large: AtomicBool::new(false),
             has_tls: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
             received: AtomicUsize::new(0),
             socket: Mutex::new(socket),
         });
@@ -227,6 +229,11 @@ impl Probation {
         }
         counts.remove(self.number);
         self.socket.lock().take();
+    }
+
+    /// An idle connection is not closed for its age. It still gives way to newer ones.
+    pub fn set_idle(&self, is_idle: bool) {
+        self.is_idle.store(is_idle, Ordering::Relaxed);
     }
 
     /// Corrects the caller's address, which a proxy has reported.
@@ -318,6 +325,9 @@ impl Probation {
     async fn supervise(self: Arc<Self>) {
         let late = async {
             sleep_until(self.opened + IDENTIFY_WITHIN).await;
+            while self.is_idle.load(Ordering::Relaxed) {
+                sleep(IDENTIFY_WITHIN).await;
+            }
             self.advance(Stage::Leaving);
             sleep(LEAVE_WITHIN).await;
         };

@@ -21,7 +21,11 @@ const WORDS_MAX: usize = 1_024 * 1_024;
 /// Bytes of a line that begins a request or a word.
 const LINE_BYTES_MAX: usize = 64;
 /// Bytes of a request that is written in one line by hand.
-const INLINE_BYTES_MAX: usize = 4 * 1024;
+pub const INLINE_BYTES_MAX: usize = 64 * 1024;
+/// These commands only name keys, so they can run in parts.
+pub const MANY_KEYS: [&str; 5] = ["del", "unlink", "exists", "touch", "mget"];
+/// Bytes of such a command's words.
+const MANY_KEYS_BYTES_MAX: usize = 64 << 20;
 /// The longest word that Redis accepts.
 const WORD_BYTES_MAX: usize = 512 * 1024 * 1024;
 
@@ -43,6 +47,9 @@ pub enum ProtocolError {
     /// A line is too long.
     #[error("Protocol error: too big inline request")]
     Line,
+    /// A quote in a line doesn't end where its word does.
+    #[error("Protocol error: unbalanced quotes in request")]
+    Quotes,
 }
 
 /// A request.
@@ -50,6 +57,8 @@ pub enum ProtocolError {
 pub enum Request {
     /// The command's name and its arguments.
     Words(Vec<Bytes>),
+    /// The same for a command that names more keys than a request may have otherwise.
+    ManyKeys(Vec<Bytes>),
     /// It was skipped, because it has so many words or bytes.
     TooLarge { words: usize, bytes: usize },
 }
@@ -81,6 +90,10 @@ impl Requests {
                     Some(b'*') => {}
                     Some(_) => match inline(arrived)? {
                         Some(words) if words.is_empty() => continue,
+                        Some(words) if words.len() > REQUEST_WORDS_MAX => {
+                            let bytes = words.iter().map(Bytes::len).sum();
+                            return Ok(Some(Request::TooLarge { words: words.len(), bytes }));
+                        }
                         words => return Ok(words.map(Request::Words)),
                     },
                 }
@@ -130,10 +143,10 @@ impl Requests {
             }
             (self.word, self.left) = (None, self.left - 1);
             if self.left == 0 {
-                let words = std::mem::take(&mut self.words);
-                return Ok(Some(match self.is_too_large() {
-                    true => Request::TooLarge { words: self.count, bytes: self.bytes },
-                    false => Request::Words(words),
+                return Ok(Some(match (self.is_too_large(), std::mem::take(&mut self.words)) {
+                    (true, _) => Request::TooLarge { words: self.count, bytes: self.bytes },
+                    (false, words) if self.is_large() => Request::ManyKeys(words),
+                    (false, words) => Request::Words(words),
                 }));
             }
         }
@@ -150,6 +163,15 @@ impl Requests {
     }
 
     fn is_too_large(&self) -> bool {
+        let may_be_large = || match self.words.first() {
+            Some(name) => MANY_KEYS.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())),
+            // The name is still to come.
+            None => self.left == self.count && self.bytes <= LINE_BYTES_MAX,
+        };
+        self.is_large() && (self.bytes > MANY_KEYS_BYTES_MAX || !may_be_large())
+    }
+
+    fn is_large(&self) -> bool {
         self.bytes > REQUEST_BYTES_MAX || self.count > REQUEST_WORDS_MAX
     }
 }
@@ -167,8 +189,43 @@ fn line(arrived: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Proto
 /// Takes a request that is written in one line, as people do.
 fn inline(arrived: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     let Some(line) = line(arrived, INLINE_BYTES_MAX)? else { return Ok(None) };
-    let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-    Ok(Some(words.map(|word| line.slice_ref(word)).collect()))
+    let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
+    while !rest.is_empty() {
+        words.push(inline_word(&mut rest).ok_or(ProtocolError::Quotes)?.into());
+        rest = rest.trim_ascii_start();
+    }
+    Ok(Some(words))
+}
+
+/// Takes a word of such a line. It may have quotes and escapes, as in `redis-cli`.
+fn inline_word(rest: &mut &[u8]) -> Option<Vec<u8>> {
+    let (mut word, mut quote) = (Vec::new(), None);
+    while let Some(&byte) = rest.split_off_first() {
+        match (quote, byte) {
+            (None, b'"' | b'\'') => quote = Some(byte),
+            (None, _) if byte.is_ascii_whitespace() => break,
+            (Some(b'"'), b'\\') => word.push(unescape(rest)?),
+            (Some(b'\''), b'\\') if rest.starts_with(b"'") => word.push(unescape(rest)?),
+            _ if quote == Some(byte) => {
+                return rest.first().is_none_or(u8::is_ascii_whitespace).then_some(word);
+            }
+            _ => word.push(byte),
+        }
+    }
+    quote.is_none().then_some(word)
+}
+
+/// Takes what follows a backslash, and returns the byte that it stands for.
+fn unescape(rest: &mut &[u8]) -> Option<u8> {
+    let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
+    let (byte, len) = match (*rest.first()?, digit(1).zip(digit(2))) {
+        (b'x', Some((high, low))) => ((high << 4 | low) as u8, 3),
+        (other, _) => {
+            let named = b"nrtba".iter().position(|letter| *letter == other);
+            (named.map_or(other, |nth| b"\n\r\t\x08\x07"[nth]), 1)
+        }
+    };
+    rest.split_off(..len).map(|_| byte)
 }
 
 fn number(digits: &[u8]) -> Option<i64> {
@@ -336,13 +393,15 @@ mod tests {
     #[test]
     fn what_is_too_large_is_skipped_and_the_next_request_is_read() {
         let large = vec![b'x'; REQUEST_BYTES_MAX];
-        let many = vec![b"DEL".to_vec(); REQUEST_WORDS_MAX + 1];
+        let many = vec![b"SET".to_vec(); REQUEST_WORDS_MAX + 1];
         let all = [vec![b"SET".to_vec(), b"a".to_vec(), large], many, vec![b"PING".to_vec()]];
         let found = parse(&encode(&all), &[10_000]).unwrap();
         let large = Request::TooLarge { words: 3, bytes: REQUEST_BYTES_MAX + 4 };
         let many = Request::TooLarge { words: 10_001, bytes: 30_003 };
         let next = Request::Words(vec![Bytes::from_static(b"PING")]);
         assert_eq!(found, [large, many, next]);
+        let keys = parse(&encode(&[vec![b"DEL".to_vec(); 20_000]]), &[7, 999]).unwrap();
+        assert_eq!(keys, [Request::ManyKeys(vec!["DEL".into(); 20_000])]);
     }
 
     #[test]
@@ -366,6 +425,11 @@ mod tests {
             Request::Words(words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect())
         };
         assert_eq!(found, [words(&["SET", "a", "1"]), words(&["PING"])]);
+        let quoted = parse(b"SET \"a \\x41\\n\\\"\" 'it\\'s\\n' \"\"\n", &[]).unwrap();
+        assert_eq!(quoted, [words(&["SET", "a A\n\"", "it's\\n", ""])]);
+        for open in ["GET \"a\n", "GET 'a'b\n"] {
+            assert_eq!(parse(open.as_bytes(), &[]), Err(ProtocolError::Quotes));
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ macro_rules! kinds {
 
 const ALL: &[Kind] = kinds! {
     keys: copy rename append setrange combine match_members match_names walk ranks edits repeats
-        delete watch getset expiry flush long unread;
+        delete watch getset expiry flush long unread publish;
     scripts: loops memory patterns arguments calls json results compile abandoned;
     operations: create touch records replies transactions caps evictions listings counts find
         collect predicates revocations sessions access waiters flights watches export erase

@@ -238,7 +238,7 @@ fn role(kind: RowKind) -> Role {
             BetterAuthSession,
             LastingRecord,
         ]),
-        Row::redis_key => Role::Grants(&[RedisSession]),
+        Row::redis_key | Row::redis_page => Role::Grants(&[RedisSession]),
         Row::identity => Role::Grants(&[ApiKey]),
         Row::oauth_client => Role::Grants(&[ClientSecret]),
         Row::stream => Role::Grants(&[Stream]),
@@ -275,6 +275,7 @@ fn role(kind: RowKind) -> Role {
         | Row::heard
         | Row::subject_index
         | Row::subject_backfill
+        | Row::redis_dropped
         | Row::trail_page
         | Row::replaced_cutoff => Role::Neither,
     }

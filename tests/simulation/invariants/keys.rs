@@ -1,6 +1,8 @@
 //! Keys of the Redis protocol: one order of commands explains all answers, and keys expire in time.
 //! Each type of key keeps numbers, which commands, transactions and scripts change.
 
+mod channels;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -53,6 +55,8 @@ const FORMS: [[&str; 3]; 6] = [
 const SCRIPT: &str = "local number = (redis.call(ARGV[1], KEYS[1]) or 0) + 1
     redis.call(ARGV[2], KEYS[1], number)
     return number";
+/// Makes a hash or a sorted set so large that it has pages.
+const PAD: &str = "for at = 1, 200 do redis.call(ARGV[1], KEYS[1], at, at) end return 1";
 /// Writes a number, unless it has changed since it was read.
 const SWAP: &str = "MULTI|SET K V KEEPTTL|EXEC";
 
@@ -162,6 +166,8 @@ async fn exchange(
                 "K" => key,
                 "V" => &value,
                 "SCRIPT" => SCRIPT,
+                "PAD" => PAD,
+                "ANNOUNCE" => channels::ANNOUNCE,
                 word => word,
             };
             request += &format!("${}\r\n{word}\r\n", word.len());
@@ -187,7 +193,8 @@ async fn exchange(
         Ok(Ok(lines)) if lines.ends_with('\n') => lines,
         _ => return Ok(Outcome::Unknown),
     };
-    let not_executed = ["-CLUSTERDOWN", "-LOADING", "-OOM", "-TRYAGAIN", "-EXECABORT"];
+    let not_executed =
+        ["-CLUSTERDOWN", "-LOADING", "-OOM", "-TRYAGAIN", "-EXECABORT", "-ERR this command is new"];
     Ok(match lines.trim_end() {
         "$-1" | "*-1" => Outcome::Answered(None),
         error if error.starts_with("-ERR outcome unknown") => Outcome::Unknown,
@@ -218,6 +225,9 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     used.borrow_mut().remove(&KINDS);
     for round in 0.. {
         callers.stage.count(play(callers, round).await?);
+        if round % FORMS.len() == 1 {
+            callers.stage.count(channels::play(callers, round).await?);
+        }
         if callers.stage.operations.get() >= callers.cluster.operations {
             break;
         }
@@ -231,13 +241,19 @@ async fn play(callers: &Callers, round: usize) -> Result<usize> {
     let (recording, values) = (&Recording::<Key>::default(), &AtomicI64::new(1));
     let caller = |node: usize| async move {
         let mut connection = Connection::new(node);
+        if let Some((add @ ("HSET" | "ZADD"), _)) = set.split_once(' ') {
+            connection.run(&format!("EVAL PAD 1 K {add}"), key, 0).await?;
+        }
         for _ in 0..COMMANDS {
             sleep(choose(|rng| rng.random_range(Duration::ZERO..REST))).await;
             let value = values.fetch_add(1, Ordering::Relaxed) * 1_000;
             let lasts_ms = choose(|rng| rng.random_range(1..3_000));
-            let expires = format!("SET K V PX {lasts_ms}");
+            let expires = match set.starts_with("HSET") {
+                true => format!("HSETEX K PX {lasts_ms} FIELDS 1 number V"),
+                false => format!("SET K V PX {lasts_ms}"),
+            };
             let (asked, mut commands) = match choose(|rng| rng.random_range(0..10)) {
-                1 if set.starts_with("SET") => (Key::Set { value, expires: true }, &*expires),
+                1 if set.contains("SET") => (Key::Set { value, expires: true }, &*expires),
                 0 | 1 => (Key::Set { value, expires: false }, set),
                 2..6 => (Key::Incr { answer: None }, increment),
                 _ => (Key::Get { answer: None }, get),

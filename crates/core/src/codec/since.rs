@@ -51,6 +51,7 @@ since! {
     "Place" { after_record: OF_BUDGETS }
     "RunKeys" { owner_rules: OF_BUDGETS }
     "KeysRan" { unreadable: OF_BUDGETS, late: OF_BUDGETS, refused: OF_BUDGETS }
+    "StoredKey" { pages: OF_BUDGETS, long_name: OF_BUDGETS }
     "KeyOwner" { has_unique_name: OF_BUDGETS }
     "Stream" { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS, redirected: OF_BUDGETS }
     #[cfg(test)] "Inner" { more: OF_CREATED }

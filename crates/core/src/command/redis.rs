@@ -7,6 +7,7 @@
 mod any;
 mod args;
 mod error;
+mod field;
 mod hash;
 mod list;
 mod owner_rule;
@@ -21,24 +22,28 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::level::Level;
 use crate::ids::{DurationMs, Position, SubjectId, UnixMs};
 
-pub use any::{AnyCommand, EndWhen};
+pub use any::{AnyCommand, ChannelMessage, EndWhen};
 pub use args::Args;
 pub(crate) use args::{float, integer};
 pub use error::RedisError;
+pub use field::FieldCommand;
 pub use hash::HashCommand;
 pub use list::ListCommand;
 pub use owner_rule::{OwnerRule, OwnerRuleError};
 pub use set::{Combination, SetCommand};
-pub use sorted_set::{ScoreWhen, SortedCommand, SortedRange, SortedSpan};
+pub use sorted_set::{
+    Aggregate, ScoreWhen, SortedCombination, SortedCommand, SortedRange, SortedSpan,
+};
 pub use string::{EndChange, SetAnswer, SetText, SetWhen, TextCommand};
 
 /// See [`super::Operation::RunKeys`].
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "RunKeys")]
 pub struct RunKeys {
-    /// The database: below [`crate::limits::KEY_DATABASES`].
+    /// The database: below [`crate::limits::KEY_DATABASES`], or [`Self::SCRIPTS_DB`].
     pub db: u8,
     /// What must still be true. If one guard fails, nothing is done.
     pub guards: Vec<RedisKeyGuard>,
@@ -61,6 +66,15 @@ impl fmt::Debug for RunKeys {
 }
 
 impl RunKeys {
+    /// The database in which nodes keep a tenant's scripts. No client can select or flush it.
+    pub const SCRIPTS_DB: u8 = u8::MAX;
+
+    /// The first level with its database and all its steps.
+    pub(crate) fn level(&self) -> Level {
+        let of_db = if self.db == Self::SCRIPTS_DB { Level::OF_BUDGETS } else { Level::OF_KEYS };
+        self.steps.iter().map(RedisCommand::level).fold(of_db, Level::max)
+    }
+
     /// Whether all that it does is to delete keys, as a logout does.
     #[must_use]
     pub fn only_deletes(&self) -> bool {
@@ -94,9 +108,44 @@ pub enum RedisCommand {
     Set(SetCommand),
     /// On sorted sets.
     Sorted(SortedCommand),
+    /// On the lifetimes of a hash's fields.
+    Field(FieldCommand),
+}
+
+/// A step of `HSCAN`, `SSCAN` or `ZSCAN`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MemberScan {
+    /// The key.
+    pub name: Bytes,
+    /// What the names of members must match.
+    pub pattern: Option<Bytes>,
+    /// What the step before has returned.
+    pub cursor: u64,
+    /// `false`: only the fields of a hash are wanted.
+    pub with_values: bool,
+}
+
+impl MemberScan {
+    pub(crate) fn first(name: &Bytes, pattern: &Option<Bytes>) -> Self {
+        Self { name: name.clone(), pattern: pattern.clone(), cursor: 0, with_values: true }
+    }
 }
 
 impl RedisCommand {
+    /// The first level with this command.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        use SortedCommand::{Combine, RankAndScore, ScanFrom};
+        match self {
+            Self::Any(AnyCommand::Publish { .. })
+            | Self::Field(_)
+            | Self::Hash(HashCommand::ScanFrom(_))
+            | Self::Set(SetCommand::ScanFrom(_))
+            | Self::Sorted(Combine(_) | RankAndScore { .. } | ScanFrom(_)) => Level::OF_BUDGETS,
+            _ => Level::OF_KEYS,
+        }
+    }
+
     /// Whether it deletes all keys of a database.
     #[must_use]
     pub fn flushes(&self) -> bool {
@@ -111,6 +160,7 @@ impl RedisCommand {
                 pairs.iter().map(|(name, _)| name).collect()
             }
             Self::Hash(HashCommand::SetNew { name, .. })
+            | Self::Field(FieldCommand::Set { name, when: SetWhen::Absent, .. })
             | Self::Any(AnyCommand::Rename { to: name, only_new: true, .. }) => vec![name],
             _ => Vec::new(),
         }
@@ -128,7 +178,7 @@ macro_rules! command_from {
 }
 command_from!(
     Any AnyCommand, Text TextCommand, Hash HashCommand, List ListCommand, Set SetCommand,
-    Sorted SortedCommand
+    Sorted SortedCommand, Field FieldCommand
 );
 
 /// When a key ends.
@@ -181,6 +231,7 @@ static BY_NAME: LazyLock<BTreeMap<&str, &RedisCommandSpec>> = LazyLock::new(|| {
         any::COMMANDS,
         string::COMMANDS,
         hash::COMMANDS,
+        field::COMMANDS,
         list::COMMANDS,
         set::COMMANDS,
         sorted_set::COMMANDS,
@@ -246,6 +297,7 @@ mod tests {
             crate::command::redis::any::COMMANDS,
             crate::command::redis::string::COMMANDS,
             crate::command::redis::hash::COMMANDS,
+            crate::command::redis::field::COMMANDS,
             crate::command::redis::list::COMMANDS,
             crate::command::redis::set::COMMANDS,
             crate::command::redis::sorted_set::COMMANDS,

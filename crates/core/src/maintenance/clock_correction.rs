@@ -28,7 +28,7 @@ use crate::limits;
 use crate::maintenance::dispatch;
 use crate::record::{self, RecordPath, RecordRow};
 use crate::redis::owner::EndedKey;
-use crate::redis::{self, StoredKey};
+use crate::redis::{self, KeyEnd, StoredKey};
 use crate::reply::{Done, Refusal};
 use crate::request::Remembered;
 use crate::revocation::predicate::Predicate;
@@ -69,8 +69,12 @@ pub(crate) fn set_clock_back<T: Tables>(
         return Err(Refusal::invalid("clock", problem).into());
     }
     let by = ctx.now.since(to);
-    ClockCorrection { jump, by, to, level: ctx.level }.move_rows(ctx)?;
+    let correction = ClockCorrection { jump, by, to, level: ctx.level };
+    correction.move_rows(ctx)?;
     ctx.now = to;
+    each(ctx, keys::all(kind::REDIS_KEY), |ctx, key, bytes| {
+        redis::correct_field_ends(ctx, key, bytes, |end, changed| correction.key_end(end, changed))
+    })?;
     clock::note_set_back(ctx)?;
     Ok(Done::ClockSetBack(by))
 }
@@ -137,8 +141,10 @@ impl ClockCorrection {
     fn made_without_instants(&self, key: &[u8]) -> bool {
         // Older releases take every key of the same length for a chain.
         let may_be_chain = key[0] == kind::ANCESTOR || self.level < Level::OF_BUDGETS;
-        matches!(key[0], kind::RECORD_CUT | kind::REDIS_FLUSH | kind::SUBJECT_BACKFILL)
-            || may_be_chain && keys::chain_of(key).is_some_and(|(.., at)| self.made(at))
+        matches!(
+            key[0],
+            kind::RECORD_CUT | kind::REDIS_FLUSH | kind::REDIS_DROPPED | kind::SUBJECT_BACKFILL
+        ) || may_be_chain && keys::chain_of(key).is_some_and(|(.., at)| self.made(at))
     }
 
     pub(crate) fn family(
@@ -190,11 +196,7 @@ impl ClockCorrection {
     ) -> CorrectedRow {
         change(bytes, |row: &mut StoredKey| {
             let is_exact = self.level >= Level::OF_BUDGETS;
-            *whole = row.end.as_mut().is_some_and(|end| {
-                let is_absolute = is_exact && end.set == Position::default();
-                let set = if is_absolute { row.changed } else { end.set };
-                self.made(set) && self.end(&mut end.at, is_absolute)
-            });
+            *whole = row.end.as_mut().is_some_and(|end| self.key_end(end, row.changed));
             // The sweep must visit a key with an owner before a cutoff of that owner is removed.
             let is_late = row.due.is_some_and(|due| due > self.to.plus(redis::VISIT_EVERY));
             *whole |= is_exact && is_late && row.owner.is_some();
@@ -203,6 +205,12 @@ impl ClockCorrection {
             }
             *whole
         })
+    }
+
+    /// Corrects the end of a key or of a field. It was set at `changed`, or before.
+    fn key_end(&self, end: &mut KeyEnd, changed: Position) -> bool {
+        let is_absolute = self.level >= Level::OF_BUDGETS && end.set == Position::default();
+        self.made(if is_absolute { changed } else { end.set }) && self.end(&mut end.at, is_absolute)
     }
 
     pub(crate) fn ended_key(&self, row: &mut EndedKey) -> bool {

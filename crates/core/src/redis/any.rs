@@ -1,11 +1,23 @@
 //! Commands on keys of any type.
 
-use std::sync::Arc;
-
-use super::draft::{CommandResult, Draft, Key, KeySource, check};
+use super::draft::{CommandResult, Draft, KeySource};
 use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
 use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
+
+impl EndWhen {
+    /// Whether a new end replaces the old one.
+    pub(super) fn sets(self, old: Option<UnixMs>, new: UnixMs) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Absent => old.is_none(),
+            Self::Present => old.is_some(),
+            Self::Later => old.is_some_and(|old| new > old),
+            Self::Earlier => old.is_none_or(|old| new < old),
+            Self::PresentAndEarlier => old.is_some_and(|old| new < old),
+        }
+    }
+}
 
 impl AnyCommand {
     pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
@@ -18,7 +30,7 @@ impl AnyCommand {
                 RedisAnswer::count(count)
             }
             Self::Delete { names } => {
-                names.iter().try_for_each(|name| check(name, 0))?;
+                names.iter().try_for_each(|name| keys.check(name, 0))?;
                 let mut count = 0;
                 for name in names {
                     count += usize::from(keys.delete(name)?);
@@ -44,40 +56,33 @@ impl AnyCommand {
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
                 let (old, change) = (key.end.map(|end| end.at), EndChange::Set(*end));
                 let new = keys.end(change, None).map_or(UnixMs(0), |end| end.at);
-                let sets = match when {
-                    EndWhen::Always => true,
-                    EndWhen::Absent => old.is_none(),
-                    EndWhen::Present => old.is_some(),
-                    EndWhen::Later => old.is_some_and(|old| new > old),
-                    EndWhen::Earlier => old.is_none_or(|old| new < old),
-                    EndWhen::PresentAndEarlier => old.is_some_and(|old| new < old),
-                };
-                (sets && keys.set_end(name, change)?).into()
+                (when.sets(old, new) && keys.set_end(name, change)?).into()
             }
             Self::Persist { name } => {
                 let ends = keys.get(name)?.is_some_and(|key| key.end.is_some());
                 (ends && keys.set_end(name, EndChange::Remove)?).into()
             }
             Self::Rename { from, to, only_new } => {
-                let Some(key) = keys.get(from)?.cloned() else {
-                    return Err(RedisError::NoSuchKey.into());
-                };
+                keys.get(from)?.ok_or(RedisError::NoSuchKey)?;
                 if keys.get(to)?.is_some() && *only_new {
                     return Ok(false.into());
                 }
-                if from != to {
-                    keys.delete(from)?;
-                    keys.put(to, Arc::unwrap_or_clone(key))?;
+                if from != to
+                    && let Some(key) = keys.take(from)?
+                {
+                    keys.put(to, key)?;
                 }
                 if *only_new { true.into() } else { RedisAnswer::Ok }
             }
             Self::Copy { from, to, replace } => {
-                let Some(key) = keys.get(from)?.cloned() else { return Ok(false.into()) };
-                let copies = *replace || keys.get(to)?.is_none();
-                if copies {
-                    keys.put(to, Key::clone(&key))?;
+                let copies = keys.get(from)?.is_some() && (*replace || keys.get(to)?.is_none());
+                if copies && let Some(key) = keys.copy(from)? {
+                    keys.put(to, key)?;
                 }
                 copies.into()
+            }
+            Self::Publish { message, receivers } => {
+                RedisAnswer::count(*receivers as usize + keys.publish(message)?)
             }
             Self::Flush { all } => {
                 keys.flush(*all);

@@ -7,18 +7,22 @@
 //! A command that spends the draft's budget may have done half of its work. Its answer is
 //! [`RedisError::TooCostly`], and the draft's changes must then be dropped.
 
+mod collections;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyValue, StoredKey, Typed};
+use super::collection::Collection;
+use super::key::Key;
+use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyValue, PagesOrigin, version};
 use crate::budget::{Budget, Work};
-use crate::command::{EndChange, NewEnd, RedisCommand, RedisError, RedisKeyGuard};
+use crate::command::{ChannelMessage, EndChange, NewEnd, RedisCommand, RedisError, RedisKeyGuard};
 use crate::context::level::Level;
+use crate::error::Error;
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
-use crate::reply::RedisAnswer;
+use crate::reply::{KeyNotice, RedisAnswer, Refusal};
 use crate::tables::{RowsResult, TablesError};
 
 /// Finds the keys of a database.
@@ -28,29 +32,26 @@ pub trait KeySource {
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
     fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError>;
-}
 
-/// A key in a draft.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct Key {
-    pub(super) value: KeyValue,
-    pub(super) end: Option<KeyEnd>,
-    pub(super) owner: Option<KeyOwner>,
-}
+    /// The row of a page.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below can't answer.
+    fn page(&self, origin: &PagesOrigin, number: u64) -> Result<Option<Bytes>, TablesError>;
 
-impl Key {
-    pub(super) fn new(value: KeyValue, end: Option<KeyEnd>) -> Self {
-        Self { value, end, owner: None }
+    /// How many subscribers would receive a message. Only nodes know that, not the state machine.
+    fn receivers(&self, _: &ChannelMessage) -> usize {
+        0
     }
 }
 
 /// What a draft knows of a key.
-#[derive(Debug, Clone, Default)]
+#[derive(Default)]
 struct Touched {
     /// The key now; `None`: there is none.
-    key: Option<Arc<Key>>,
+    key: Option<Key>,
     is_changed: bool,
-    /// Position of the last change that was read; `None`: there was no such key.
+    /// The [`version`] that was read; `None`: there was no such key.
     seen: Option<Position>,
     /// Whether `seen` comes from a row. After a flush, no rows are read.
     was_read: bool,
@@ -58,8 +59,8 @@ struct Touched {
     has_ended: bool,
     /// The owner in the row, and whether the key existed.
     owner: Option<(KeyOwner, KeyState)>,
-    /// The value has at most this size. Changes in place don't measure it again.
-    bytes_max: usize,
+    /// As [`Key::written_bytes`].
+    bytes: usize,
     /// The size for whose writing the draft has paid.
     bytes_paid: usize,
 }
@@ -67,7 +68,7 @@ struct Touched {
 impl Touched {
     /// Marks the key as changed, and returns what writing it costs in addition.
     fn change(&mut self, name: &Bytes) -> Work {
-        let grown = self.bytes_max.saturating_sub(self.bytes_paid);
+        let grown = self.bytes.saturating_sub(self.bytes_paid);
         self.bytes_paid += grown;
         match std::mem::replace(&mut self.is_changed, true) {
             true => Work::written(grown),
@@ -78,11 +79,10 @@ impl Touched {
 }
 
 /// The keys that commands have read and changed, before any row is written.
-#[derive(Clone)]
 pub struct Draft<S> {
     source: S,
     pub(super) now: UnixMs,
-    position: Position,
+    pub(super) position: Position,
     touched: BTreeMap<Bytes, Touched>,
     /// `Some(true)`: all databases of the tenant.
     flushed: Option<bool>,
@@ -90,6 +90,12 @@ pub struct Draft<S> {
     read: usize,
     budget: Budget,
     level: Level,
+    /// What subscribers receive if the changes are written.
+    pub(super) notices: Vec<KeyNotice>,
+    /// What commands read in place of a collection that doesn't exist.
+    empty: Option<Collection>,
+    /// What it may cost to search its hashes for their users, if the rules do that.
+    pub(super) searches: Option<Work>,
 }
 
 /// The answers to the first of some commands.
@@ -120,30 +126,40 @@ impl From<TablesError> for Stop {
 
 pub(super) type CommandResult = Result<RedisAnswer, Stop>;
 
-/// Checks the length of a key's name, and the size of its value.
-pub(super) fn check(name: &Bytes, bytes: usize) -> Result<(), RedisError> {
-    if name.len() > limits::KEY_NAME_BYTES_MAX {
-        return Err(RedisError::NameTooLong { bytes: name.len() as u64 });
+impl From<Stop> for Error {
+    /// Outside of commands, only their cost refuses work on keys.
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Refused(_) => Refusal::too_costly().into(),
+            Stop::Failed(error) => error.into(),
+        }
     }
-    if bytes > limits::KEY_VALUE_BYTES_MAX {
-        return Err(RedisError::ValueTooLarge { bytes: bytes as u64 });
-    }
-    Ok(())
 }
 
-/// At most what these elements add to the size of a collection.
-pub(super) fn growth<'a>(elements: impl IntoIterator<Item = &'a Bytes>) -> usize {
-    let most = |element: &Bytes| element.len() + limits::KEY_ELEMENT_BYTES + size_of::<f64>();
-    elements.into_iter().map(most).sum()
+fn check_value(bytes: usize) -> Result<(), RedisError> {
+    let fits = bytes <= limits::KEY_VALUE_BYTES_MAX;
+    fits.then_some(()).ok_or(RedisError::ValueTooLarge { bytes: bytes as u64 })
 }
 
 impl<S: KeySource> Draft<S> {
     /// A draft over the keys of `source`. `position` is that of the entry, if there is one.
     #[must_use]
     pub fn new(source: S, now: UnixMs, position: Position) -> Self {
-        let (touched, flushed) = (BTreeMap::new(), None);
-        let budget = Budget::new(Work::COMMAND);
-        Self { source, now, position, touched, flushed, read: 0, budget, level: Level::KNOWN }
+        let (touched, flushed, notices, empty, searches) = Default::default();
+        let (budget, level) = (Budget::new(Work::COMMAND), Level::KNOWN);
+        Self {
+            source,
+            now,
+            position,
+            touched,
+            flushed,
+            read: 0,
+            budget,
+            level,
+            notices,
+            empty,
+            searches,
+        }
     }
 
     /// The same draft with another budget than that of a command.
@@ -152,7 +168,8 @@ impl<S: KeySource> Draft<S> {
     }
 
     /// The same draft with the rules of another level than the newest.
-    pub(super) fn at_level(self, level: Level) -> Self {
+    #[must_use]
+    pub fn at_level(self, level: Level) -> Self {
         Self { level, ..self }
     }
 
@@ -169,6 +186,10 @@ impl<S: KeySource> Draft<S> {
     /// [`TablesError`] if the store below can't answer.
     pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
         let ran = match command {
+            _ if command.level() > self.level => Err(RedisError::BeyondLevel.into()),
+            // The last command may have left a collection half changed.
+            _ if self.budget.is_spent() => Err(RedisError::TooCostly.into()),
+            RedisCommand::Field(command) => command.run(self),
             RedisCommand::Any(command) => command.run(self),
             RedisCommand::Text(command) => command.run(self),
             RedisCommand::Hash(command) => command.run(self),
@@ -204,7 +225,7 @@ impl<S: KeySource> Draft<S> {
     pub(super) fn run_all(&mut self, commands: &[RedisCommand], enough: Work) -> RowsResult<Run> {
         let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
         for command in commands {
-            if self.budget.spent() > enough {
+            if self.budget.spent() + self.searches.unwrap_or_default() > enough {
                 break;
             }
             let answer = self.run(command)?;
@@ -228,7 +249,7 @@ impl<S: KeySource> Draft<S> {
             .collect()
     }
 
-    /// Whether the commands have left all keys as they were.
+    /// Whether the commands have left all keys as they were, and have published nothing.
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
         let is_same = |touched: &Touched| {
@@ -237,7 +258,7 @@ impl<S: KeySource> Draft<S> {
             let was_absent = touched.seen.is_none() && !may_return;
             !touched.is_changed || was_absent && touched.key.is_none()
         };
-        self.flushed.is_none() && self.touched.values().all(is_same)
+        self.flushed.is_none() && self.notices.is_empty() && self.touched.values().all(is_same)
     }
 
     /// The time by which keys end.
@@ -269,37 +290,42 @@ impl<S: KeySource> Draft<S> {
         if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
     }
 
-    /// Pays for one pass over the value of a key, at the `price` of its elements.
-    pub(super) fn pay_for_pass(
-        &mut self,
-        name: &Bytes,
-        price: fn(usize) -> Work,
-    ) -> Result<(), Stop> {
-        let elements = self.get(name)?.map_or(0, |key| key.value.elements());
-        self.pay(price(elements) + Work::read(self.touched[name].bytes_max))
+    /// Checks the length of a key's name, and the size of a value in its row.
+    pub(super) fn check(&self, name: &Bytes, bytes: usize) -> Result<(), RedisError> {
+        let max = match self.level >= Level::OF_BUDGETS {
+            true => limits::KEY_NAME_BYTES_MAX,
+            false => limits::KEY_SHORT_NAME_BYTES,
+        };
+        if name.len() > max {
+            return Err(RedisError::NameTooLong { bytes: name.len() as u64 });
+        }
+        check_value(bytes)
     }
 
     fn touch(&mut self, name: &Bytes) -> Result<&mut Touched, Stop> {
-        check(name, 0)?;
+        self.check(name, 0)?;
         self.pay(Work::NONE)?;
         if !self.touched.contains_key(name) {
             let was_read = self.flushed.is_none();
             let found = if was_read { self.source.find(name)? } else { None };
             let mut touched = Touched { was_read, ..Touched::default() };
-            self.budget.spend(Work::rows(1));
+            self.budget.spend(Work::rows(1) + Work::read(name.len()));
             if let Some(FoundKey { key, state }) = found {
-                let StoredKey { value, end, changed, owner, due: _ } = key;
-                let (bytes, elements) = (value.bytes(), value.elements());
+                let (bytes, elements) = (key.value.bytes(), key.value.elements());
                 // An owner has cutoffs and suspensions.
-                let roots = Work::rows(if owner.is_some() { 2 } else { 0 });
+                let roots = Work::rows(if key.owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
-                touched.has_ended = end.is_some_and(|end| end.at <= self.now);
-                touched.owner = owner.clone().map(|owner| (owner, state));
+                touched.has_ended = key.ends_at().is_some_and(|end| end <= self.now);
+                touched.owner = key.owner.clone().map(|owner| (owner, state));
                 if state == KeyState::Exists {
+                    let (changed, mut key) = (key.changed, Key::stored(name, key));
+                    let ended = key.collection.as_mut().map_or(Ok(0), |collection| {
+                        collection.open(&self.source, &self.budget, self.now).ended()
+                    })?;
+                    self.searches = self.searches.map(|before| before + key.search_work());
                     self.read += bytes;
-                    touched.bytes_max = bytes;
-                    touched.seen = Some(changed);
-                    touched.key = Some(Arc::new(Key { value, end, owner }));
+                    touched.bytes = key.written_bytes();
+                    (touched.seen, touched.key) = (Some(version(changed, ended)), Some(key));
                 }
             }
             self.touched.insert(name.clone(), touched);
@@ -308,7 +334,7 @@ impl<S: KeySource> Draft<S> {
     }
 
     /// The key with this name.
-    pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Arc<Key>>, Stop> {
+    pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Key>, Stop> {
         self.touch(name)?;
         if self.read > limits::KEY_READ_BYTES_MAX {
             return Err(RedisError::TooMuch.into());
@@ -316,114 +342,59 @@ impl<S: KeySource> Draft<S> {
         Ok(self.touched[name].key.as_ref())
     }
 
-    /// The value of a key, which must have this type.
-    pub(super) fn value<V: Typed>(&mut self, name: &Bytes) -> Result<Option<&V>, Stop> {
+    /// The value of a key, which must be a string.
+    pub(super) fn text(&mut self, name: &Bytes) -> Result<Option<&Bytes>, Stop> {
         let Some(key) = self.get(name)? else { return Ok(None) };
-        Ok(Some(V::of(&key.value).ok_or(RedisError::WrongType)?))
-    }
-
-    /// The same for a command that works through all its elements, at this `price`. It may pay for
-    /// more work from the budget.
-    pub(super) fn all_of<V: Typed>(
-        &mut self,
-        name: &Bytes,
-        price: fn(usize) -> Work,
-    ) -> Result<(Option<&V>, &Budget), Stop> {
-        self.pay_for_pass(name, price)?;
-        let key = self.touched[name].key.as_ref();
-        let value = key.map(|key| V::of(&key.value).ok_or(RedisError::WrongType)).transpose()?;
-        Ok((value, &self.budget))
+        Ok(Some(key.value.text().ok_or(RedisError::WrongType)?))
     }
 
     /// Creates or replaces a key. Its value counts as newly built.
     pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), Stop> {
-        let bytes = key.value.bytes();
         self.pay(Work::built(key.value.elements()))?;
-        check(name, bytes)?;
-        let is_over = key.value.is_empty() || key.end.is_some_and(|end| end.at <= self.now);
+        let may_have_pages = key.collection.is_some() && self.level >= Level::OF_BUDGETS;
+        self.check(name, if may_have_pages { 0 } else { key.bytes() })?;
+        let key = Some(key).filter(|key| key.end.is_none_or(|end| end.at > self.now));
         let touched = self.touch(name)?;
-        touched.key = (!is_over).then(|| Arc::new(key));
-        touched.bytes_max = if is_over { 0 } else { bytes };
+        touched.bytes = key.as_ref().map_or(0, Key::written_bytes);
+        let is_deleted =
+            std::mem::replace(&mut touched.key, key).is_some() && touched.key.is_none();
         let writing = touched.change(name);
+        self.notices.extend(is_deleted.then(|| KeyNotice::Deleted(name.clone())));
         self.pay(writing)
     }
 
     /// Replaces a key's value, or creates the key. The end stays.
     pub(super) fn put_value(&mut self, name: &Bytes, value: KeyValue) -> Result<(), Stop> {
-        let key = match self.get(name)? {
-            Some(key) => Key { value, end: key.end, owner: key.owner.clone() },
-            None => Key::new(value, None),
-        };
-        self.put(name, key)
-    }
-
-    /// Changes a collection, which is created if there is none. `edit` adds at most `growth` bytes,
-    /// and returns whether it changed anything. It must change nothing before it refuses.
-    pub(super) fn edit<V: Typed, A>(
-        &mut self,
-        name: &Bytes,
-        growth: usize,
-        edit: impl FnOnce(&mut V) -> Result<(A, bool), RedisError>,
-    ) -> Result<A, Stop> {
-        if growth == 0 {
-            self.delete_ended(name)?;
-        }
-        if self.get(name)?.is_none() || !self.has_room(name, growth)? {
-            return self.edit_copy(name, edit);
-        }
-        let touched = self.touched.get_mut(name).expect("it was read");
-        let key = unshare(touched.key.as_mut().expect("it exists"), &self.budget);
-        let value = V::of_mut(&mut key.value).ok_or(RedisError::WrongType)?;
-        let (answer, is_changed) = edit(value)?;
-        if is_changed {
-            touched.bytes_max += growth;
-            if key.value.is_empty() {
-                (touched.key, touched.bytes_max) = (None, 0);
-            }
-            self.budget.spend(touched.change(name));
-        }
-        Ok(answer)
-    }
-
-    /// Whether a value is certainly small enough after it has grown by this much.
-    fn has_room(&mut self, name: &Bytes, growth: usize) -> Result<bool, Stop> {
-        let fits = |touched: &Touched| touched.bytes_max + growth <= limits::KEY_VALUE_BYTES_MAX;
-        if !fits(&self.touched[name]) {
-            self.pay_for_pass(name, Work::visited)?;
-            let touched = self.touch(name)?;
-            touched.bytes_max = touched.key.as_ref().map_or(0, |key| key.value.bytes());
-        }
-        Ok(fits(&self.touched[name]))
-    }
-
-    /// Like [`Self::edit`], but changes a copy, which is dropped if it is too large.
-    pub(super) fn edit_copy<V: Typed, A>(
-        &mut self,
-        name: &Bytes,
-        edit: impl FnOnce(&mut V) -> Result<(A, bool), RedisError>,
-    ) -> Result<A, Stop> {
-        self.pay_for_pass(name, Work::built)?;
-        let old = self.get(name)?.map(|key| Key::clone(key));
-        let mut key = old.unwrap_or_else(|| Key::new(V::default().into(), None));
-        let value = V::of_mut(&mut key.value).ok_or(RedisError::WrongType)?;
-        let (answer, is_changed) = edit(value)?;
-        if is_changed {
-            self.put(name, key)?;
-        }
-        Ok(answer)
+        let (end, owner) = self.get(name)?.map(|it| (it.end, it.owner.clone())).unwrap_or_default();
+        self.put(name, Key { owner, ..Key::new(value, end) })
     }
 
     /// Deletes a key, and returns whether there was one.
     pub(super) fn delete(&mut self, name: &Bytes) -> Result<bool, Stop> {
+        let existed = self.take(name)?.is_some();
+        self.notices.extend(existed.then(|| KeyNotice::Deleted(name.clone())));
+        Ok(existed)
+    }
+
+    /// Removes a key without a notice, and returns it.
+    pub(super) fn take(&mut self, name: &Bytes) -> Result<Option<Key>, Stop> {
         let touched = self.touch(name)?;
         // A row without a key is removed, too. The subject may be suspended only for a while.
-        let deleted = touched.key.take();
-        touched.bytes_max = 0;
+        let taken = touched.key.take();
+        touched.bytes = 0;
         let removal = touched.change(name);
         self.budget.spend(removal);
         // A deleted value takes no memory.
-        self.read -= deleted.as_ref().map_or(0, |key| key.value.bytes()).min(self.read);
-        Ok(deleted.is_some())
+        let in_row = taken.as_ref().filter(|key| key.origin().is_none());
+        self.read -= in_row.map_or(0, Key::bytes).min(self.read);
+        Ok(taken)
+    }
+
+    /// Publishes a message, and returns how many subscribers the source knows of.
+    pub(super) fn publish(&mut self, message: &ChannelMessage) -> Result<usize, Stop> {
+        self.pay(Work::rows(4) + Work::written(message.channel.len() + message.text.len()))?;
+        self.notices.push(KeyNotice::Published(message.clone()));
+        Ok(self.source.receivers(message))
     }
 
     /// For commands that remove a key or a part of it: deletes the row of a key that has ended. It
@@ -454,8 +425,11 @@ impl<S: KeySource> Draft<S> {
         }
         let touched = self.touched.get_mut(name).expect("it was read");
         match touched.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
-            Some(key) => unshare(key, &self.budget).end = end,
-            None => (touched.key, touched.bytes_max) = (None, 0),
+            Some(key) => key.end = end,
+            None => {
+                (touched.key, touched.bytes) = (None, 0);
+                self.notices.push(KeyNotice::Deleted(name.clone()));
+            }
         }
         self.budget.spend(touched.change(name));
         Ok(true)
@@ -478,7 +452,7 @@ impl<S: KeySource> Draft<S> {
         self.flushed = Some(all || self.flushed == Some(true));
         self.budget.spend(Work::visited(self.touched.len()));
         for touched in self.touched.values_mut() {
-            (touched.key, touched.bytes_max) = (None, 0);
+            (touched.key, touched.bytes) = (None, 0);
         }
     }
 
@@ -486,10 +460,7 @@ impl<S: KeySource> Draft<S> {
     /// and the changed keys.
     pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
         let changed = self.touched.into_iter().filter(|(_, touched)| touched.is_changed);
-        let keys = changed.map(|(name, Touched { key, bytes_max, .. })| {
-            debug_assert!(key.as_ref().is_none_or(|key| key.value.bytes() <= bytes_max));
-            (name, key.map(Arc::unwrap_or_clone))
-        });
+        let keys = changed.map(|(name, it)| (name, it.key.map(|key| key.packed(self.level))));
         (self.flushed, keys.collect())
     }
 
@@ -518,15 +489,7 @@ impl<S: KeySource> Draft<S> {
             });
             let since = since.map_or(self.position, |(owner, _)| owner.since);
             let owner = KeyOwner { subject: subject.clone(), since, has_unique_name: false };
-            Arc::make_mut(key).owner = Some(owner);
+            key.owner = Some(owner);
         }
     }
-}
-
-/// Makes a key changeable. It is copied if a copy of the draft shares it.
-fn unshare<'a>(key: &'a mut Arc<Key>, budget: &Budget) -> &'a mut Key {
-    if Arc::strong_count(key) > 1 {
-        budget.spend(Work::built(key.value.elements()));
-    }
-    Arc::make_mut(key)
 }

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::apply::remove;
 use super::head::KeyHead;
+use super::write::remove;
 use crate::codec::{decode_row, encode, read_row};
 use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};

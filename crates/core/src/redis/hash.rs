@@ -2,128 +2,119 @@
 
 use bytes::Bytes;
 
-use super::draft::{CommandResult, Draft, KeySource, Stop, growth};
-use super::number::{SeededRandom, add_float};
-use super::pattern::matches;
-use super::row::Hash;
-use crate::budget::{Budget, Work};
-use crate::command::{HashCommand, RedisError, integer};
+use super::collection::Member;
+use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::number::add_float;
+use super::row::KeyType::Hash;
+use crate::budget::Work;
+use crate::command::{HashCommand, MemberScan, RedisError, integer};
 use crate::reply::RedisAnswer;
 
 impl HashCommand {
     pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
-        let none = Hash::new();
-        let text = |text: &Bytes| RedisAnswer::Text(text.clone());
         Ok(match self {
-            Self::Get { name, field } => {
-                RedisAnswer::text(keys.value::<Hash>(name)?.and_then(|hash| hash.get(field)))
-            }
+            Self::Get { name, field } => RedisAnswer::text(keys.members(name, Hash)?.value(field)?),
             Self::GetMany { name, fields } => {
-                let hash = keys.value(name)?.unwrap_or(&none);
-                RedisAnswer::List(fields.iter().map(|it| RedisAnswer::text(hash.get(it))).collect())
+                let hash = keys.members(name, Hash)?;
+                for_each(fields, |field| Ok(RedisAnswer::text(hash.value(field)?)))?
             }
-            Self::GetAll { name } => {
-                let hash = keys.value(name)?.unwrap_or(&none);
-                RedisAnswer::Map(hash.iter().map(|(it, value)| (text(it), text(value))).collect())
-            }
-            Self::Fields { name } => RedisAnswer::texts(keys.value(name)?.unwrap_or(&none).keys()),
+            Self::GetAll { name } => RedisAnswer::Map(pairs(keys.members(name, Hash)?.all()?)),
+            Self::Fields { name } => RedisAnswer::List(names(keys.members(name, Hash)?.all()?)),
             Self::Values { name } => {
-                RedisAnswer::texts(keys.value(name)?.unwrap_or(&none).values())
+                RedisAnswer::texts(keys.members(name, Hash)?.all()?.iter().map(|it| &it.value))
             }
-            Self::Has { name, field } => {
-                keys.value(name)?.unwrap_or(&none).contains_key(field).into()
-            }
-            Self::Count { name } => RedisAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
+            Self::Has { name, field } => keys.members(name, Hash)?.has(field)?.into(),
+            Self::Count { name } => RedisAnswer::count(keys.members(name, Hash)?.len()?),
             Self::Length { name, field } => {
-                let value = keys.value(name)?.unwrap_or(&none).get(field);
-                RedisAnswer::count(value.map_or(0, Bytes::len))
+                RedisAnswer::count(keys.members(name, Hash)?.value(field)?.map_or(0, Bytes::len))
             }
             Self::Scan { name, pattern } => {
-                let (hash, budget) = keys.all_of(name, Work::visited)?;
-                let hash = hash.unwrap_or(&none).iter();
-                let found = hash.filter(|(field, _)| fits(pattern.as_ref(), field, budget));
-                page(found.flat_map(|(field, value)| [text(field), text(value)]))
+                Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
+            }
+            Self::ScanFrom(MemberScan { name, pattern, cursor, with_values }) => {
+                let hash = keys.members(name, Hash)?;
+                let (found, next) = hash.scan(*cursor, pattern.as_ref())?;
+                match with_values {
+                    true => page(next, pairs(found).into_iter().flat_map(<[_; 2]>::from).collect()),
+                    false => page(next, names(found)),
+                }
             }
             Self::Random { name, count, with_values, seed } => {
-                let hash = keys.all_of(name, Work::built)?.0.unwrap_or(&none);
-                let all = hash.iter().map(|(field, value)| (text(field), text(value))).collect();
-                let chosen = SeededRandom(*seed).choose(all, count.unwrap_or(1));
+                let hash = keys.members(name, Hash)?;
+                let chosen = hash.choose(*seed, count.unwrap_or(1))?;
                 match count {
-                    None => chosen.into_iter().next().map_or(RedisAnswer::Nil, |(field, _)| field),
-                    Some(_) if *with_values => RedisAnswer::Pairs(chosen),
-                    Some(_) => {
-                        RedisAnswer::List(chosen.into_iter().map(|(field, _)| field).collect())
-                    }
+                    None => names(chosen).pop().unwrap_or(RedisAnswer::Nil),
+                    Some(_) if *with_values => RedisAnswer::Pairs(pairs(chosen)),
+                    Some(_) => RedisAnswer::List(names(chosen)),
                 }
             }
             Self::Set { name, pairs, counts } => {
-                let added = growth(pairs.iter().flat_map(|(field, value)| [field, value]));
-                let new = keys.edit(name, added, |hash: &mut Hash| {
-                    let before = hash.len();
-                    hash.extend(pairs.iter().cloned());
-                    Ok((hash.len() - before, true))
+                let added = pairs.iter().flat_map(|(field, value)| [field, value]);
+                let new = keys.edit(name, Hash, added, |hash| {
+                    let fields = pairs.iter().cloned().map(Member::field);
+                    fields.map(|field| hash.put(field).map(usize::from)).sum()
                 })?;
                 if *counts { RedisAnswer::count(new) } else { RedisAnswer::Ok }
             }
             Self::SetNew { name, field, value } => {
-                keys.edit(name, growth([field, value]), |hash: &mut Hash| {
-                    let is_new = !hash.contains_key(field);
-                    if is_new {
-                        hash.insert(field.clone(), value.clone());
-                    }
-                    Ok((is_new.into(), is_new))
+                keys.edit(name, Hash, [field, value], |hash| {
+                    let new = Member::field((field.clone(), value.clone()));
+                    Ok((!hash.has(field)? && hash.put(new)?).into())
                 })?
             }
-            Self::Delete { name, fields } => keys.edit(name, 0, |hash: &mut Hash| {
-                let count = fields.iter().filter(|field| hash.remove(*field).is_some()).count();
-                Ok((RedisAnswer::count(count), count > 0))
-            })?,
+            Self::Delete { name, fields } => {
+                RedisAnswer::count(keys.edit(name, Hash, [], |hash| hash.remove_all(fields))?)
+            }
             Self::Add { name, field, by } => {
-                let old = field_of(keys, name, field)?;
+                let old = keys.members(name, Hash)?.value(field)?.cloned();
                 keys.pay(Work::read(old.as_ref().map_or(0, Bytes::len)))?;
                 let old = old.map_or(Some(0), |text| integer(&text));
                 let old = old.ok_or(RedisError::FieldNotInteger)?;
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
-                set_field(keys, name, field, new.to_string().into())?;
+                set_value(keys, name, field, &new.to_string().into())?;
                 RedisAnswer::Int(new)
             }
             Self::AddFloat { name, field, by } => {
-                let old = field_of(keys, name, field)?;
+                let old = keys.members(name, Hash)?.value(field)?.cloned();
                 let new = add_float(keys, old.as_ref(), *by, RedisError::FieldNotFloat)?;
-                set_field(keys, name, field, new.clone())?;
+                set_value(keys, name, field, &new)?;
                 RedisAnswer::Text(new)
             }
         })
     }
 }
 
-fn field_of<S: KeySource>(
+/// Sets a field, which keeps its end.
+fn set_value<S: KeySource>(
     keys: &mut Draft<S>,
     name: &Bytes,
     field: &Bytes,
-) -> Result<Option<Bytes>, Stop> {
-    Ok(keys.value::<Hash>(name)?.and_then(|hash| hash.get(field)).cloned())
-}
-
-fn set_field<S: KeySource>(
-    keys: &mut Draft<S>,
-    name: &Bytes,
-    field: &Bytes,
-    value: Bytes,
-) -> Result<(), Stop> {
-    keys.edit(name, growth([field, &value]), |hash: &mut Hash| {
-        hash.insert(field.clone(), value);
-        Ok(((), true))
+    value: &Bytes,
+) -> Result<bool, Stop> {
+    keys.edit(name, Hash, [field, value], |hash| {
+        let number = hash.get(field)?.map_or(0, |old| old.number);
+        hash.put(Member { number, ..Member::field((field.clone(), value.clone())) })
     })
 }
 
-/// Whether a name matches a pattern, if there is one.
-pub(super) fn fits(pattern: Option<&Bytes>, name: &[u8], budget: &Budget) -> bool {
-    pattern.is_none_or(|pattern| matches(pattern, name, budget))
+fn pairs(fields: Vec<&Member>) -> Vec<(RedisAnswer, RedisAnswer)> {
+    let pair = |it: &Member| [it.name.clone(), it.value.clone()].map(RedisAnswer::Text).into();
+    fields.into_iter().map(pair).collect()
 }
 
-/// The only page of a scan through one value.
-pub(super) fn page(found: impl Iterator<Item = RedisAnswer>) -> RedisAnswer {
-    let cursor = RedisAnswer::Text(Bytes::from_static(b"0"));
-    RedisAnswer::List(vec![cursor, RedisAnswer::List(found.collect())])
+pub(super) fn names(members: Vec<&Member>) -> Vec<RedisAnswer> {
+    members.into_iter().map(|member| RedisAnswer::Text(member.name.clone())).collect()
+}
+
+/// A list with one answer for each name.
+pub(super) fn for_each(
+    names: &[Bytes],
+    answer: impl FnMut(&Bytes) -> CommandResult,
+) -> CommandResult {
+    names.iter().map(answer).collect::<Result<_, _>>().map(RedisAnswer::List)
+}
+
+/// One step of a scan.
+pub(super) fn page(next: u64, found: Vec<RedisAnswer>) -> RedisAnswer {
+    RedisAnswer::List(vec![RedisAnswer::Text(next.to_string().into()), RedisAnswer::List(found)])
 }

@@ -3,10 +3,11 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer};
 
-use super::row::{KeyEnd, KeyOwner, KeyType};
+use super::row::{KeyEnd, KeyOwner, KeyType, PagesHead, ends_at};
 use crate::budget::Work;
 use crate::codec::decode_row;
 use crate::ids::{Position, UnixMs};
@@ -14,13 +15,15 @@ use crate::tables::{ReadTables, RowsResult};
 
 /// The fields of a [`super::StoredKey`], in their order.
 #[derive(Deserialize)]
-#[serde(rename = "StoredKey")]
+#[serde(rename(deserialize = "StoredKey"))]
 pub(crate) struct KeyHead {
     value: SkippedValue,
     pub(crate) end: Option<KeyEnd>,
     pub(crate) changed: Position,
     pub(crate) owner: Option<KeyOwner>,
     pub(crate) due: Option<UnixMs>,
+    pub(super) pages: Option<Box<PagesHead>>,
+    long_name: Option<Bytes>,
 }
 
 /// The variants of a [`super::KeyValue`], in their order.
@@ -62,6 +65,15 @@ impl KeyHead {
         Ok(head)
     }
 
+    /// The name of the key whose row's key ends with these bytes.
+    pub(super) fn name<'a>(&'a self, in_key: &'a [u8]) -> &'a [u8] {
+        self.long_name.as_deref().unwrap_or(in_key)
+    }
+
+    pub(super) fn ends_at(&self) -> Option<UnixMs> {
+        ends_at(self.end, self.pages.as_deref())
+    }
+
     fn elements(&self) -> usize {
         match &self.value {
             SkippedValue::Text(_) => 0,
@@ -85,8 +97,6 @@ impl KeyHead {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::codec::encode;
     use crate::ids::SubjectId;
@@ -106,12 +116,13 @@ mod tests {
             let end = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
             let subject = SubjectId::new("alice").unwrap();
             let owner = Some(KeyOwner { subject, since: Position(3), has_unique_name: true });
-            let row = StoredKey { value, end, changed: Position(7), owner, due: Some(UnixMs(9)) };
+            let (changed, due, long_name) = (Position(7), Some(UnixMs(9)), Some("long".into()));
+            let row = StoredKey { value, end, changed, owner, due, pages: None, long_name };
             let head = KeyHead::decode(&MemTables::new(), &encode(&row)).unwrap();
             assert_eq!((head.kind(), head.elements()), (row.value.kind(), row.value.elements()));
             assert_eq!(
-                (head.end, head.changed, head.owner, head.due),
-                (row.end, row.changed, row.owner, row.due)
+                (head.end, head.changed, head.owner, head.due, head.long_name),
+                (row.end, row.changed, row.owner, row.due, row.long_name)
             );
         }
     }

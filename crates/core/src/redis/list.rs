@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::draft::{CommandResult, Draft, KeySource, growth};
-use super::row::List;
-use crate::budget::Work;
+use super::collection::Members;
+use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::row::KeyType::List;
 use crate::command::{ListCommand, RedisError};
 use crate::reply::RedisAnswer;
 
@@ -23,147 +23,130 @@ fn index(index: i64, len: usize) -> Option<usize> {
     usize::try_from(place).ok().filter(|place| *place < len)
 }
 
-fn take(list: &mut List, front: bool) -> Option<Bytes> {
-    if front { list.pop_front() } else { list.pop_back() }
+/// Removes up to `count` elements at one end, and returns them from that end on.
+fn take(list: &mut Members<'_>, count: usize, front: bool) -> Result<Vec<Bytes>, Stop> {
+    let len = list.len()?;
+    if front {
+        return list.drain(0..count.min(len));
+    }
+    Ok(list.drain(len.saturating_sub(count)..len)?.into_iter().rev().collect())
 }
 
-fn push(list: &mut List, value: Bytes, front: bool) {
-    if front { list.push_front(value) } else { list.push_back(value) }
+fn push(list: &mut Members<'_>, value: &Bytes, front: bool) -> Result<(), Stop> {
+    list.insert(if front { 0 } else { list.len()? }, value)
+}
+
+fn element(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, Stop> {
+    let found = list.range(index(at, list.len()?).map_or(0..0, |at| at..at + 1))?;
+    Ok(found.first().map(|element| element.value.clone()))
+}
+
+/// The indexes of a value from one end: at most `max`, among `looks_max` elements. 0: no limit.
+fn find(
+    list: &Members<'_>,
+    value: &Bytes,
+    reverse: bool,
+    (max, looks_max): (u64, u64),
+) -> Result<Vec<usize>, Stop> {
+    let (mut found, mut looks) = (Vec::new(), 0);
+    list.walk(reverse, &mut |at, element| {
+        found.extend((element.value == value).then_some(at));
+        looks += 1;
+        looks != looks_max && (max == 0 || found.len() as u64 != max)
+    })?;
+    Ok(found)
 }
 
 impl ListCommand {
     pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
-        let none = List::new();
         Ok(match self {
-            Self::Count { name } => RedisAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
-            Self::Get { name, index: at } => {
-                let list = keys.value(name)?.unwrap_or(&none);
-                RedisAnswer::text(index(*at, list.len()).and_then(|at| list.get(at)))
+            Self::Count { name } => RedisAnswer::count(keys.members(name, List)?.len()?),
+            Self::Get { name, index } => {
+                RedisAnswer::text(element(&keys.members(name, List)?, *index)?.as_ref())
             }
             Self::Range { name, from, to } => {
-                let list = keys.value(name)?.unwrap_or(&none);
-                RedisAnswer::texts(list.range(span(*from, *to, list.len())))
+                let list = keys.members(name, List)?;
+                let found = list.range(span(*from, *to, list.len()?))?;
+                RedisAnswer::texts(found.iter().map(|element| &element.value))
             }
             Self::Find { name, value, rank, count, looks_max } => {
-                let list = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
-                find(list, value, *rank, *count, *looks_max)
+                let (skip, wanted) = (rank.unsigned_abs().saturating_sub(1), count.unwrap_or(1));
+                let max = if wanted == 0 { 0 } else { skip.saturating_add(wanted) };
+                let found = find(&keys.members(name, List)?, value, *rank < 0, (max, *looks_max))?;
+                let mut found = found.into_iter().skip(skip as usize).map(RedisAnswer::count);
+                match count {
+                    None => found.next().unwrap_or(RedisAnswer::Nil),
+                    Some(_) => RedisAnswer::List(found.collect()),
+                }
             }
             Self::Push { name, values, front, only_existing } => {
-                if *only_existing && keys.value::<List>(name)?.is_none() {
-                    return Ok(RedisAnswer::Int(0));
-                }
-                keys.edit(name, growth(values), |list: &mut List| {
-                    values.iter().for_each(|value| push(list, value.clone(), *front));
-                    Ok((RedisAnswer::count(list.len()), true))
+                keys.edit(name, List, values, |list| {
+                    if !only_existing || list.len()? > 0 {
+                        values.iter().try_for_each(|value| push(list, value, *front))?;
+                    }
+                    list.len().map(RedisAnswer::count)
                 })?
             }
             Self::Pop { name, count, front } => {
-                if keys.value::<List>(name)?.is_none() {
-                    return Ok(if count.is_some() {
-                        RedisAnswer::NilList
-                    } else {
-                        RedisAnswer::Nil
-                    });
+                if keys.get(name)?.is_none() {
+                    return Ok(count.map_or(RedisAnswer::Nil, |_| RedisAnswer::NilList));
                 }
-                keys.edit(name, 0, |list: &mut List| {
-                    let many = count.unwrap_or(1).min(list.len() as u64);
-                    let taken: Vec<_> = (0..many).filter_map(|_| take(list, *front)).collect();
-                    let answer = match count {
-                        Some(_) => RedisAnswer::texts(&taken),
-                        None => RedisAnswer::text(taken.first()),
-                    };
-                    Ok((answer, many > 0))
-                })?
+                let many = count.unwrap_or(1) as usize;
+                let taken = keys.edit(name, List, [], |list| take(list, many, *front))?;
+                match count {
+                    Some(_) => RedisAnswer::texts(&taken),
+                    None => RedisAnswer::text(taken.first()),
+                }
             }
             Self::Move { from, to, from_front, to_front } => {
-                if keys.value::<List>(from)?.is_none() {
-                    return Ok(RedisAnswer::Nil);
+                let moved = element(&keys.members(from, List)?, if *from_front { 0 } else { -1 })?;
+                let Some(moved) = moved else { return Ok(RedisAnswer::Nil) };
+                if from != to {
+                    // First what may be refused: the other key may have another type.
+                    keys.edit(to, List, [&moved], |list| push(list, &moved, *to_front))?;
                 }
-                if from == to {
-                    return keys.edit(from, 0, |list: &mut List| {
-                        let moved = take(list, *from_front);
-                        moved.iter().for_each(|moved| push(list, moved.clone(), *to_front));
-                        Ok((RedisAnswer::text(moved.as_ref()), true))
-                    });
-                }
-                let list = keys.value::<List>(from)?.unwrap_or(&none);
-                let moved = if *from_front { list.front() } else { list.back() }.cloned();
-                if let Some(moved) = &moved {
-                    // First what may be refused: the other key may be full, or of another type.
-                    keys.edit(to, growth([moved]), |list: &mut List| {
-                        push(list, moved.clone(), *to_front);
-                        Ok(((), true))
-                    })?;
-                    keys.edit(from, 0, |list: &mut List| Ok((take(list, *from_front), true)))?;
-                }
-                RedisAnswer::text(moved.as_ref())
+                keys.edit(from, List, [], |list| {
+                    take(list, 1, *from_front)?;
+                    if from == to { push(list, &moved, *to_front) } else { Ok(()) }
+                })?;
+                RedisAnswer::Text(moved)
             }
-            Self::Set { name, index: at, value } => {
-                if keys.value::<List>(name)?.is_none() {
-                    return Err(RedisError::NoSuchKey.into());
-                }
-                keys.edit(name, growth([value]), |list: &mut List| {
-                    let at = index(*at, list.len()).ok_or(RedisError::NoSuchIndex)?;
-                    list[at] = value.clone();
-                    Ok((RedisAnswer::Ok, true))
-                })?
-            }
+            Self::Set { name, index: at, value } => keys.edit(name, List, [value], |list| {
+                let len @ 1.. = list.len()? else { return Err(RedisError::NoSuchKey.into()) };
+                let at = index(*at, len).ok_or(RedisError::NoSuchIndex)?;
+                list.drain(at..at + 1)?;
+                list.insert(at, value).map(|()| RedisAnswer::Ok)
+            })?,
             Self::Insert { name, before, pivot, value } => {
-                if keys.value::<List>(name)?.is_none() {
-                    return Ok(RedisAnswer::Int(0));
+                keys.edit(name, List, [value], |list| {
+                    let Some(at) = find(list, pivot, false, (1, 0))?.pop() else {
+                        return Ok(RedisAnswer::Int(if list.len()? == 0 { 0 } else { -1 }));
+                    };
+                    list.insert(if *before { at } else { at + 1 }, value)?;
+                    list.len().map(RedisAnswer::count)
+                })?
+            }
+            Self::Remove { name, count, value } => keys.edit(name, List, [], |list| {
+                let mut found = find(list, value, *count < 0, (count.unsigned_abs(), 0))?;
+                found.sort_unstable();
+                for run in found.chunk_by(|one, next| one + 1 == *next).rev() {
+                    list.drain(run[0]..run[0] + run.len())?;
                 }
-                keys.pay_for_pass(name, Work::visited)?;
-                keys.edit(name, growth([value]), |list: &mut List| {
-                    let Some(at) = list.iter().position(|it| it == pivot) else {
-                        return Ok((RedisAnswer::Int(-1), false));
-                    };
-                    list.insert(if *before { at } else { at + 1 }, value.clone());
-                    Ok((RedisAnswer::count(list.len()), true))
-                })?
-            }
-            Self::Remove { name, count, value } => {
-                keys.pay_for_pass(name, Work::visited)?;
-                keys.edit(name, 0, |list: &mut List| {
-                    let (len, most) = (list.len(), count.unsigned_abs());
-                    let mut left = if most == 0 { u64::MAX } else { most };
-                    let mut stays = |it: &Bytes| {
-                        let goes = left > 0 && it == value;
-                        left -= u64::from(goes);
-                        !goes
-                    };
-                    if *count < 0 {
-                        let kept: Vec<_> = list.drain(..).rev().filter(|it| stays(it)).collect();
-                        list.extend(kept.into_iter().rev());
-                    } else {
-                        list.retain(|it| stays(it));
-                    }
-                    let gone = len - list.len();
-                    Ok((RedisAnswer::count(gone), gone > 0))
-                })?
-            }
-            Self::Trim { name, from, to } => keys.edit(name, 0, |list: &mut List| {
-                let (len, kept) = (list.len(), span(*from, *to, list.len()));
-                list.truncate(kept.end);
-                list.drain(..kept.start);
-                Ok((RedisAnswer::Ok, list.len() < len))
+                Ok(RedisAnswer::count(found.len()))
+            })?,
+            Self::Trim { name, from, to } => keys.edit(name, List, [], |list| {
+                let len = list.len()?;
+                let kept = span(*from, *to, len);
+                // Copying an element costs about eight times as much as removing one.
+                if 8 * kept.len() < len {
+                    list.replace(list.range(kept)?.into_iter().cloned().collect());
+                } else {
+                    list.drain(kept.end..len)?;
+                    list.drain(0..kept.start)?;
+                }
+                Ok(RedisAnswer::Ok)
             })?,
         })
-    }
-}
-
-fn find(list: &List, value: &Bytes, rank: i64, count: Option<u64>, looks: u64) -> RedisAnswer {
-    let looks = if looks == 0 { list.len() } else { looks as usize };
-    let all: Box<dyn Iterator<Item = (usize, &Bytes)>> = match rank < 0 {
-        true => Box::new(list.iter().enumerate().rev()),
-        false => Box::new(list.iter().enumerate()),
-    };
-    let found =
-        all.take(looks).filter(|(_, it)| *it == value).map(|(at, _)| RedisAnswer::count(at));
-    let mut found = found.skip(rank.unsigned_abs() as usize - 1);
-    match count {
-        None => found.next().unwrap_or(RedisAnswer::Nil),
-        Some(0) => RedisAnswer::List(found.collect()),
-        Some(count) => RedisAnswer::List(found.take(count as usize).collect()),
     }
 }
 

@@ -1,11 +1,12 @@
 //! Sums of numbers with fractions, and random choices.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::draft::{Draft, KeySource, Stop};
 use crate::budget::Work;
 use crate::command::{RedisError, float};
-use crate::limits;
 
 /// Adds to the number in a text, which may have any number of digits. Without a text, it is 0.
 pub(super) fn add_float<S: KeySource>(
@@ -40,7 +41,7 @@ pub(super) struct SeededRandom(pub(super) u64);
 
 impl SeededRandom {
     /// A number below `sides`.
-    pub(super) fn below(&mut self, sides: usize) -> usize {
+    fn below(&mut self, sides: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -49,25 +50,17 @@ impl SeededRandom {
         ((u128::from(mixed) * sides as u128) >> 64) as usize
     }
 
-    /// Chooses up to `count` of them. A negative number chooses exactly as many, some of them more
-    /// than once.
-    pub(super) fn choose<T: Clone>(&mut self, mut from: Vec<T>, count: i64) -> Vec<T> {
-        let many = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-        if from.is_empty() {
-            return from;
-        }
-        if count < 0 {
-            return (0..many.min(limits::KEY_CHOICES_MAX))
-                .map(|_| from[self.below(from.len())].clone())
-                .collect();
-        }
-        let many = many.min(from.len());
-        for at in 0..many {
-            let other = at + self.below(from.len() - at);
-            from.swap(at, other);
-        }
-        from.truncate(many);
-        from
+    /// The indexes below `len` in a random order: each once, or without end if it `repeats`.
+    pub(super) fn indexes(mut self, len: usize, repeats: bool) -> impl Iterator<Item = usize> {
+        // The shuffle of Fisher and Yates, of which only the exchanged places are kept.
+        let mut moved = BTreeMap::new();
+        (0..if repeats { usize::MAX } else { len }).map(move |at| {
+            if repeats {
+                return self.below(len);
+            }
+            let (own, other) = (moved.get(&at).copied().unwrap_or(at), at + self.below(len - at));
+            moved.insert(other, own).unwrap_or(other)
+        })
     }
 }
 
@@ -93,16 +86,12 @@ mod tests {
     }
 
     #[test]
-    fn a_choice_has_each_at_most_once_and_a_negative_one_as_many_as_wanted() {
-        let all: Vec<u8> = (0..9).collect();
+    fn indexes_come_in_the_order_of_a_shuffled_list() {
         for seed in 0..100 {
-            let mut some = SeededRandom(seed).choose(all.clone(), 5);
-            some.sort_unstable();
-            some.dedup();
-            assert_eq!(some.len(), 5);
-            assert_eq!(SeededRandom(seed).choose(all.clone(), 99).len(), 9);
-            assert_eq!(SeededRandom(seed).choose(all.clone(), -99).len(), 99);
+            let (mut all, mut random) = (Vec::from_iter(0..9), SeededRandom(seed));
+            (0..9).for_each(|at| all.swap(at, at + random.below(9 - at)));
+            assert_eq!(Vec::from_iter(SeededRandom(seed).indexes(9, false)), all);
+            assert!(SeededRandom(seed).indexes(9, true).nth(99).is_some_and(|at| at < 9));
         }
-        assert!(SeededRandom(1).choose(Vec::<u8>::new(), -3).is_empty());
     }
 }

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
+use super::collection::Collection;
 use super::draft::{Draft, KeySource};
 use super::flush;
 use super::head::KeyHead;
-use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyType, StoredKey};
-use crate::budget::Work;
+use super::row::{FoundKey, KeyOwner, KeyState, KeyType, PagesOrigin, StoredKey, version};
+use crate::budget::{Budget, Work};
 use crate::codec::decode_row;
 use crate::command::{RedisCommand, RedisKeyGuard};
 use crate::error::Error;
@@ -42,11 +43,11 @@ impl<'a, T: ReadTables> DatabaseRows<'a, T> {
     }
 
     pub(super) fn state(&self, key: &StoredKey) -> RowsResult<KeyState> {
-        self.state_of(key.changed, key.end, key.owner.as_ref())
+        self.state_of(key.changed, key.ends_at(), key.owner.as_ref())
     }
 
     pub(super) fn state_of_head(&self, head: &KeyHead) -> RowsResult<KeyState> {
-        self.state_of(head.changed, head.end, head.owner.as_ref())
+        self.state_of(head.changed, head.ends_at(), head.owner.as_ref())
     }
 
     /// The head of a key's row, even if the key doesn't exist any more.
@@ -64,10 +65,10 @@ impl<'a, T: ReadTables> DatabaseRows<'a, T> {
     fn state_of(
         &self,
         changed: Position,
-        end: Option<KeyEnd>,
+        end: Option<UnixMs>,
         owner: Option<&KeyOwner>,
     ) -> RowsResult<KeyState> {
-        if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end.at) {
+        if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end) {
             return Ok(KeyState::Over);
         }
         let Some(owner) = owner else { return Ok(KeyState::Exists) };
@@ -78,14 +79,18 @@ impl<'a, T: ReadTables> DatabaseRows<'a, T> {
         })
     }
 
-    /// The position of a key's last change, if the key exists.
+    /// A key's [`version`], if the key exists.
     fn changed(&self, name: &[u8]) -> Result<Option<Position>, Error> {
         if self.rows.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
         let key = keys::redis::key(self.rows.id(), self.db, name);
         let Some(row) = self.rows.tables.get(&key)? else { return Ok(None) };
-        Ok(self.existing(&row)?.map(|head| head.changed))
+        let Some(head) = self.existing(&row)? else { return Ok(None) };
+        let Some(pages) = &head.pages else { return Ok(Some(head.changed)) };
+        let mut collection = Collection::stored(head.kind(), pages, name, head.changed);
+        let ended = collection.open(self, &Budget::new(Work::COMMAND), self.rows.now).ended()?;
+        Ok(Some(version(head.changed, ended)))
     }
 
     /// Whether nothing has changed since these guards were made.
@@ -106,6 +111,10 @@ impl<T: ReadTables> KeySource for DatabaseRows<'_, T> {
         let key: StoredKey = decode_row(&bytes)?;
         let state = self.state(&key)?;
         Ok(Some(FoundKey { key, state }))
+    }
+
+    fn page(&self, origin: &PagesOrigin, number: u64) -> Result<Option<Bytes>, TablesError> {
+        self.rows.tables.get(&keys::redis::page(self.rows.id(), origin.id, number))
     }
 }
 
@@ -185,6 +194,26 @@ pub fn find<T: ReadTables>(
     Ok(DatabaseRows::open(known.rows(tables, now), db)?.find(name)?)
 }
 
+/// Reads a page for a [`Draft`] on a node. `None`: its key has changed since the draft found it, so
+/// the page may not fit the others.
+///
+/// # Errors
+/// If the rows can't be read.
+pub fn find_page<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    db: u8,
+    origin: &PagesOrigin,
+    number: u64,
+) -> Result<Option<Bytes>, TablesError> {
+    match tables.get(&keys::redis::key(tenant, db, &origin.name))? {
+        Some(row) if KeyHead::decode(tables, &row)?.changed == origin.changed => {
+            tables.get(&keys::redis::page(tenant, origin.id, number))
+        }
+        _ => Ok(None),
+    }
+}
+
 /// Whether nothing has changed since these guards were made.
 ///
 /// # Errors
@@ -205,8 +234,18 @@ pub fn holds<T: ReadTables>(
 pub struct KeyPage {
     /// Names and types.
     pub keys: Vec<(Bytes, KeyType)>,
+    /// How many of these keys have an end.
+    pub ending: usize,
     /// Where the next page begins; 0: this was the last one.
     pub next: u64,
+}
+
+impl KeyPage {
+    /// About what part of all keys is on this page and the ones before it.
+    #[must_use]
+    pub fn progress(&self) -> f64 {
+        if self.next == 0 { 1.0 } else { self.next as f64 / keys::redis::PLACES as f64 }
+    }
 }
 
 /// Names that can share a place. Places have 48 bits, so hardly any two names do.
@@ -228,7 +267,7 @@ pub fn page<T: ReadTables>(
     let known = Tenant::known(tables, tenant)?;
     let rows = DatabaseRows::open(known.rows(tables, now), db)?;
     let (_, end) = keys::range(keys::redis::database(tenant, db));
-    let mut page = KeyPage { keys: Vec::new(), next: 0 };
+    let mut page = KeyPage { keys: Vec::new(), ending: 0, next: 0 };
     let Some(from) = keys::redis::from_place(tenant, db, cursor) else { return Ok(page) };
     let mut found = tables.scan(&from, &end, rows_max)?;
     if let Some((last, _)) = found.last().filter(|_| found.len() >= rows_max)
@@ -244,7 +283,8 @@ pub fn page<T: ReadTables>(
         let Some(RedisKey { name, .. }) = RedisKey::of(key) else { continue };
         if let Some(head) = rows.existing(bytes)? {
             // A part of the key would keep all that was read with it in memory.
-            page.keys.push((Bytes::copy_from_slice(name), head.kind()));
+            page.keys.push((Bytes::copy_from_slice(head.name(name)), head.kind()));
+            page.ending += usize::from(head.end.is_some());
         }
     }
     Ok(page)

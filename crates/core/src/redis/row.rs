@@ -12,10 +12,6 @@ use crate::revocation::roots::{Roots, RootsOwner};
 
 /// The fields of a hash.
 pub(super) type Hash = BTreeMap<Bytes, Bytes>;
-pub(super) type List = VecDeque<Bytes>;
-pub(super) type Set = BTreeSet<Bytes>;
-/// The members of a sorted set, with their scores.
-pub(super) type Sorted = BTreeMap<Bytes, f64>;
 
 /// The value of a key.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -123,43 +119,32 @@ impl KeyValue {
         }
     }
 
-    /// Whether it has no element. Redis has no such keys: they are deleted.
-    pub(super) fn is_empty(&self) -> bool {
-        !matches!(self, Self::Text(_)) && self.elements() == 0
+    pub(super) fn empty(kind: KeyType) -> Self {
+        match kind {
+            KeyType::Text => Self::Text(Bytes::new()),
+            KeyType::Hash => Self::Hash(BTreeMap::new()),
+            KeyType::List => Self::List(VecDeque::new()),
+            KeyType::Set => Self::Set(BTreeSet::new()),
+            KeyType::Sorted => Self::Sorted(BTreeMap::new()),
+        }
+    }
+
+    pub(super) fn text(&self) -> Option<&Bytes> {
+        if let Self::Text(text) = self { Some(text) } else { None }
     }
 }
 
-/// A type of value that commands can change.
-pub(super) trait Typed: Default + Into<KeyValue> {
-    fn of(value: &KeyValue) -> Option<&Self>;
-    fn of_mut(value: &mut KeyValue) -> Option<&mut Self>;
+impl From<Bytes> for KeyValue {
+    fn from(text: Bytes) -> Self {
+        Self::Text(text)
+    }
 }
-
-macro_rules! typed {
-    ($($variant:ident $type:ty),*) => {$(
-        impl From<$type> for KeyValue {
-            fn from(value: $type) -> Self {
-                Self::$variant(value)
-            }
-        }
-
-        impl Typed for $type {
-            fn of(value: &KeyValue) -> Option<&Self> {
-                if let KeyValue::$variant(value) = value { Some(value) } else { None }
-            }
-
-            fn of_mut(value: &mut KeyValue) -> Option<&mut Self> {
-                if let KeyValue::$variant(value) = value { Some(value) } else { None }
-            }
-        }
-    )*};
-}
-typed!(Text Bytes, Hash Hash, List List, Set Set, Sorted Sorted);
 
 /// The row of a key.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "StoredKey")]
 pub struct StoredKey {
-    /// Its value.
+    /// Its value. A collection with pages is empty here.
     pub value: KeyValue,
     /// When it ends; `None`: never by itself.
     pub end: Option<KeyEnd>,
@@ -169,6 +154,73 @@ pub struct StoredKey {
     pub owner: Option<KeyOwner>,
     /// When the sweep visits it: the time in its entry of the expiry index.
     pub(crate) due: Option<UnixMs>,
+    pub(super) pages: Option<Box<PagesHead>>,
+    /// Its name, if the row's key has only a digest of it.
+    pub(super) long_name: Option<Bytes>,
+}
+
+/// Names the pages of a collection: the command that wrote the first ones, and a number within it.
+pub(super) type PagesId = (Position, u64);
+
+/// What the row of a key knows about its pages.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct PagesHead {
+    pub(super) id: PagesId,
+    /// The roots of its two trees.
+    pub(super) members: PageLink,
+    pub(super) ordered: PageLink,
+    /// The highest number that a page has had.
+    pub(super) last_page: u64,
+    /// As [`KeyValue::bytes`] counts them.
+    pub(super) bytes: u64,
+    pub(super) field_ends: Option<FieldEnds>,
+}
+
+/// A page, and the number of members in or below it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct PageLink {
+    /// 0: it has no row.
+    pub(super) number: u64,
+    pub(super) members: u64,
+}
+
+/// When the fields of a hash end.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct FieldEnds {
+    pub(super) first: UnixMs,
+    /// `None`: some fields never end.
+    pub(super) last: Option<UnixMs>,
+}
+
+/// The key in whose row a draft has found some pages.
+#[derive(Clone)]
+pub struct PagesOrigin {
+    pub(super) name: Bytes,
+    pub(super) changed: Position,
+    pub(super) id: PagesId,
+    pub(super) bytes: usize,
+}
+
+/// When a key ends: by its own end, or with its last field.
+pub(super) fn ends_at(end: Option<KeyEnd>, pages: Option<&PagesHead>) -> Option<UnixMs> {
+    end.map(|end| end.at).into_iter().chain(pages.and_then(|it| it.field_ends?.last)).min()
+}
+
+/// What guards compare. A hash also changes when a field ends, so their number is mixed into the
+/// highest bits of the position.
+pub(super) fn version(changed: Position, ended_fields: usize) -> Position {
+    Position(changed.0 ^ (ended_fields as u64).reverse_bits())
+}
+
+impl StoredKey {
+    pub(super) fn ends_at(&self) -> Option<UnixMs> {
+        ends_at(self.end, self.pages.as_deref())
+    }
+
+    /// When the first of its fields ends.
+    pub(super) fn first_field_end(&self) -> Option<UnixMs> {
+        Some(self.pages.as_ref()?.field_ends?.first)
+    }
 }
 
 /// The end of a key.

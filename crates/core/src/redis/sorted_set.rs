@@ -1,111 +1,116 @@
 //! Commands on sorted sets. Members with the same score are in the order of their names.
 
-use std::ops::RangeBounds as _;
+use std::ops::{Bound, Range, RangeBounds as _};
 
 use bytes::Bytes;
 
-use super::draft::{CommandResult, Draft, KeySource, Stop, growth};
-use super::hash::{fits, page};
+use super::collection::{Member, Members, order_of, score_of};
+use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::hash::{for_each, page};
 use super::list::span;
-use super::row::Sorted;
-use crate::budget::{Budget, Work};
-use crate::command::{RedisError, ScoreWhen, SortedCommand, SortedRange, SortedSpan};
+use super::row::KeyType::Sorted;
+use super::row::KeyValue;
+use crate::command::{MemberScan, RedisError, ScoreWhen, SortedCommand, SortedRange, SortedSpan};
 use crate::reply::{RedisAnswer, float_text};
 
 /// Members with their scores.
-type Members<'a> = Vec<(&'a Bytes, f64)>;
+type Scored = Vec<(Bytes, f64)>;
 
-/// The members that are `meant`, in their order. It pays for sorting them.
-fn ranked<'a>(
-    sorted: &'a Sorted,
-    budget: &Budget,
-    meant: impl Fn(&Bytes, f64) -> bool,
-) -> Members<'a> {
-    let all = sorted.iter().map(|(member, score)| (member, *score));
-    let mut found: Members<'_> = all.filter(|(member, score)| meant(member, *score)).collect();
-    budget.spend(Work::built(found.len()));
-    // Stable, and the names are in order already.
-    found.sort_by(|(_, one), (_, other)| one.total_cmp(other));
-    found
+/// The members that a span means, from the lowest score up.
+enum Selection {
+    Ranks(Range<usize>),
+    /// Names among different scores need not be neighbours.
+    Scattered(Scored),
 }
 
-/// The first `count` members in their order, or in reverse. It sorts only these.
-fn first<'a>(sorted: &'a Sorted, count: usize, reverse: bool, budget: &Budget) -> Members<'a> {
-    let order = |one: &(&Bytes, f64), other: &(&Bytes, f64)| {
-        let order = one.1.total_cmp(&other.1).then_with(|| one.0.cmp(other.0));
-        if reverse { order.reverse() } else { order }
+fn ranked(sorted: &Members<'_>, ranks: Range<usize>) -> Result<Scored, Stop> {
+    Ok(sorted.ranked(ranks)?.iter().map(|it| (it.name.clone(), score_of(it.order))).collect())
+}
+
+/// The ranks between two bounds. `rank` counts the members before a value, or also those at it.
+fn between<T>(
+    (from, to): (&Bound<T>, &Bound<T>),
+    len: usize,
+    rank: impl Fn(&T, bool) -> Result<usize, Stop>,
+) -> Result<Range<usize>, Stop> {
+    let of = |bound: &Bound<T>, is_end: bool| match bound {
+        Bound::Included(value) => rank(value, is_end),
+        Bound::Excluded(value) => rank(value, !is_end),
+        Bound::Unbounded => Ok(if is_end { len } else { 0 }),
     };
-    let mut all: Members<'_> = sorted.iter().map(|(member, score)| (member, *score)).collect();
-    budget.spend(Work::visited(all.len()));
-    if count < all.len() {
-        all.select_nth_unstable_by(count, order);
-        all.truncate(count);
-    }
-    budget.spend(Work::built(all.len()));
-    all.sort_unstable_by(order);
-    all
+    let start = of(from, false)?;
+    Ok(start..of(to, true)?.max(start))
+}
+
+/// The same indexes, counted from the other end if `reverse`.
+fn mirrored(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
+    if reverse { len - indexes.end..len - indexes.start } else { indexes }
 }
 
 impl SortedSpan {
-    /// Whether a member may be meant: ranks are only known after sorting.
-    fn admits(&self, member: &Bytes, score: f64) -> bool {
+    /// With `reverse`, ranks count from the other end. Scores and names don't.
+    fn select(&self, sorted: &Members<'_>, reverse: bool) -> Result<Selection, Stop> {
+        let len = sorted.len()?;
+        Ok(Selection::Ranks(match self {
+            Self::Nothing => 0..0,
+            Self::Ranks(from, to) => mirrored(span(*from, *to, len), len, reverse),
+            Self::Scores(from, to) => between((from, to), len, |score, behind| {
+                sorted.rank(order_of(*score).saturating_add(behind.into()), b"")
+            })?,
+            Self::Names(from, to) => {
+                let Some((order, _)) = sorted.extremes()?.filter(|(low, high)| low == high) else {
+                    let mut all = ranked(sorted, 0..len)?;
+                    all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
+                    return Ok(Selection::Scattered(all));
+                };
+                between((from, to), len, |name, behind| {
+                    Ok(sorted.rank(order, name)? + usize::from(behind && sorted.has(name)?))
+                })?
+            }
+        }))
+    }
+}
+
+impl Selection {
+    fn len(&self) -> usize {
         match self {
-            Self::Ranks(..) => true,
-            Self::Scores(from, to) => (*from, *to).contains(&score),
-            Self::Names(from, to) => (from.as_ref(), to.as_ref()).contains(&member),
-            Self::Nothing => false,
+            Self::Ranks(ranks) => ranks.len(),
+            Self::Scattered(members) => members.len(),
         }
     }
 
-    /// The members that are meant, in their order or in reverse. Ranks then count from the other
-    /// end, scores and names don't.
-    fn of<'a>(&self, sorted: &'a Sorted, reverse: bool, budget: &Budget) -> Members<'a> {
-        if let Self::Ranks(from, to) = self {
-            let ranks = span(*from, *to, sorted.len());
-            return first(sorted, ranks.end, reverse, budget).split_off(ranks.start);
-        }
-        let mut found = ranked(sorted, budget, |member, score| self.admits(member, score));
+    /// Skips some of them from one end, and returns at most `max` of the next ones.
+    fn read(
+        &self,
+        sorted: &Members<'_>,
+        (skip, max): (u64, u64),
+        reverse: bool,
+    ) -> Result<Scored, Stop> {
+        let [from, to] = [skip, skip.saturating_add(max)].map(|at| self.len().min(at as usize));
+        let part = mirrored(from..to, self.len(), reverse);
+        let mut found = match self {
+            Self::Ranks(all) => ranked(sorted, all.start + part.start..all.start + part.end)?,
+            Self::Scattered(members) => members[part].to_vec(),
+        };
         if reverse {
             found.reverse();
         }
-        found
+        Ok(found)
     }
 
-    /// The number of members that are meant.
-    fn count(&self, sorted: &Sorted) -> usize {
-        match self {
-            Self::Ranks(from, to) => span(*from, *to, sorted.len()).len(),
-            _ => sorted.iter().filter(|(member, score)| self.admits(member, **score)).count(),
+    fn remove(&self, sorted: &mut Members<'_>) -> Result<usize, Stop> {
+        let len = sorted.len()?;
+        // Copying the members that stay may cost less.
+        if let Self::Ranks(gone) = self
+            && 2 * gone.len() > len
+        {
+            let kept = [ranked(sorted, 0..gone.start)?, ranked(sorted, gone.end..len)?];
+            sorted.replace(kept.into_iter().flatten().map(Member::scored).collect());
+            return Ok(gone.len());
         }
+        let gone = self.read(sorted, (0, u64::MAX), false)?;
+        sorted.remove_all(gone.iter().map(|(name, _)| name))
     }
-}
-
-/// The number of members before this one, if it is a member.
-fn rank(sorted: &Sorted, member: &Bytes) -> Option<usize> {
-    let own = sorted.get(member)?;
-    let is_before = |(other, score): &(&Bytes, &f64)| {
-        score.total_cmp(own).then_with(|| (*other).cmp(member)).is_lt()
-    };
-    Some(sorted.iter().filter(is_before).count())
-}
-
-/// Removes the members that `choose` returns, and returns them with their scores.
-fn take<S: KeySource>(
-    keys: &mut Draft<S>,
-    name: &Bytes,
-    choose: impl for<'a> FnOnce(&'a Sorted, &Budget) -> Members<'a>,
-) -> Result<Vec<(Bytes, f64)>, Stop> {
-    keys.delete_ended(name)?;
-    let (Some(sorted), budget) = keys.all_of(name, Work::visited)? else { return Ok(Vec::new()) };
-    let taken = choose(sorted, budget).into_iter().map(|(member, score)| (member.clone(), score));
-    let taken: Vec<_> = taken.collect();
-    keys.edit(name, 0, |sorted: &mut Sorted| {
-        for (member, _) in &taken {
-            sorted.remove(member);
-        }
-        Ok(((), !taken.is_empty()))
-    })?;
-    Ok(taken)
 }
 
 impl ScoreWhen {
@@ -118,113 +123,115 @@ impl ScoreWhen {
     }
 }
 
-fn scored(member: &Bytes, score: f64) -> (RedisAnswer, RedisAnswer) {
-    (RedisAnswer::Text(member.clone()), RedisAnswer::Float(score))
+fn pair((member, score): (Bytes, f64)) -> [RedisAnswer; 2] {
+    [RedisAnswer::Text(member), RedisAnswer::Float(score)]
+}
+
+fn listed(members: Scored, with_scores: bool) -> RedisAnswer {
+    match with_scores {
+        true => RedisAnswer::Pairs(members.into_iter().map(|it| pair(it).into()).collect()),
+        false => RedisAnswer::texts(members.iter().map(|(member, _)| member)),
+    }
+}
+
+fn score(sorted: &Members<'_>, member: &[u8]) -> CommandResult {
+    Ok(sorted.score(member)?.map_or(RedisAnswer::Nil, RedisAnswer::Float))
+}
+
+fn rank(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResult {
+    let Some(found) = sorted.get(member)? else { return Ok(RedisAnswer::Nil) };
+    let rank = sorted.rank(found.number, member)?;
+    Ok(RedisAnswer::count(if reverse { sorted.len()? - 1 - rank } else { rank }))
 }
 
 impl SortedCommand {
     pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
-        let none = Sorted::new();
-        let score = |sorted: &Sorted, member| {
-            sorted.get(member).map_or(RedisAnswer::Nil, |score| RedisAnswer::Float(*score))
-        };
         Ok(match self {
-            Self::Count { name } => RedisAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
-            Self::Score { name, member } => score(keys.value(name)?.unwrap_or(&none), member),
+            Self::Count { name } => RedisAnswer::count(keys.members(name, Sorted)?.len()?),
+            Self::Score { name, member } => score(&keys.members(name, Sorted)?, member)?,
             Self::Scores { name, members } => {
-                let sorted = keys.value(name)?.unwrap_or(&none);
-                RedisAnswer::List(members.iter().map(|member| score(sorted, member)).collect())
+                let sorted = keys.members(name, Sorted)?;
+                for_each(members, |member| score(&sorted, member))?
             }
             Self::Rank { name, member, reverse } => {
-                let sorted = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
-                match rank(sorted, member) {
-                    Some(at) if *reverse => RedisAnswer::count(sorted.len() - 1 - at),
-                    Some(at) => RedisAnswer::count(at),
-                    None => RedisAnswer::Nil,
+                rank(&keys.members(name, Sorted)?, member, *reverse)?
+            }
+            Self::RankAndScore { name, member, reverse } => {
+                let sorted = keys.members(name, Sorted)?;
+                match rank(&sorted, member, *reverse)? {
+                    RedisAnswer::Nil => RedisAnswer::NilList,
+                    rank => RedisAnswer::List(vec![rank, score(&sorted, member)?]),
                 }
             }
             Self::CountRange { name, span } => {
-                RedisAnswer::count(span.count(keys.all_of(name, Work::visited)?.0.unwrap_or(&none)))
+                RedisAnswer::count(span.select(&keys.members(name, Sorted)?, false)?.len())
             }
-            Self::Range(range) => {
-                let (sorted, budget) = keys.all_of(&range.name, Work::visited)?;
-                range.run(sorted.unwrap_or(&none), budget)
+            Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
+                let (sorted, part) =
+                    (keys.members(name, Sorted)?, (*skip, max.unwrap_or(u64::MAX)));
+                listed(span.select(&sorted, *reverse)?.read(&sorted, part, *reverse)?, *with_scores)
             }
             Self::Scan { name, pattern } => {
-                let (sorted, budget) = keys.all_of(name, Work::visited)?;
-                let fitting = |member: &Bytes, _| fits(pattern.as_ref(), member, budget);
-                let found = ranked(sorted.unwrap_or(&none), budget, fitting).into_iter();
-                page(found.flat_map(|(it, score)| {
-                    [it.clone(), float_text(score).into()].map(RedisAnswer::Text)
-                }))
+                Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
+            }
+            Self::ScanFrom(MemberScan { name, pattern, cursor, .. }) => {
+                let sorted = keys.members(name, Sorted)?;
+                let (mut found, next) = sorted.scan(*cursor, pattern.as_ref())?;
+                found.sort_by_key(|member| member.number);
+                let texts = |it: &Member| [it.name.clone(), float_text(score_of(it.number)).into()];
+                page(next, found.into_iter().flat_map(texts).map(RedisAnswer::Text).collect())
+            }
+            Self::Combine(combination) => {
+                let scores = combination.scores(keys)?;
+                if let Some(into) = &combination.into {
+                    return keys.store(into, KeyValue::Sorted(scores));
+                }
+                let mut members = Scored::from_iter(scores);
+                members.sort_by_key(|(_, score)| order_of(*score));
+                listed(members, combination.with_scores)
             }
             Self::Add { name, pairs, when, changes } => {
-                if when.present && keys.value::<Sorted>(name)?.is_none() {
-                    return Ok(RedisAnswer::Int(0));
-                }
-                let added = growth(pairs.iter().map(|(_, member)| member));
-                keys.edit(name, added, |sorted: &mut Sorted| {
-                    let (mut new, mut changed) = (0, 0);
+                keys.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
+                    let mut count = 0;
                     for (score, member) in pairs {
-                        let old = sorted.get(member).copied();
-                        if old == Some(*score) || !when.sets(old, *score) {
-                            continue;
+                        let old = sorted.score(member)?;
+                        if old != Some(*score) && when.sets(old, *score) {
+                            let is_new = sorted.put(Member::scored((member.clone(), *score)))?;
+                            count += usize::from(is_new || *changes);
                         }
-                        sorted.insert(member.clone(), *score);
-                        changed += 1;
-                        new += usize::from(old.is_none());
                     }
-                    Ok((RedisAnswer::count(if *changes { changed } else { new }), changed > 0))
+                    Ok(RedisAnswer::count(count))
                 })?
             }
             Self::AddTo { name, member, by, when } => {
-                keys.edit(name, growth([member]), |sorted: &mut Sorted| {
-                    let old = sorted.get(member).copied();
+                keys.edit(name, Sorted, [member], |sorted| {
+                    let old = sorted.score(member)?;
                     let new = old.unwrap_or_default() + by + 0.0;
                     if new.is_nan() {
-                        return Err(RedisError::ScoreNotNumber);
+                        return Err(RedisError::ScoreNotNumber.into());
                     }
                     if !when.sets(old, new) {
-                        return Ok((RedisAnswer::Nil, false));
+                        return Ok(RedisAnswer::Nil);
                     }
-                    sorted.insert(member.clone(), new);
-                    Ok((RedisAnswer::Float(new), true))
+                    sorted.put(Member::scored((member.clone(), new)))?;
+                    Ok(RedisAnswer::Float(new))
                 })?
             }
-            Self::Remove { name, members } => keys.edit(name, 0, |sorted: &mut Sorted| {
-                let count = members.iter().filter(|it| sorted.remove(*it).is_some()).count();
-                Ok((RedisAnswer::count(count), count > 0))
+            Self::Remove { name, members } => {
+                RedisAnswer::count(keys.edit(name, Sorted, [], |it| it.remove_all(members))?)
+            }
+            Self::RemoveRange { name, span } => keys.edit(name, Sorted, [], |sorted| {
+                span.select(sorted, false)?.remove(sorted).map(RedisAnswer::count)
             })?,
-            Self::RemoveRange { name, span } => {
-                let gone = take(keys, name, |sorted, budget| span.of(sorted, false, budget))?;
-                RedisAnswer::count(gone.len())
-            }
-            Self::Pop { name, count, max } => {
-                let taken = take(keys, name, |sorted, budget| {
-                    first(sorted, count.unwrap_or(1) as usize, *max, budget)
-                })?;
-                let answers = taken.iter().map(|(member, score)| scored(member, *score));
-                match count {
-                    Some(_) => RedisAnswer::Pairs(answers.collect()),
-                    None => {
-                        RedisAnswer::List(answers.flat_map(|(it, score)| [it, score]).collect())
-                    }
-                }
-            }
+            Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
+                let all = Selection::Ranks(0..sorted.len()?);
+                let taken = all.read(sorted, (0, count.unwrap_or(1)), *max)?;
+                sorted.remove_all(taken.iter().map(|(member, _)| member))?;
+                Ok(match count {
+                    Some(_) => listed(taken, true),
+                    None => RedisAnswer::List(taken.into_iter().flat_map(pair).collect()),
+                })
+            })?,
         })
-    }
-}
-
-impl SortedRange {
-    fn run(&self, sorted: &Sorted, budget: &Budget) -> RedisAnswer {
-        let mut found = self.span.of(sorted, self.reverse, budget);
-        found.drain(..found.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX)));
-        found.truncate(self.max.map_or(usize::MAX, |max| max as usize));
-        match self.with_scores {
-            true => RedisAnswer::Pairs(
-                found.into_iter().map(|(name, score)| scored(name, score)).collect(),
-            ),
-            false => RedisAnswer::texts(found.into_iter().map(|(member, _)| member)),
-        }
     }
 }

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
-use super::draft::{CommandResult, Draft, Key, KeySource, Stop, check};
+use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::key::Key;
 use super::list::span;
 use super::number::add_float;
-use super::row::{KeyValue, Typed};
+use super::row::KeyValue;
 use crate::budget::Work;
 use crate::command::{RedisError, SetAnswer, SetText, SetWhen, TextCommand, integer};
 use crate::limits;
@@ -14,19 +15,19 @@ use crate::reply::RedisAnswer;
 impl TextCommand {
     pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         Ok(match self {
-            Self::Get { name } => RedisAnswer::text(keys.value(name)?),
+            Self::Get { name } => RedisAnswer::text(keys.text(name)?),
             Self::GetMany { names } => {
                 let mut values = Vec::with_capacity(names.len());
                 for name in names {
                     // Keys of other types count as missing.
-                    let text = keys.get(name)?.and_then(|key| Bytes::of(&key.value));
+                    let text = keys.get(name)?.and_then(|key| key.value.text());
                     values.push(RedisAnswer::text(text));
                 }
                 RedisAnswer::List(values)
             }
-            Self::Length { name } => RedisAnswer::count(keys.value(name)?.map_or(0, Bytes::len)),
+            Self::Length { name } => RedisAnswer::count(keys.text(name)?.map_or(0, Bytes::len)),
             Self::Range { name, from, to } => {
-                let text = keys.value::<Bytes>(name)?.cloned().unwrap_or_default();
+                let text = keys.text(name)?.cloned().unwrap_or_default();
                 RedisAnswer::Text(text.slice(span(*from, *to, text.len())))
             }
             Self::Set(set) => set.run(keys)?,
@@ -36,7 +37,7 @@ impl TextCommand {
                         return Ok(false.into());
                     }
                 }
-                pairs.iter().try_for_each(|(name, value)| check(name, value.len()))?;
+                pairs.iter().try_for_each(|(name, value)| keys.check(name, value.len()))?;
                 for (name, value) in pairs {
                     keys.put(name, Key::new(value.clone().into(), None))?;
                 }
@@ -44,39 +45,39 @@ impl TextCommand {
             }
             Self::GetDelete { name } => {
                 keys.delete_ended(name)?;
-                let text = RedisAnswer::text(keys.value(name)?);
+                let text = RedisAnswer::text(keys.text(name)?);
                 if text != RedisAnswer::Nil {
                     keys.delete(name)?;
                 }
                 text
             }
             Self::GetSetEnd { name, end } => {
-                let text = RedisAnswer::text(keys.value(name)?);
+                let text = RedisAnswer::text(keys.text(name)?);
                 keys.set_end(name, *end)?;
                 text
             }
-            Self::Append { name, value } => keys.edit_copy(name, |text: &mut Bytes| {
-                *text = [&text[..], value].concat().into();
-                Ok((RedisAnswer::count(text.len()), true))
-            })?,
-            Self::Overwrite { name, at, value } => keys.edit_copy(name, |text: &mut Bytes| {
+            Self::Append { name, value } => {
+                let new = [&read_whole(keys, name)?.unwrap_or_default()[..], value].concat();
+                write_whole(keys, name, new)?
+            }
+            Self::Overwrite { name, at, value } => {
+                let text = read_whole(keys, name)?.unwrap_or_default();
                 if value.is_empty() {
-                    return Ok((RedisAnswer::count(text.len()), false));
+                    return Ok(RedisAnswer::count(text.len()));
                 }
                 let end = at.saturating_add(value.len() as u64);
                 if end > limits::KEY_VALUE_BYTES_MAX as u64 {
-                    return Err(RedisError::ValueTooLarge { bytes: end });
+                    return Err(RedisError::ValueTooLarge { bytes: end }.into());
                 }
                 let (at, end) = (*at as usize, end as usize);
                 let mut new = text.to_vec();
                 new.resize(new.len().max(end), 0);
                 new[at..end].copy_from_slice(value);
-                *text = new.into();
-                Ok((RedisAnswer::count(text.len()), true))
-            })?,
+                write_whole(keys, name, new)?
+            }
             Self::Add { name, by } => {
-                let old = match keys.all_of::<Bytes>(name, Work::visited)?.0 {
-                    Some(text) => integer(text).ok_or(RedisError::NotInteger)?,
+                let old = match read_whole(keys, name)? {
+                    Some(text) => integer(&text).ok_or(RedisError::NotInteger)?,
                     None => 0,
                 };
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
@@ -84,7 +85,7 @@ impl TextCommand {
                 RedisAnswer::Int(new)
             }
             Self::AddFloat { name, by } => {
-                let old = keys.value::<Bytes>(name)?.cloned();
+                let old = keys.text(name)?.cloned();
                 let new = add_float(keys, old.as_ref(), *by, RedisError::NotFloat)?;
                 keys.put_value(name, KeyValue::Text(new.clone()))?;
                 RedisAnswer::Text(new)
@@ -93,14 +94,23 @@ impl TextCommand {
     }
 }
 
+/// A string, for a command that works through all of it.
+fn read_whole<S: KeySource>(keys: &mut Draft<S>, name: &Bytes) -> Result<Option<Bytes>, Stop> {
+    let text = keys.text(name)?.cloned();
+    keys.pay(Work::read(text.as_ref().map_or(0, Bytes::len))).map(|()| text)
+}
+
+/// Replaces a string, and answers with its length.
+fn write_whole<S: KeySource>(keys: &mut Draft<S>, name: &Bytes, text: Vec<u8>) -> CommandResult {
+    let length = RedisAnswer::count(text.len());
+    keys.put_value(name, KeyValue::Text(text.into())).map(|()| length)
+}
+
 impl SetText {
     fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
-        let old = keys.get(&self.name)?.cloned();
-        let shown = match (self.answer, &old) {
-            (SetAnswer::Old, Some(key)) => match &key.value {
-                KeyValue::Text(text) => RedisAnswer::Text(text.clone()),
-                _ => return Err(Stop::Refused(RedisError::WrongType)),
-            },
+        let old = keys.get(&self.name)?.map(|key| key.end);
+        let shown = match self.answer {
+            SetAnswer::Old => RedisAnswer::text(keys.text(&self.name)?),
             _ => RedisAnswer::Nil,
         };
         let sets = match self.when {
@@ -109,7 +119,7 @@ impl SetText {
             SetWhen::Present => old.is_some(),
         };
         if sets {
-            let end = keys.end(self.end, old.and_then(|key| key.end));
+            let end = keys.end(self.end, old.flatten());
             keys.put(&self.name, Key::new(self.value.clone().into(), end))?;
         }
         Ok(match self.answer {

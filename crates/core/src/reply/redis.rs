@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::RedisError;
+use crate::command::{ChannelMessage, RedisError};
 
 /// The result of [`crate::command::Operation::RunKeys`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -20,6 +20,17 @@ pub struct KeysRan {
     pub late: u32,
     /// Why none of the steps of a `whole` command was run. `answers` is empty then.
     pub refused: Option<RedisError>,
+}
+
+/// What subscribers get. No row keeps it.
+#[derive(Clone, PartialEq, Eq)]
+pub enum KeyNotice {
+    /// A command has published this.
+    Published(ChannelMessage),
+    /// The key with this name was deleted.
+    Deleted(Bytes),
+    /// The key with this name has expired.
+    Expired(Bytes),
 }
 
 /// The answer to one command, which a node encodes for its client's version of the protocol.

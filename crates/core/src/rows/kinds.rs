@@ -212,6 +212,16 @@ macro_rules! every_kind {
                 [crate::family::import::UnknownTokens]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at()]
+            /// Some members of a large collection of the Redis protocol.
+            0x60 REDIS_PAGE redis_page [tenant, number created, number nth, number page]
+                [own crate::redis::collection::MemberPage]
+                clock [stays "moved afterwards, with its key"]
+                person [nobody] backup [kept] due [never]
+            /// The pages of a collection that is gone, until the sweep has removed them.
+            0x61 REDIS_DROPPED redis_dropped [tenant, number created, number nth]
+                [crate::redis::collection::pages::DroppedPages]
+                clock [stays "no instant"] person [nobody] backup [kept]
+                due [in_steps crate::redis::collection::pages::visit]
         }
     };
 }

@@ -84,6 +84,7 @@ pub struct Answers {
     pub replies: Vec<Reply>,
     pub events: Vec<Event>,
     pub notices: Vec<LeaseNotice>,
+    pub key_notices: Vec<KeyNotice>,
 }
 
 impl Replies for Answers {
@@ -96,6 +97,9 @@ impl Replies for Answers {
     }
     fn event(&mut self, event: Event) {
         self.events.push(event);
+    }
+    fn key_notice(&mut self, _: &TenantId, _: u8, notice: KeyNotice) {
+        self.key_notices.push(notice);
     }
     fn lease(&mut self, notice: LeaseNotice) {
         self.notices.push(notice);
@@ -119,6 +123,8 @@ impl Replies for Silent {
 pub struct Story<S> {
     store: S,
     follower: Memory,
+    /// Whether it shows what subscribers get.
+    subscribes: bool,
     index: u64,
     now: UnixMs,
     /// Lease time that has passed since the last entry.
@@ -176,6 +182,7 @@ impl<S: Store> Story<S> {
             crowded: 0,
             shown: Shown::default(),
             watched: Vec::new(),
+            subscribes: false,
         }
     }
 
@@ -496,6 +503,7 @@ impl<S: Store> Story<S> {
             out.insert_str(0, "without an entry: ");
         }
         answers.events.iter().for_each(|event| words::event(&mut out, event));
+        out.extend(answers.key_notices.iter().filter(|_| self.subscribes).map(redis::notice));
         for notice in &answers.notices {
             if let LeaseNotice::Settled { reply, .. } = notice {
                 self.shown.settled(reply);

@@ -7,6 +7,7 @@
 //! redis watch=a                          the next line with `guard=yes` needs it unchanged
 //! redis owner=a:alice SET a 1            the key belongs to a subject
 //! redis rule=id SET a {"id":"alice"}     values name their subject in this field
+//! redis subscribe=yes                    shows messages and events from now on
 //! redis scan=2                           all names, two rows at a time
 //! ```
 //!
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use jeton_core::command::*;
 use jeton_core::ids::SubjectId;
 use jeton_core::redis;
-use jeton_core::reply::{KeysRan, RedisAnswer};
+use jeton_core::reply::{KeyNotice, KeysRan, RedisAnswer};
 
 use super::words::{self, Words};
 use super::{Store, Story};
@@ -55,6 +56,10 @@ impl<S: Store> Story<S> {
                 redis::find(&self.store, self.now, &self.tenant, db, name.as_bytes()).unwrap();
             let changed = found.as_ref().and_then(|it| it.key()).map(|key| key.changed);
             self.watched.push(RedisKeyGuard { name: text(name), changed });
+            return String::new();
+        }
+        if options.get("subscribe").is_some() {
+            self.subscribes = true;
             return String::new();
         }
         if let Some(rows) = options.number("scan") {
@@ -131,6 +136,16 @@ pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
         None => writeln!(out, "a guard failed").unwrap(),
     }
     Ok(())
+}
+
+/// What subscribers get.
+pub fn notice(notice: &KeyNotice) -> String {
+    let (channel, text) = match notice {
+        KeyNotice::Published(message) => (&message.channel[..], &message.text),
+        KeyNotice::Deleted(name) => (&b"del"[..], name),
+        KeyNotice::Expired(name) => (&b"expired"[..], name),
+    };
+    format!("subscribers of {} get {}\n", channel.escape_ascii(), text.escape_ascii())
 }
 
 fn show_all(out: &mut String, answers: &[RedisAnswer]) {

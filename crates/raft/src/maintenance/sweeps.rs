@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use jeton_core::command::{Operation, Sweep};
-use jeton_core::limits;
 use jeton_core::reply::{Done, Reply};
+use jeton_core::{limits, read};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::steps::{self, Next};
@@ -12,7 +12,7 @@ use crate::replica::Replica;
 use crate::replica::distances::FAR;
 use crate::write::Writes;
 
-/// After a sweep that found nothing, the next one waits this many times longer.
+/// After a sweep that found nothing, the next one waits this many periods, or until a row is due.
 const SWEEP_IDLE_FACTOR: u32 = 10;
 /// For this many periods, a sweep waits for a moment without clients. Then it runs anyway: space
 /// must come back even if the load never ends.
@@ -51,7 +51,12 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let (mut pause, mut put_off) = (period, 0);
     // Zero turns it off.
     while !pause.is_zero() {
-        sleep(std::mem::replace(&mut pause, period)).await;
+        sleep(period).await;
+        if pause > period && !is_due(replica) {
+            pause -= period;
+            continue;
+        }
+        pause = period;
         if writes.is_busy() && put_off < SWEEP_PUT_OFF_MAX {
             put_off += 1;
         } else {
@@ -65,6 +70,12 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             pause = steps::repeat(replica, next).await;
         }
     }
+}
+
+/// Whether a row has expired. Subscribers may be waiting for its event.
+fn is_due(replica: &Replica) -> bool {
+    let due = replica.with_view(|rows, _| read::next_expiry_due(rows)).flatten().ok().flatten();
+    due.is_some() && due <= replica.stamps().estimate()
 }
 
 /// Keeps the steps of a sweep small while clients write, and lets them grow while none does.

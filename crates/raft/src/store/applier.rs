@@ -13,7 +13,7 @@ use jeton_core::command::{Command, Entry as CoreEntry};
 use jeton_core::ids::{DurationMs, LeaseMs, LogIndex, Position, SubjectId, TenantId};
 use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::planted::Fault;
-use jeton_core::reply::{Event, LeaseNotice, LoginEvent, Replies, Reply, StateDigest};
+use jeton_core::reply::{Event, KeyNotice, LeaseNotice, LoginEvent, Replies, Reply, StateDigest};
 use jeton_core::text::error_chain;
 use jeton_storage::state::{Changes, Marker, State, StateError};
 use openraft::storage::EntryResponder;
@@ -295,6 +295,11 @@ impl Applier {
             let applied = Some((began, Instant::now()));
             timeline.note(id.index()..id.index() + 1, |times| times.applied = applied);
         }
+        if let Some(sink) = &self.events {
+            out.key_notices
+                .into_iter()
+                .for_each(|(tenant, db, it)| sink.key_notice(&tenant, db, it));
+        }
         self.publish(id.index());
         if let Some(due) = lease_due {
             self.progress.note_lease_due(due);
@@ -393,6 +398,7 @@ struct EntryOutput {
     commands: usize,
     digest: Option<(Position, StateDigest)>,
     notices: Vec<LeaseNotice>,
+    key_notices: Vec<(TenantId, u8, KeyNotice)>,
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
     began: Option<Instant>,
@@ -457,6 +463,10 @@ impl Replies for EntryOutput {
             Some(sink) => sink.login(tenant, subject, event),
             None => {}
         }
+    }
+
+    fn key_notice(&mut self, tenant: &TenantId, db: u8, notice: KeyNotice) {
+        self.key_notices.push((tenant.clone(), db, notice));
     }
 
     fn lease(&mut self, notice: LeaseNotice) {

@@ -19,7 +19,7 @@ use jeton_core::codec;
 use jeton_core::ids::{SubjectId, TenantId};
 use jeton_core::level::Level;
 use jeton_core::machine::Meta;
-use jeton_core::reply::{Event, LeaseNotice, LoginEvent};
+use jeton_core::reply::{Event, KeyNotice, LeaseNotice, LoginEvent};
 use jeton_storage::background::{self, let_others_first};
 use jeton_storage::state::{Marker, OVERDUE_PERCENT, State, StateError, SyncLog};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -62,6 +62,12 @@ pub trait EventSink: Send + Sync {
     /// reader then finds them in the reported state, or a newer one.
     fn lease(&self, notice: LeaseNotice) {
         let _ = notice;
+    }
+
+    /// Receives what subscribers get: after its rows are visible, but before reads that wait for
+    /// its entry continue.
+    fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {
+        let _ = (tenant, db, notice);
     }
 
     /// A newer state has replaced the whole state: the events in between were not reported.

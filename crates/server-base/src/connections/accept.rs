@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
@@ -164,8 +165,8 @@ async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
 /// A connection. Dropping it makes room for another.
 pub struct Connection {
     stream: Accepted,
-    /// A byte that was read, and is returned again by the next read.
-    put_back: Option<u8>,
+    /// What was read, and is returned again by the next reads.
+    put_back: Bytes,
     slot: Arc<ConnectionSlot>,
     /// Frees its place. It comes after `stream`, which ends the probation when it is dropped.
     _place: ReleaseOnDrop,
@@ -232,7 +233,7 @@ impl Connection {
         let slot = limit.admit(remote, probation);
         let (_place, _open) =
             (ReleaseOnDrop(Arc::clone(&slot)), limit.node.take(Resource::Connections, 1));
-        Self { stream, put_back: None, slot, _place, look: None, blocked: None, _open }
+        Self { stream, put_back: Bytes::new(), slot, _place, look: None, blocked: None, _open }
     }
 
     /// Waits until the handshake of TLS is over, if there is one.
@@ -240,9 +241,9 @@ impl Connection {
         self.stream.opened().await
     }
 
-    /// Makes the next read return this byte: the first one is read to detect the protocol.
-    pub fn put_back(&mut self, byte: u8) {
-        self.put_back = Some(byte);
+    /// Makes the next reads return these bytes, which were read to detect the protocol.
+    pub fn put_back(&mut self, start: Bytes) {
+        self.put_back = start;
     }
 }
 
@@ -260,10 +261,8 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if buf.remaining() > 0
-            && let Some(byte) = self.put_back.take()
-        {
-            buf.put_slice(&[byte]);
+        if let len @ 1.. = buf.remaining().min(self.put_back.len()) {
+            buf.put_slice(&self.put_back.split_to(len));
             return Poll::Ready(Ok(()));
         }
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);

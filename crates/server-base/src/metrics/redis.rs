@@ -29,6 +29,11 @@ impl RedisCommands {
         self.took.add(took);
     }
 
+    /// Number of all commands that were answered.
+    pub fn total(&self) -> u64 {
+        self.answered.lock().values().sum()
+    }
+
     /// Counts a command that Jeton doesn't have.
     pub fn refuse(&self, command: &'static str, library: &'static str) {
         *self.refused.lock().entry((command, library)).or_default() += 1;

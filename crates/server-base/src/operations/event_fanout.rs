@@ -1,10 +1,10 @@
 //! Distributes the events of a node: to the log, to callers that wait for locks, to watchers of
-//! revocations, and to the history of logins.
+//! revocations, to subscribers, and to the history of logins.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use jeton_core::ids::{SubjectId, TenantId};
-use jeton_core::reply::{Event, EventKind, LeaseNotice, LoginEvent};
+use jeton_core::reply::{Event, EventKind, KeyNotice, LeaseNotice, LoginEvent};
 use jeton_raft::EventSink;
 
 use crate::audit::security_events::EventLog;
@@ -20,6 +20,8 @@ pub struct EventFanout {
     pub feeds: Arc<Feeds>,
     /// `None`: this node keeps none.
     pub history: Option<Arc<History>>,
+    /// Those of the Redis protocol, once the port is open.
+    pub subscribers: OnceLock<Arc<dyn EventSink>>,
 }
 
 impl EventSink for EventFanout {
@@ -47,7 +49,16 @@ impl EventSink for EventFanout {
         self.lock_waiters.notice(notice);
     }
 
+    fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {
+        if let Some(subscribers) = self.subscribers.get() {
+            subscribers.key_notice(tenant, db, notice);
+        }
+    }
+
     fn jumped(&self) {
+        if let Some(subscribers) = self.subscribers.get() {
+            subscribers.jumped();
+        }
         self.feeds.wake_all();
         self.lock_waiters.look_at_all();
         if let Some(history) = &self.history {

@@ -19,6 +19,12 @@ pub fn for_state() -> usize {
     usize::try_from(least / if least < SMALL { 3 } else { 2 }).unwrap_or(usize::MAX)
 }
 
+/// The bytes of memory that this process uses now.
+pub fn resident() -> Option<usize> {
+    let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
+    Some(pages.split(' ').nth(1)?.parse::<usize>().ok()? * rustix::param::page_size())
+}
+
 /// What `ulimit -d` and `ulimit -v` leave for use. They also count memory that the allocator has
 /// reserved or given back, which can be more than is in use.
 fn resource_limit() -> Option<u64> {

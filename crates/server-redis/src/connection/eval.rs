@@ -1,4 +1,4 @@
-//! `EVAL`, `EVALSHA` and `SCRIPT`: finds the text of a script, and has it run.
+//! `EVAL` and `EVALSHA`: finds the text of a script, and has it run.
 
 use bytes::Bytes;
 use jeton_core::command::{RedisError, RedisKeyGuard};
@@ -8,7 +8,7 @@ use jeton_server_base::admission::{Counting, Permit};
 use jeton_wire::resp::Request;
 use tokio::time::Instant;
 
-use super::{CommandResult, NOT_LOGGED_IN, Session};
+use super::{CommandResult, Session};
 use crate::command_table::{self, lower};
 use crate::lua::{Script, sha1};
 use crate::pinned_memory::{bytes_of, copies};
@@ -27,6 +27,11 @@ pub(super) fn is_script(request: &Request) -> bool {
 
 fn is_eval(words: &[Bytes]) -> bool {
     EVAL.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// The digest by which a command names its script, unless it contains the text.
+fn digest_in(name: &str, args: &[Bytes]) -> Option<String> {
+    args.first().filter(|_| name.starts_with("evalsha")).map(|digest| lower(digest))
 }
 
 impl Session {
@@ -53,7 +58,9 @@ impl Session {
         let (begun, tenant) = (Instant::now(), self.authorize().await.ok()?);
         let (mut memory, mut jobs) = (self.server.pinned.claim(Some(&tenant)), Vec::new());
         for (place, words) in commands.iter().enumerate() {
-            let Ok(script) = self.parse_script(&tenant, &lower(&words[0]), &words[1..]) else {
+            let (name, args) = (lower(&words[0]), &words[1..]);
+            let named = digest_in(&name, args).and_then(|it| self.known_text(&tenant, &it));
+            let Ok(script) = self.parse_script(&tenant, &name, args, named) else {
                 break;
             };
             if memory.add(script.text.len() + bytes_of(&words[2..])).is_err() {
@@ -87,14 +94,21 @@ impl Session {
         name: &str,
         args: &[Bytes],
     ) -> CommandResult {
-        let script = self.parse_script(tenant, name, args);
+        let named = match digest_in(name, args) {
+            _ if args.len() < 2 => Err(RedisError::arity(name)),
+            Some(digest) => self.find_text(tenant, &digest).await,
+            None => Ok(None),
+        };
+        let script = named.map(|named| self.parse_script(tenant, name, args, named));
         if let Some(queue) = &mut self.queue {
             return match script {
-                Ok(script) => Ok(queue.script(script, args)),
+                Ok(Ok(script)) => Ok(queue.script(script, args)),
+                // As in Redis, the rest of the transaction runs.
+                Ok(Err(error)) => Ok(queue.answer(error.into())),
                 Err(error) => Ok(queue.refuse(error)),
             };
         }
-        let script = script?;
+        let script = script??;
         let mut memory = self.server.pinned.claim(Some(tenant));
         memory.add(script.text.len() + bytes_of(&script.keys) + bytes_of(&script.args))?;
         let permit = self.admit_alone(tenant, false).await?;
@@ -109,15 +123,16 @@ impl Session {
         Ok(answers.into_iter().next().unwrap_or(RedisAnswer::Nil))
     }
 
+    /// `named` is the text that the digest of an `EVALSHA` names.
     fn parse_script(
         &self,
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
+        named: Option<Bytes>,
     ) -> Result<Script, RedisError> {
         let [text, count, rest @ ..] = args else {
-            let words = format!("ERR wrong number of arguments for '{name}' command");
-            return Err(RedisError::new(&words));
+            return Err(RedisError::arity(name));
         };
         let count = std::str::from_utf8(count).ok().and_then(|count| count.parse::<i64>().ok());
         let count = count.ok_or(RedisError::NotInteger)?;
@@ -127,11 +142,9 @@ impl Session {
             RedisError::new("ERR Number of keys can't be greater than number of args")
         })?;
         let cache = &self.server.scripts.cache;
-        let (digest, text) = if name.starts_with("evalsha") {
-            let digest = lower(text);
-            let found = cache.lock().get(tenant, &digest);
+        let (digest, text) = if let Some(digest) = digest_in(name, std::slice::from_ref(text)) {
             let unknown = || RedisError::new("NOSCRIPT No matching script. Please use EVAL.");
-            (digest.into(), found.ok_or_else(unknown)?)
+            (digest.into(), named.ok_or_else(unknown)?)
         } else {
             let digest = sha1(text).into();
             let text = cache.lock().put(tenant, &digest, text);
@@ -140,31 +153,6 @@ impl Session {
         let (text, only_reads) = shebang::parse(&text)?;
         let only_reads = only_reads || name.ends_with("_ro");
         Ok(Script { digest, text, keys: copies(keys), args: copies(args), only_reads })
-    }
-
-    /// `SCRIPT`.
-    pub(crate) fn script_texts(&self, what: &str, args: &[Bytes]) -> CommandResult {
-        let tenant = self.tenant.as_ref().ok_or_else(|| RedisError::new(NOT_LOGGED_IN))?;
-        let cache = &self.server.scripts.cache;
-        Ok(match (what, args) {
-            ("load", [text]) => {
-                let digest = sha1(text);
-                cache.lock().put(tenant, &digest.as_str().into(), text);
-                RedisAnswer::Text(digest.into())
-            }
-            ("exists", digests) => {
-                let is_known = |digest: &str| cache.lock().get(tenant, digest).is_some();
-                RedisAnswer::List(digests.iter().map(|it| is_known(&lower(it)).into()).collect())
-            }
-            ("flush", _) => {
-                cache.lock().flush(tenant);
-                RedisAnswer::Ok
-            }
-            ("kill", _) => {
-                return Err(RedisError::new("NOTBUSY No scripts in execution right now."));
-            }
-            _ => return Err(RedisError::new("ERR unknown subcommand of SCRIPT")),
-        })
     }
 
     /// Runs a script or a transaction when its first key is free. `None`: a guard failed.

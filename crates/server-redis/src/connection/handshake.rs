@@ -1,35 +1,19 @@
 //! What clients ask when they connect, and about the server.
 
 use bytes::Bytes;
-use jeton_core::budget::{Budget, Work};
 use jeton_core::command::{RedisCommandSpec, RedisError};
-use jeton_core::redis::pattern;
-use jeton_core::release;
 use jeton_core::reply::RedisAnswer;
 use jeton_wire::resp::Version;
 use tokio::time::Instant;
 
 use super::transaction::{Queue, Watched};
 use super::{CommandResult, Session};
-use crate::command_table::{self, OWN, lower};
+use crate::command_table::{self, OWN, REDIS_VERSION, lower};
 use crate::proposal::PATIENCE;
 use crate::time::{time_answer, unique_micros};
 
-/// The release of Redis whose commands these are. Clients decide by it what they use.
-const REDIS: &str = "7.2.0";
-
 /// Bytes of what a client calls itself.
 const CLIENT_NAME_BYTES_MAX: usize = 1_024;
-
-/// Settings that clients ask for.
-const SETTINGS: [(&str, &str); 6] = [
-    ("appendonly", "yes"),
-    ("databases", "16"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("save", ""),
-    ("timeout", "0"),
-];
 
 pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
     RedisAnswer::Text(Bytes::from(text.into()))
@@ -144,7 +128,7 @@ impl Session {
         self.version = version;
         Ok(map([
             ("server", text("redis")),
-            ("version", text(REDIS)),
+            ("version", text(REDIS_VERSION)),
             ("proto", RedisAnswer::Int(version.number())),
             ("id", RedisAnswer::Int(self.number as i64)),
             ("mode", text("standalone")),
@@ -174,22 +158,7 @@ impl Session {
             }
             ("echo", [it]) => Ok(RedisAnswer::Text(it.clone())),
             ("client", [what, rest @ ..]) => self.client(&lower(what), rest),
-            ("info", _) => Ok(text(self.info())),
-            ("config", [what, patterns @ ..]) if lower(what) == "get" => {
-                let patterns: Vec<_> = patterns.iter().map(|it| lower(it).into_bytes()).collect();
-                // Anybody may ask, and nothing paces this.
-                let budget = Budget::new(Work::pattern(100_000));
-                let fits = |name: &str| {
-                    patterns.iter().any(|it| pattern::matches(it, name.as_bytes(), &budget))
-                };
-                let found = SETTINGS.into_iter().filter(|(name, _)| fits(name));
-                let found = map(found.map(|(name, value)| (name, text(value))));
-                if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(found) }
-            }
-            ("config", [what, ..]) if lower(what) == "resetstat" => Ok(RedisAnswer::Ok),
-            ("config", _) => Err(RedisError::new(
-                "ERR CONFIG SET isn't supported by Jeton: its own settings are in its file",
-            )),
+            ("config", [what, rest @ ..]) => super::info::config(&lower(what), rest),
             ("command", args) => Ok(commands(args)),
             ("role", []) => Ok(RedisAnswer::List(vec![
                 text("master"),
@@ -206,10 +175,7 @@ impl Session {
             ("wait", [_, _]) => Ok(RedisAnswer::count(self.copies()?)),
             ("cluster", [what, rest @ ..]) => self.cluster(&lower(what), rest),
             ("sentinel", [what, rest @ ..]) => self.sentinel(&lower(what), rest),
-            ("script", [what, rest @ ..]) => self.script_texts(&lower(what), rest),
-            ("unsubscribe" | "punsubscribe", _) => Ok(RedisAnswer::Ok),
             ("exec", _) => Err(RedisError::new("ERR EXEC without MULTI")),
-            ("subscribe" | "psubscribe" | "ssubscribe", _) => Err(self.refuse(name, args)),
             (name, args) => match command_table::known(name) {
                 "other" => Err(self.refuse(name, args)),
                 known => Err(RedisError::arity(known)),
@@ -263,45 +229,6 @@ impl Session {
                 return Err(RedisError::new(&words));
             }
         })
-    }
-
-    fn info(&self) -> String {
-        let started =
-            self.server.services.get().map_or(0, |services| services.node.status().up.as_secs());
-        format!(
-            "# Server\r\nredis_version:{REDIS}\r\nredis_mode:standalone\r\narch_bits:64\r\n\
-             uptime_in_seconds:{started}\r\njeton_version:{}\r\n\r\n\
-             # Persistence\r\nloading:0\r\naof_enabled:1\r\n\r\n\
-             # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n\
-             # Cluster\r\ncluster_enabled:0\r\n",
-            release::name()
-        )
-    }
-
-    /// Confirms subscriptions to a Redis server's own events, which clients make when they connect.
-    /// Here nothing of the kind ever happens. Returns whether it was one.
-    pub(crate) fn confirm_subscription(
-        &mut self,
-        name: &str,
-        channels: &[Bytes],
-        out: &mut Vec<u8>,
-    ) -> bool {
-        let is_own = |channel: &Bytes| {
-            [&b"__Booksleeve_"[..], b"+", b"-", b"[-+]", b"switch-master"]
-                .iter()
-                .any(|begin| channel.starts_with(begin))
-        };
-        let subscribes = matches!(name, "subscribe" | "psubscribe");
-        if !subscribes || channels.is_empty() || !channels.iter().all(is_own) {
-            return false;
-        }
-        let begun = Instant::now();
-        for (count, channel) in (1..).zip(channels) {
-            let parts = [text(name), RedisAnswer::Text(channel.clone()), RedisAnswer::Int(count)];
-            self.version.push(&parts, out);
-        }
-        self.count("subscribe", begun);
-        true
     }
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use jeton_core::budget::Work;
-use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError, RunKeys};
+use jeton_core::command::{AnyCommand, RedisCommand, RedisCommandSpec, RedisError, RunKeys};
 use jeton_core::error::Error;
 use jeton_core::ids::{TenantId, UnixMs};
 use jeton_core::redis;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Output, Session};
 use crate::errors::{by_state, count_refusal, error_of};
-use crate::proposal::{GuardedResult, METHOD, PATIENCE, propose, random};
+use crate::proposal::{GuardedResult, METHOD, PATIENCE, check_level, propose, random};
 
 /// Commands that run together.
 const STEPS_MAX: usize = 1_000;
@@ -62,7 +62,7 @@ impl Session {
         words: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let step = match spoken.parse(&words[1..], random()) {
+        let step = match spoken.parse(&words[1..], random()).and_then(|it| self.within_level(it)) {
             Ok(step) => step,
             Err(error) => {
                 group.answer(error);
@@ -101,6 +101,11 @@ impl Session {
         if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
     }
 
+    /// A command that is too new must fail alone, not with its whole pipeline.
+    fn within_level(&self, step: RedisCommand) -> Result<RedisCommand, RedisError> {
+        check_level(&self.server.services()?.node, &step).map(|()| step)
+    }
+
     /// Admits a command of an authorized client. A refusal may name a time before which it is not
     /// sent.
     pub(super) fn admit(
@@ -125,7 +130,16 @@ impl Session {
         tenant: &TenantId,
         flushes: bool,
     ) -> Result<Permit, RedisError> {
-        match self.admit(tenant, Counting::Always, flushes) {
+        self.admit_or_hold(tenant, Counting::Always, flushes).await
+    }
+
+    pub(super) async fn admit_or_hold(
+        &self,
+        tenant: &TenantId,
+        counting: Counting,
+        flushes: bool,
+    ) -> Result<Permit, RedisError> {
+        match self.admit(tenant, counting, flushes) {
             Ok(permit) => Ok(permit),
             Err((error, until)) => {
                 OptionFuture::from(until.map(sleep_until)).await;
@@ -201,7 +215,7 @@ impl Session {
     }
 
     /// Runs the first commands, as many as there is room for their answers.
-    async fn run_steps(
+    pub(super) async fn run_steps(
         &mut self,
         permit: &Permit,
         tenant: &TenantId,
@@ -227,12 +241,18 @@ impl Session {
         &self,
         permit: &Permit,
         tenant: &TenantId,
-        run: RunKeys,
+        mut run: RunKeys,
         writes: bool,
     ) -> GuardedResult {
         let services = self.server.services()?;
         let as_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
         if writes {
+            for step in &mut run.steps {
+                if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = step {
+                    *receivers = self.server.channels.receivers(tenant, message) as u32;
+                    tokio::task::consume_budget().await;
+                }
+            }
             return as_entry(run).await;
         }
         // If this node lags, the state machine answers with newer rows than this node has. Answers
@@ -261,9 +281,19 @@ impl Session {
         tenant: &'a TenantId,
         kind: &'static str,
     ) -> Result<KeyReader<'a>, RedisError> {
+        let reads = self.local_reader(tenant, kind)?.reads;
+        let now = catch_up(reads.node, Instant::now() + PATIENCE).await.map_err(error_of)?;
+        Ok(KeyReader { reads, now })
+    }
+
+    /// The same for statistics, which don't wait: they may miss the latest changes.
+    pub(super) fn local_reader<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        kind: &'static str,
+    ) -> Result<KeyReader<'a>, RedisError> {
         let services = self.server.services()?;
-        let (node, pacer) = (&services.node, &services.read_pacer);
-        let now = catch_up(node, Instant::now() + PATIENCE).await.map_err(error_of)?;
+        let (node, pacer, now) = (&services.node, &services.read_pacer, UnixMs(0));
         let caller = services.admission.requester(&self.caller).number();
         Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller, kind }, now })
     }

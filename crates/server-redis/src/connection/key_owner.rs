@@ -61,7 +61,9 @@ fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
             "It is named like a deny-list or a lock. If it is a session, add its `prefix=` to \
              `redis_subjects`."
         }
-        OwnerFinding::Collection => "Lists, sets and sorted sets belong to no user.",
+        OwnerFinding::Collection => {
+            "Lists, sets and sorted sets belong to no user. Nor does a hash above 256 KiB."
+        }
         OwnerFinding::Shared => {
             "Its fields name different users. If one field is the session, begin the place in \
              `redis_subjects` with that field."

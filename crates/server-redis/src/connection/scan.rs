@@ -6,7 +6,6 @@ use futures::future::OptionFuture;
 use jeton_core::budget::{Budget, Work};
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
-use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::redis::{self, pattern};
 use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::ReadTables as _;
@@ -23,11 +22,10 @@ use crate::proposal::{PATIENCE, random};
 const ROWS_MAX: usize = 64;
 /// Keys that one `SCAN` visits at most.
 const COUNT_MAX: usize = 1_000;
-/// Names that `KEYS` returns at most.
-const KEYS_MAX: usize = 10_000;
 
-/// Steps of a pattern that any name may take. Beyond them, all pages of a command share one budget.
-const USUAL_STEPS: usize = 3 * KEY_NAME_BYTES_MAX;
+/// Steps of a pattern for each byte of a name, of which at least 1,024 count. Beyond them, all
+/// pages of a command share one budget.
+const USUAL_STEPS: usize = 3;
 
 /// Which keys are wanted.
 #[derive(Default)]
@@ -55,7 +53,9 @@ impl Keys<'_> {
         let (tenant, db) = (self.reader.reads.tenant, self.db);
         let page = self.reader.read_rows(|rows, now| {
             let page = redis::page(rows, now, tenant, db, cursor, rows_max)?;
-            let budget = Budget::new(Work::STEP);
+            let bytes: usize = page.keys.iter().map(|(name, _)| name.len().max(1_024)).sum();
+            let usual = Work::pattern(USUAL_STEPS * bytes);
+            let budget = Budget::new(Work::STEP.max(usual));
             let fits = |(name, kind): &(Bytes, redis::KeyType)| {
                 wanted.pattern.is_none_or(|wanted| pattern::matches(wanted, name, &budget))
                     && wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.name())
@@ -63,10 +63,10 @@ impl Keys<'_> {
             let names = page.keys.into_iter().filter(fits).map(|(name, _)| RedisAnswer::Text(name));
             let names = names.collect();
             rows.spend(budget.spent());
-            Ok((names, page.next, budget))
+            Ok((names, page.next, budget, usual))
         });
-        let (names, next, budget) = page.await?;
-        self.unusual.spend(budget.spent() - Work::pattern(rows_max * USUAL_STEPS));
+        let (names, next, budget, usual) = page.await?;
+        self.unusual.spend(budget.spent() - usual);
         if budget.is_spent() || self.unusual.is_spent() {
             return Err(RedisError::TooCostly);
         }
@@ -97,13 +97,11 @@ impl Session {
             ("keys", [pattern]) => {
                 let wanted = ScanOptions { pattern: Some(pattern), kind: None };
                 let (mut names, mut cursor) = (Vec::new(), 0);
+                let mut memory = self.server.pinned.claim(Some(tenant));
                 loop {
                     let (page, next) = keys.page(cursor, ROWS_MAX, &wanted).await?;
+                    memory.add(page.iter().map(|it| size_of_val(it) + it.bytes()).sum())?;
                     names.extend(page);
-                    if names.len() > KEYS_MAX {
-                        let words = format!("ERR more than {KEYS_MAX} keys match: use SCAN");
-                        return Err(RedisError::over_limit("KEYS_MAX", &words));
-                    }
                     cursor = next;
                     if cursor == 0 {
                         return Ok(RedisAnswer::List(names));

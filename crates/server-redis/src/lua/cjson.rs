@@ -1,17 +1,14 @@
 //! `cjson`, the library with which scripts read and write JSON.
 
-use std::fmt;
 use std::rc::Rc;
 
 use mlua::{Lua, LuaString, Table, Value};
-use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::budget::ScriptBudget;
-use super::errors::is_lack_of_memory;
 use super::values::VALUE_STEPS;
 
 /// Nested arrays and objects.
-const DEPTH_MAX: usize = 64;
+const DEPTH_MAX: usize = 128;
 /// An array with more elements must not be mostly empty.
 const SPARSE_FROM: usize = 10;
 
@@ -27,10 +24,9 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
     let decode = move |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
         reading.copy(text.len())?;
-        let mut json = serde_json::Deserializer::from_slice(&text);
-        let value = Reader { lua, budget: &reading }.deserialize(&mut json);
-        let value = value.and_then(|value| json.end().map(|()| value));
-        value.map_err(|error| mlua::Error::runtime(format!("invalid JSON: {error}")))
+        let mut reader = Reader { lua, budget: &reading, text: &text, at: 0 };
+        let value = reader.value(0)?;
+        if reader.rest().is_empty() { Ok(value) } else { Err(reader.expected("the end")) }
     };
     cjson.set("decode", lua.create_function(decode)?)?;
     cjson.set("null", Value::NULL)?;
@@ -38,77 +34,103 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
 }
 
 /// Makes values of Lua while JSON is parsed, so that they count as its memory from the start.
-#[derive(Clone, Copy)]
+/// Texts may contain any bytes, as in Redis. So this can't be left to `serde_json`.
 struct Reader<'a> {
     lua: &'a Lua,
     budget: &'a ScriptBudget,
+    text: &'a [u8],
+    at: usize,
 }
 
-impl Reader<'_> {
-    fn pass<T, E: de::Error>(self, result: mlua::Result<T>) -> Result<T, E> {
-        result.map_err(|error| match is_lack_of_memory(&error) {
-            true => E::custom(self.budget.exceed_memory()),
-            false => E::custom(error),
-        })
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Reader<'_> {
-    type Value = Value;
-
-    fn deserialize<D: de::Deserializer<'de>>(self, json: D) -> Result<Value, D::Error> {
-        self.pass::<_, D::Error>(self.budget.spend(VALUE_STEPS))?;
-        json.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Reader<'_> {
-    type Value = Value;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("JSON")
+impl<'a> Reader<'a> {
+    fn expected(&self, what: &str) -> mlua::Error {
+        mlua::Error::runtime(format!("invalid JSON: expected {what} at character {}", self.at + 1))
     }
 
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::NULL)
+    /// Skips blanks, and returns what follows them.
+    fn rest(&mut self) -> &'a [u8] {
+        let rest = self.text[self.at..].trim_ascii_start();
+        self.at = self.text.len() - rest.len();
+        rest
     }
 
-    fn visit_bool<E>(self, yes: bool) -> Result<Value, E> {
-        Ok(Value::Boolean(yes))
+    fn skip(&mut self, word: &str) -> bool {
+        let is_next = self.rest().starts_with(word.as_bytes());
+        self.at += if is_next { word.len() } else { 0 };
+        is_next
     }
 
-    fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
-        Ok(Value::Number(number as f64))
+    fn expect(&mut self, word: &str) -> mlua::Result<()> {
+        if self.skip(word) { Ok(()) } else { Err(self.expected(word)) }
     }
 
-    fn visit_u64<E>(self, number: u64) -> Result<Value, E> {
-        Ok(Value::Number(number as f64))
+    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+        self.budget.spend(VALUE_STEPS)?;
+        let rest = self.rest();
+        match rest.first() {
+            Some(b'"') => return self.string(),
+            Some(b'[' | b'{') if depth >= DEPTH_MAX => return Err(self.expected("fewer levels")),
+            Some(b'[') => return self.table(["[", "]"], depth + 1),
+            Some(b'{') => return self.table(["{", "}"], depth + 1),
+            _ => {}
+        }
+        let is_in_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+        let word = &rest[..rest.iter().take_while(is_in_word).count()];
+        let value = match str::from_utf8(word).unwrap_or_default() {
+            "null" => Value::NULL,
+            word @ ("true" | "false") => Value::Boolean(word == "true"),
+            number => Value::Number(number.parse().map_err(|_| self.expected("a value"))?),
+        };
+        self.at += word.len();
+        Ok(value)
     }
 
-    fn visit_f64<E>(self, number: f64) -> Result<Value, E> {
-        Ok(Value::Number(number))
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
-        self.pass(self.lua.create_string(text).map(Value::String))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut values: A) -> Result<Value, A::Error> {
-        let (table, mut count) = (self.pass::<_, A::Error>(self.lua.create_table())?, 0_usize);
-        while let Some(value) = values.next_element_seed(self)? {
+    fn table(&mut self, [open, close]: [&str; 2], depth: usize) -> mlua::Result<Value> {
+        let (table, mut count) = (self.lua.create_table()?, 0);
+        self.expect(open)?;
+        while !self.skip(close) {
+            if count > 0 {
+                self.expect(",")?;
+            }
             count += 1;
-            self.pass::<_, A::Error>(table.raw_set(count, value))?;
+            let key = match open {
+                "{" => self.string().and_then(|name| self.expect(":").map(|()| name))?,
+                _ => Value::Integer(count),
+            };
+            table.raw_set(key, self.value(depth)?)?;
         }
         Ok(Value::Table(table))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
-        let table = self.pass::<_, A::Error>(self.lua.create_table())?;
-        while let Some((name, value)) = fields.next_entry_seed(self, self)? {
-            self.pass::<_, A::Error>(table.raw_set(name, value))?;
+    fn string(&mut self) -> mlua::Result<Value> {
+        self.expect("\"")?;
+        let mut text = Vec::new();
+        while let Some(plain) = memchr::memchr2(b'"', b'\\', &self.text[self.at..]) {
+            self.budget.spend(1)?;
+            text.extend_from_slice(&self.text[self.at..][..plain]);
+            self.at += plain + 1;
+            if self.text[self.at - 1] == b'"' {
+                return self.lua.create_string(text).map(Value::String);
+            }
+            let (letter, bytes) =
+                unescape(&self.text[self.at - 1..]).ok_or_else(|| self.expected("an escape"))?;
+            text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+            self.at += bytes - 1;
         }
-        Ok(Value::Table(table))
+        Err(self.expected("the end of a text"))
     }
+}
+
+/// The character for which an escape stands, and the length of the escape.
+fn unescape(text: &[u8]) -> Option<(char, usize)> {
+    if let Some(nth) = memchr::memchr(*text.get(1)?, b"\"\\/bfnrt") {
+        return Some((b"\"\\/\x08\x0c\n\r\t"[nth].into(), 2));
+    }
+    let units = text.chunks_exact(6).map_while(|escape| {
+        let mut digits = escape.strip_prefix(b"\\u")?.iter().map(|it| char::from(*it).to_digit(16));
+        digits.try_fold(0, |unit, digit| Some(unit << 4 | digit? as u16))
+    });
+    char::decode_utf16(units).next()?.ok().map(|letter| (letter, 6 * letter.len_utf16()))
 }
 
 /// Charges as it writes: a table can contain another one many times.
@@ -160,6 +182,8 @@ impl Writer<'_> {
             self.put(&rest[..at])?;
             match rest[at] {
                 byte @ (b'"' | b'\\' | b'/') => self.put(&[b'\\', byte]),
+                0x08 => self.put(b"\\b"),
+                0x0c => self.put(b"\\f"),
                 b'\n' => self.put(b"\\n"),
                 b'\r' => self.put(b"\\r"),
                 b'\t' => self.put(b"\\t"),

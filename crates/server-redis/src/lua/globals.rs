@@ -12,7 +12,7 @@
 //! | `foreach`, `foreachi`, `sort`, metamethods | a call for each element |
 //! | `insert`, `remove`, `format`, `char`, `max`, `min` | steps that are charged first |
 //! | `rep`, `unpack`, `pcall`, `xpcall` | their wrappers in `globals.lua` |
-//! | `find`, `match`, `gmatch`, `gsub`, `cjson`, `redis` | our own code, which counts |
+//! | `find`, `match`, `gmatch`, `gsub`, Redis' libraries | our own code, which counts |
 //!
 //! Nothing interrupts Lua while it compiles, or enlarges a table. With keys that were chosen to
 //! collide, both take quadratic time. That costs one of the tenant's own threads, and the client
@@ -24,9 +24,11 @@ use std::sync::OnceLock;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
+use super::arguments::library_of;
 use super::budget::ScriptBudget;
 use super::errors::{LIBRARY, readable};
 use super::patterns::Patterns;
+use super::{bit, cjson, cmsgpack, structs};
 
 /// Functions that reach beyond the script.
 const REMOVED: [&str; 10] = [
@@ -60,10 +62,10 @@ pub(super) fn of_scripts(
     let (index, bind) = wrap(lua, budget)?;
     let patterns = Patterns { budget: Rc::clone(budget), pcall, index, bind };
     patterns.install(lua, &globals.get("string")?)?;
-    let unknown = |_: &Lua, (_, name): (Value, LuaString)| -> mlua::Result<Value> {
-        let name = name.to_string_lossy();
-        let words = format!("Script attempted to access nonexistent global variable '{name}'");
-        Err(mlua::Error::runtime(words))
+    let budget = Rc::clone(budget);
+    let unknown = move |lua: &Lua, (globals, name): (Table, LuaString)| {
+        let library = read_only(lua, &library(lua, &budget, &name.to_string_lossy())?)?;
+        globals.raw_set(name, &library).map(|()| library)
     };
     let rules = lua.create_table()?;
     rules.set("__index", lua.create_function(unknown)?)?;
@@ -73,6 +75,19 @@ pub(super) fn of_scripts(
     // Each traceback searches the tables in Lua's own globals, and scripts can fill `string`.
     lua.set_globals(lua.create_table()?)?;
     Ok(shown)
+}
+
+/// Makes a library when a script first names it. Most scripts need none.
+fn library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Table> {
+    match name {
+        "bit" => bit::library(lua, budget),
+        "cjson" => cjson::library(lua, budget),
+        "cmsgpack" => library_of(lua, budget, cmsgpack::FUNCTIONS),
+        "struct" => library_of(lua, budget, structs::FUNCTIONS),
+        _ => Err(mlua::Error::runtime(format!(
+            "Script attempted to access nonexistent global variable '{name}'"
+        ))),
+    }
 }
 
 /// A view of a table that scripts can't change.

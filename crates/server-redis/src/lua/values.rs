@@ -16,8 +16,11 @@ const SCRIPT_COMMAND_BYTES_MAX: usize = 2 << 20;
 /// Nested tables in an answer.
 const DEPTH_MAX: usize = 16;
 
-/// The words of a command that a script calls.
-pub(super) fn words_of(budget: &ScriptBudget, values: &MultiValue) -> mlua::Result<Vec<Bytes>> {
+/// The words of a command that a script calls. `None`: a value is no text or number.
+pub(super) fn words_of(
+    budget: &ScriptBudget,
+    values: &MultiValue,
+) -> mlua::Result<Option<Vec<Bytes>>> {
     let texts = values.iter().filter_map(Value::as_string);
     let bytes = texts.map(|text| text.as_bytes().len()).sum();
     if bytes > SCRIPT_COMMAND_BYTES_MAX {
@@ -27,15 +30,12 @@ pub(super) fn words_of(budget: &ScriptBudget, values: &MultiValue) -> mlua::Resu
     budget.copy(bytes)?;
     budget.spend(values.len() * VALUE_STEPS)?;
     let word = |value: &Value| match value {
-        Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Ok(number.to_string().into()),
-        Value::Number(number) => Ok(float_text(*number).into()),
-        _ => {
-            let words = "Lua redis lib command arguments must be strings or integers";
-            Err(mlua::Error::runtime(words))
-        }
+        Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
+        Value::Integer(number) => Some(number.to_string().into()),
+        Value::Number(number) => Some(float_text(*number).into()),
+        _ => None,
     };
-    values.iter().map(word).collect()
+    Ok(values.iter().map(word).collect())
 }
 
 /// `KEYS` or `ARGV`.
@@ -114,6 +114,9 @@ pub(super) fn answer_of(
             if let Some(text) = table.raw_get::<Option<LuaString>>("ok")? {
                 return Ok(RedisAnswer::Word(line_of(budget, &text)?.into()));
             }
+            if let Some(typed) = typed_answer(budget, table, depth + 1)? {
+                return Ok(typed);
+            }
             let mut answers = Vec::new();
             // Up to the first hole.
             for at in 1.. {
@@ -127,4 +130,27 @@ pub(super) fn answer_of(
         Value::Table(_) => RedisError::new("ERR reached lua stack limit").into(),
         _ => RedisAnswer::Nil,
     })
+}
+
+/// The answer for a table that names a type of RESP 3: `{double = …}`, `{map = …}` or `{set = …}`.
+fn typed_answer(
+    budget: &ScriptBudget,
+    table: &Table,
+    depth: usize,
+) -> mlua::Result<Option<RedisAnswer>> {
+    let of = |value: Value| answer_of(budget, &value, depth);
+    Ok(Some(match (table.raw_get("double")?, table.raw_get("map")?, table.raw_get("set")?) {
+        (Value::Number(number), ..) => RedisAnswer::Float(number),
+        (Value::Integer(number), ..) => RedisAnswer::Float(number as f64),
+        (_, Value::Table(map), _) => {
+            let pairs =
+                map.pairs().map(|it| it.and_then(|(key, value)| Ok((of(key)?, of(value)?))));
+            RedisAnswer::Map(pairs.collect::<mlua::Result<_>>()?)
+        }
+        (.., Value::Table(set)) => {
+            let members = set.pairs::<Value, Value>().map(|pair| of(pair?.0));
+            RedisAnswer::Set(members.collect::<mlua::Result<_>>()?)
+        }
+        _ => return Ok(None),
+    }))
 }

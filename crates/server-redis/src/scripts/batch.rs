@@ -51,6 +51,8 @@ pub(super) struct Batch {
     pub(super) time: Duration,
     /// Refusals for size that scripts have received, and not passed on.
     pub(super) swallowed: Vec<RedisError>,
+    /// A collection has changed while its pages were read, so the jobs must run again.
+    pub(super) is_torn: bool,
 }
 
 /// Where scripts read and write.
@@ -280,13 +282,16 @@ impl<S: KeySource> State<S> {
 }
 
 fn failed(budget: &ScriptBudget, error: &TablesError) -> mlua::Error {
-    budget.refuse(error_of(unreadable(error)))
+    budget.refuse(match error.0.downcast_ref::<RedisError>() {
+        Some(refusal) => refusal.clone(),
+        None => error_of(unreadable(error)),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use jeton_core::ids::{Position, UnixMs};
-    use jeton_core::redis::FoundKey;
+    use jeton_core::redis::{FoundKey, PagesOrigin};
     use tokio::time::Instant;
 
     use super::*;
@@ -296,6 +301,10 @@ mod tests {
 
     impl KeySource for NoKeys {
         fn find(&self, _: &[u8]) -> Result<Option<FoundKey>, TablesError> {
+            Ok(None)
+        }
+
+        fn page(&self, _: &PagesOrigin, _: u64) -> Result<Option<Bytes>, TablesError> {
             Ok(None)
         }
     }

@@ -1,11 +1,13 @@
 //! Runs the jobs that wait for one key, a batch at a time, and writes their changes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use jeton_core::command::{RedisCommand, RedisError, RedisKeyGuard, RunKeys};
+use bytes::Bytes;
+use jeton_core::command::{ChannelMessage, RedisCommand, RedisError, RedisKeyGuard, RunKeys};
 use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
-use jeton_core::redis::{self, Draft, FoundKey, KeySource};
+use jeton_core::redis::{self, Draft, FoundKey, KeySource, PagesOrigin};
 use jeton_core::tables::TablesError;
 use jeton_raft::{Consistency, Node};
 use jeton_server_base::admission::Permit;
@@ -19,8 +21,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::batch::Batch;
 use super::threads::ThreadPermit;
 use super::{Job, SCRIPT_WAIT_MAX, Scripts, Turn, not_run};
+use crate::channels::Channels;
 use crate::errors::{by_state, count_refusal, error_of};
-use crate::proposal::{GuardedResult, PATIENCE, propose};
+use crate::proposal::{GuardedResult, PATIENCE, level, propose};
 
 /// How long clients wait for a thread that runs. It may get little of a busy processor.
 const THREAD_TIME_MAX: Duration = Duration::from_secs(10);
@@ -37,6 +40,9 @@ struct NodeKeys {
     tenant: TenantId,
     db: u8,
     now: UnixMs,
+    channels: Arc<Channels>,
+    /// See [`Batch::is_torn`].
+    is_torn: Arc<AtomicBool>,
 }
 
 impl KeySource for NodeKeys {
@@ -46,6 +52,18 @@ impl KeySource for NodeKeys {
         })?;
         // Without the tenant, the entry is refused.
         Ok(found.unwrap_or_default())
+    }
+
+    fn page(&self, origin: &PagesOrigin, number: u64) -> Result<Option<Bytes>, TablesError> {
+        let page = self
+            .node
+            .view(|rows, _| redis::find_page(rows, &self.tenant, self.db, origin, number))?;
+        self.is_torn.fetch_or(page.is_none(), Ordering::Relaxed);
+        page.map(Some).ok_or_else(|| TablesError(Box::new(not_run())))
+    }
+
+    fn receivers(&self, message: &ChannelMessage) -> usize {
+        self.channels.receivers(&self.tenant, message)
     }
 }
 
@@ -118,7 +136,7 @@ impl KeyWorker {
                 return Ok(Vec::new());
             }
             let now = now.plus(DurationMs(asked.elapsed().as_millis() as u64));
-            let Batch { answers, answer_bytes, guards, steps, swallowed, .. } =
+            let Batch { answers, answer_bytes, guards, steps, swallowed, is_torn, .. } =
                 self.on_thread(permit, now, Arc::clone(&jobs)).await?;
             // Only an entry checks what was read, and not that of a job that has failed.
             let is_checked =
@@ -128,6 +146,7 @@ impl KeyWorker {
             }
             let mut memory = self.scripts.pinned.claim(Some(tenant));
             let written = match memory.add(answer_bytes) {
+                Ok(()) if is_torn => Ok(false),
                 Ok(()) => self.write(&first.permit, now, guards, steps).await,
                 Err(error) => Err(error),
             };
@@ -150,7 +169,12 @@ impl KeyWorker {
                 }
                 Ok(false) => continue,
                 // Only the job that causes this gets it: those before it are tried without it.
-                Err(RedisError::OwnerSuspended | RedisError::OwnerRevoked) if answers.len() > 1 => {
+                Err(
+                    RedisError::OwnerSuspended
+                    | RedisError::OwnerRevoked
+                    | RedisError::TooCostly
+                    | RedisError::ValueTooLarge { .. },
+                ) if answers.len() > 1 => {
                     jobs = jobs[..answers.len() / 2].into();
                     continue;
                 }
@@ -175,14 +199,17 @@ impl KeyWorker {
         jobs: Arc<[Arc<Job>]>,
     ) -> Result<Batch, RedisError> {
         let (tenant, db, _) = self.turn.clone();
-        let keys = NodeKeys { node: self.services.node.clone(), tenant, db, now };
+        let (node, channels) = (self.services.node.clone(), Arc::clone(&self.scripts.channels));
+        let (level, is_torn) = (level(&node), Arc::default());
+        let keys = NodeKeys { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
         let (sender, done) = oneshot::channel();
         let run = move || {
             background::let_others_first();
-            let batch = Batch::run(Draft::new(keys, now, Position::default()), &jobs);
+            let batch =
+                Batch::run(Draft::new(keys, now, Position::default()).at_level(level), &jobs);
             permit.release(batch.time);
             // The task may have stopped waiting.
-            let _ = sender.send(batch);
+            let _ = sender.send(Batch { is_torn: is_torn.load(Ordering::Relaxed), ..batch });
         };
         background::start_deep("jeton-script", STACK_BYTES, run).map_err(|error| {
             RedisError::new(&format!("ERR the node can't start a thread for the script: {error}"))

@@ -90,6 +90,7 @@ impl App {
         let subjects = &config.redis_subjects;
         let redis =
             RedisServer::new(starting.progress(), Arc::clone(access), closing.clone(), subjects);
+        parts.events.subscribers.get_or_init(|| redis.subscribers());
         let connections = detect_protocol(connections, Arc::clone(&redis));
         certificates.follow();
         parts.token_keys.follow();

@@ -1,5 +1,6 @@
 //! The Redis protocol on the client port, byte by byte as libraries speak it.
 
+mod channels;
 mod costs;
 mod owners;
 mod scripts;
@@ -233,7 +234,7 @@ async fn a_watched_key_that_was_absent_or_ends_stops_the_transaction() {
     }
 
     // Clients may send the transaction without waiting for this answer.
-    let refused = one.ask(&["WATCH", "code", &"k".repeat(5000)]).await;
+    let refused = one.ask(&["WATCH", "code", &"k".repeat(20_000)]).await;
     assert!(refused.starts_with('-'), "{refused}");
     one.talk(&failing).await;
     one.talk(&passing).await;
@@ -360,7 +361,7 @@ async fn bad_input_ends_its_own_connection_and_unknown_commands_none() {
     let large = "x".repeat(2 * 1024 * 1024);
     let refused = steady.ask(&["SET", "page", &large]).await;
     assert!(refused.starts_with("-ERR"), "{refused}");
-    let refused = steady.ask(&["DEL"; 10_001]).await;
+    let refused = steady.ask(&["SADD"; 10_001]).await;
     assert!(refused.starts_with("-ERR a command has at most 10000 words"), "{refused}");
     let refused = steady.ask(&["EVAL", "return redis.call('XTRIM', 'q')", "0"]).await;
     assert!(refused.contains("no queues or streams"), "{refused}");
@@ -369,8 +370,9 @@ async fn bad_input_ends_its_own_connection_and_unknown_commands_none() {
     steady
         .talk(&[
             ("XADD events * a b", "-ERR unknown command 'xadd': Jeton keeps sessions"),
-            ("SUBSCRIBE news", "-ERR unknown command 'subscribe': Jeton has no pub/sub"),
-            ("HEXPIRE a 9 FIELDS 1 b", "-ERR unknown command 'hexpire': fields of a hash can't"),
+            ("JSON.SET a $ 1", "-ERR unknown command 'json.set': Jeton has no bit fields"),
+            ("CLIENT TRACKING on", "-ERR CLIENT TRACKING isn't supported"),
+            ("CONFIG SET notify-keyspace-events KEA", "-ERR CONFIG SET failed"),
             ("SELECT 16", "-ERR DB index is out of range: use 0 to 15"),
             ("NONSENSE a", "-ERR unknown command 'nonsense'"),
             ("GET", "-ERR wrong number of arguments for 'get' command"),
@@ -435,5 +437,27 @@ async fn a_large_read_between_the_writes_of_a_pipeline_is_answered_in_its_place(
         let answer = redis.answer().await;
         assert!(answer == expected, "{answer:.99}");
     }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_number_of_sessions_is_listed_and_cleared_by_one_command() {
+    let rig = Rig::start().await;
+    let mut redis = Redis::connect(&rig).await;
+    redis.send(format!("AUTH {TENANT} \"any key\"\r\n").as_bytes()).await;
+    assert_eq!(redis.answer().await, "OK");
+    let names: Vec<_> = (0..12_000).map(|number| format!("sess:{number}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    for part in names.chunks(3_000) {
+        let pairs = part.iter().flat_map(|name| [*name; 2]);
+        assert_eq!(redis.ask(&Vec::from_iter(["MSET"].into_iter().chain(pairs))).await, "OK");
+    }
+    let info = redis.ask(&["INFO", "keyspace"]).await;
+    let estimate = info.split(['=', ',']).nth(1).and_then(|keys| keys.parse().ok());
+    assert!(matches!(estimate, Some(11_000..13_000)), "{info}");
+    assert_eq!(redis.ask(&["KEYS", "sess:*"]).await.split(' ').count(), names.len());
+    assert!(redis.ask(&[&["MGET"], &names[..]].concat()).await == format!("[{}]", names.join(" ")));
+    assert_eq!(redis.ask(&[&["DEL"], &names[1..]].concat()).await, "11999");
+    assert!(redis.ask(&["INFO", "all"]).await.ends_with("db0:keys=1,expires=0,avg_ttl=0"));
     rig.stop().await;
 }

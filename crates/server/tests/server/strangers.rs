@@ -225,9 +225,10 @@ async fn without_access_control_a_complete_request_identifies_its_caller() {
     let mut pooled = open(rig.addr, b"").await;
     answers_ping(&mut pooled).await;
     let mut strangers = Vec::new();
-    for begin in UNFINISHED.into_iter().filter(|begin| !begin.starts_with(b"PROXY")) {
+    for begin in UNFINISHED.into_iter().filter(|it| !it.is_empty() && !it.starts_with(b"PROXY")) {
         strangers.push(open(rig.addr, begin).await);
     }
+    let mut unused = open(rig.addr, b"").await;
     assert_eq!(log_out(rig.addr, "any").await, 200);
     pass(IDENTIFY_WITHIN).await;
     answers_ping(&mut pooled).await;
@@ -236,6 +237,8 @@ async fn without_access_control_a_complete_request_identifies_its_caller() {
         assert!(is_closed(stranger).await, "stranger {nth}");
     }
     answers_ping(&mut pooled).await;
+    drop(pooled);
+    answers_ping(&mut unused).await;
     rig.stop().await;
 }
 

@@ -32,7 +32,7 @@ async fn store_many(setup: &Setup<'_>) -> Result<()> {
     setup.run(line("COPY text k#####").numbered(setup.dice.stock(MANY))).await
 }
 
-/// Stores the keys `set`, `sorted`, `hash` and `list`, almost full of the smallest elements.
+/// Stores the keys `set`, `sorted`, `hash` and `list`, each with 250 KB of the smallest elements.
 pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
     let kinds = [
         ("SADD set", "@", 21_000),
@@ -163,7 +163,7 @@ pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
 /// `KEYS` and `SCAN` match a pattern against thousands of the longest names.
 pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
     let name = "a".repeat(KEY_NAME_BYTES_MAX - 5);
-    setup.run(line(format!("SET {name}##### v")).numbered(setup.dice.stock(10_000))).await?;
+    setup.run(line(format!("SET {name}##### v")).numbered(setup.dice.stock(3_000))).await?;
     let patterns = [patterns(setup, KEY_NAME_BYTES_MAX / 2), patterns(setup, 400_000)].concat();
     let commands = patterns
         .iter()
@@ -187,7 +187,7 @@ pub async fn walk(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Vec::from(commands.map(|command| line(command).request())).into())
 }
 
-/// Reads that sort or search a full collection.
+/// Reads that rank or search in a large collection.
 pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let commands = [
@@ -201,7 +201,7 @@ pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
     Ok(repeated(setup, &commands.map(line)).into())
 }
 
-/// Each small change copies a full collection.
+/// Changes of large collections. The last ones work through all members.
 pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let commands = [
@@ -211,7 +211,10 @@ pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
         "SMOVE set set 0001",
         "SREM set none",
         "RPOPLPUSH list list",
+        "HPEXPIRE hash 1##### FIELDS 1 0001",
         "LREM list 0 none",
+        "ZUNIONSTORE %%##### 2 sorted set",
+        "COPY sorted %%##### REPLACE",
     ];
     Ok(repeated(setup, &commands.map(line)).into())
 }
@@ -302,4 +305,13 @@ pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
     let after = Duration::from_millis(setup.dice.stock(2_000) as u64);
     let commands = [line("GET text"), line(format!("MGET{}", " text".repeat(60)))];
     Ok(Vec::from(commands.map(|command| command.times(1_000).unread(after))).into())
+}
+
+/// Large messages for subscribers that have a costly pattern, and don't read.
+pub async fn publish(setup: &Setup<'_>) -> Result<Flood> {
+    let (channel, text) = ("a".repeat(1_000), setup.dice.text(KEY_VALUE_BYTES_MAX));
+    let subscribe = line(format!("PSUBSCRIBE a* *{}b", &channel[..500]));
+    let after = Duration::from_millis(setup.dice.stock(2_000) as u64);
+    let publish = Commands::of(["PUBLISH", &channel, text]).times(setup.dice.stock(100));
+    Ok(vec![subscribe.unread(after), publish.request()].into())
 }

@@ -46,13 +46,13 @@ pub async fn memory(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("return #('x'):rep(n)", 2_000_000_000),
         ("local t = {} for i = 1, n do t[i] = {} end", 10_000_000),
-        ("local s = ('x'):rep(4e6) for i = 1, n do local t = s .. i end", 100_000),
-        ("local s = ('x'):rep(4e6) for i = 1, n do s:upper() end", 100_000),
+        ("local s = ('x'):rep(2e6) for i = 1, n do local t = s .. i end", 100_000),
+        ("local s = ('x'):rep(2e6) for i = 1, n do s:upper() end", 100_000),
         (
-            "local s = ('x'):rep(3e6) local t = s .. 'y' for i = 1, n do local b = s < t end",
+            "local s = ('x'):rep(2e6) local t = s .. 'y' for i = 1, n do local b = s < t end",
             100_000,
         ),
-        ("local s = ('x'):rep(4e6) for i = 1, n do redis.sha1hex(s) end", 100_000),
+        ("local s = ('x'):rep(2e6) for i = 1, n do redis.sha1hex(s) end", 100_000),
         ("return (''):rep(n)", 2_000_000_000),
     ];
     Ok(flood(setup, &scripts))
@@ -101,12 +101,14 @@ pub async fn calls(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts.each_ref().map(|script| (script.as_str(), 20_000))))
 }
 
-/// JSON that is much larger than the table that it is made of, and the reverse.
+/// Encodings that are much larger than the table that they are made of, and the reverse.
 pub async fn json(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("local t = {1} for i = 1, n do t = {t, t} end return #cjson.encode(t)", 60),
         ("local s = '[' .. ('{},'):rep(1e5) .. '1]' for i = 1, n do cjson.decode(s) end", 10_000),
         ("local s = ('\\1'):rep(1e5) for i = 1, n do cjson.encode(s) end", 100_000),
+        ("local t = {1} for i = 1, n do t = {t, t, t, t} end return #cmsgpack.pack(t)", 16),
+        ("local s = ('x'):rep(1e5) for i = 1, n do struct.pack(s) end", 100_000),
         ("return #cjson.encode({[n] = 1})", 2_000_000_000),
     ];
     Ok(flood(setup, &scripts))

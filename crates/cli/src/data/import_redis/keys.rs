@@ -17,13 +17,13 @@ const TYPES: [KeyType; 5] =
 /// Why Jeton can't keep a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    #[error("a value has at most {KEY_VALUE_BYTES_MAX} bytes")]
+    #[error("the import copies values and collections of at most {KEY_VALUE_BYTES_MAX} bytes")]
     TooLarge,
     #[error("a name has at most {KEY_NAME_BYTES_MAX} bytes")]
     NameTooLong,
     #[error("Jeton keeps no keys of the type {0}")]
     Type(String),
-    #[error("fields of the hash expire (HEXPIRE), and would stay for ever in Jeton")]
+    #[error("fields of the hash expire (HEXPIRE), and the import can't copy their lifetimes")]
     FieldLifetimes,
 }
 

@@ -30,6 +30,17 @@ pub enum AnyCommand {
     Copy { from: Bytes, to: Bytes, replace: bool },
     /// `FLUSHDB`, `FLUSHALL`.
     Flush { all: bool },
+    /// `PUBLISH`, `SPUBLISH`. The node that proposes it counts the `receivers`.
+    Publish { message: ChannelMessage, receivers: u32 },
+}
+
+/// A message for the subscribers of a channel.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelMessage {
+    pub channel: Bytes,
+    pub text: Bytes,
+    /// The channels of `SPUBLISH` are separate from the others.
+    pub is_sharded: bool,
 }
 
 /// Whether an end replaces the current one. A key without an end counts as one that ends last.
@@ -68,6 +79,13 @@ commands! {
     "copy" -3 writes [1 2 1] copy;
     "flushdb" -1 writes [0 0 0] |it| flush(it, false);
     "flushall" -1 writes [0 0 0] |it| flush(it, true);
+    "publish" 3 writes [0 0 0] |it| publish(it, false);
+    "spublish" 3 writes [1 1 1] |it| publish(it, true);
+}
+
+fn publish(it: &mut Args<'_>, is_sharded: bool) -> Parsed {
+    let message = ChannelMessage { channel: it.text()?, text: it.text()?, is_sharded };
+    Ok(AnyCommand::Publish { message, receivers: 0 }.into())
 }
 
 fn time_left(it: &mut Args<'_>, in_seconds: bool) -> Parsed {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{NewEnd, RedisError};
+use super::{MemberScan, NewEnd, RedisError};
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 
@@ -109,20 +109,35 @@ impl<'a> Args<'a> {
         found
     }
 
-    /// The key and the pattern of `HSCAN` and its like. They return everything in one page, so the
-    /// cursor and the number are only checked.
-    pub(super) fn scan(&mut self) -> Result<(Bytes, Option<Bytes>), RedisError> {
+    /// Skips the next argument if it is one of these words, and returns its meaning.
+    pub(super) fn one_of<T, const N: usize>(&mut self, words: [(&str, T); N]) -> Option<T> {
+        words.into_iter().find(|(word, _)| self.skip(word)).map(|(_, meaning)| meaning)
+    }
+
+    /// A number of keys, and their names.
+    pub(super) fn counted_names(&mut self) -> Result<Vec<Bytes>, RedisError> {
+        let Ok(count @ 1..) = usize::try_from(self.int()?) else {
+            let words =
+                format!("ERR at least 1 input key is needed for '{}' command", self.command);
+            return Err(RedisError::new(&words));
+        };
+        self.some(count)
+    }
+
+    /// The arguments of `HSCAN` and its like. `COUNT` is a hint, and is only checked.
+    pub(super) fn scan(&mut self) -> Result<MemberScan, RedisError> {
         let name = self.text()?;
-        integer(self.next()?).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
-        let mut pattern = None;
+        let cursor = integer(self.next()?).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
+        let (mut pattern, mut with_values) = (None, true);
         while let Some(option) = self.option() {
             match &*option {
                 "MATCH" => pattern = Some(self.text()?),
+                "NOVALUES" if self.command == "hscan" => with_values = false,
                 "COUNT" if self.int()? > 0 => {}
                 _ => return Err(RedisError::Syntax),
             }
         }
-        Ok((name, pattern))
+        Ok(MemberScan { name, pattern, cursor: cursor.cast_unsigned(), with_values })
     }
 
     /// An end of at least `least` milliseconds, given in a unit: `EX`, `PX`, `EXAT` or `PXAT`.

@@ -49,7 +49,11 @@ pub enum RedisError {
     #[error("ERR syntax error")]
     Syntax,
     /// A key's name is too long.
-    #[error("ERR a key's name has at most {} bytes, this one {bytes}", limits::KEY_NAME_BYTES_MAX)]
+    #[error(
+        "ERR a key's name has at most {} bytes ({} while a member runs 0.2.0), this one {bytes}",
+        limits::KEY_NAME_BYTES_MAX,
+        limits::KEY_SHORT_NAME_BYTES
+    )]
     NameTooLong {
         /// Its length.
         bytes: u64,
@@ -57,9 +61,9 @@ pub enum RedisError {
     /// The value would be too large.
     #[error(
         "ERR a value has at most {} bytes, this one would have {bytes}: Jeton keeps sessions and \
-         tokens, no pages or files (an element of a hash, list or set counts with {} more)",
-        limits::KEY_VALUE_BYTES_MAX,
-        limits::KEY_ELEMENT_BYTES
+         tokens, no pages or files (a hash that belongs to a user counts as one value, and so \
+         does any collection while a member runs 0.2.0)",
+        limits::KEY_VALUE_BYTES_MAX
     )]
     ValueTooLarge {
         /// The size.
@@ -101,6 +105,9 @@ pub enum RedisError {
          changed: use another name, or see `redis_subjects` if the key is no session"
     )]
     OwnerRevoked,
+    /// The command needs a higher level. No row contains this.
+    #[error("ERR this command is new, and not every member knows it yet: upgrade all of them")]
+    BeyondLevel,
 }
 
 impl RedisError {

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, Parsed, RedisCommandSpec, commands};
+use super::{Args, MemberScan, Parsed, RedisCommandSpec, commands};
 
 /// Commands on hashes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub enum HashCommand {
     Count { name: Bytes },
     /// `HSTRLEN`.
     Length { name: Bytes, field: Bytes },
-    /// `HSCAN`: everything at once.
+    /// `HSCAN`: its usual first step, which older levels have, too.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `HRANDFIELD`: without a number one field, with a negative one also the same several times.
     Random { name: Bytes, count: Option<i64>, with_values: bool, seed: u64 },
@@ -40,6 +40,8 @@ pub enum HashCommand {
     Add { name: Bytes, field: Bytes, by: i64 },
     /// `HINCRBYFLOAT`.
     AddFloat { name: Bytes, field: Bytes, by: f64 },
+    /// `HSCAN`: any other step.
+    ScanFrom(MemberScan),
 }
 
 commands! {
@@ -59,9 +61,11 @@ commands! {
     "hstrlen" 3 reads [1 1 1] |it| {
         Ok(HashCommand::Length { name: it.text()?, field: it.text()? }.into())
     };
-    "hscan" -3 reads [1 1 1] |it| {
-        let (name, pattern) = it.scan()?;
-        Ok(HashCommand::Scan { name, pattern }.into())
+    "hscan" -3 reads [1 1 1] |it| match it.scan()? {
+        MemberScan { name, pattern, cursor: 0, with_values: true } => {
+            Ok(HashCommand::Scan { name, pattern }.into())
+        }
+        other => Ok(HashCommand::ScanFrom(other).into()),
     };
     "hrandfield" -2 reads [1 1 1] random;
     "hset" -4 writes [1 1 1] |it| {

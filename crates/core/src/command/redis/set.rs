@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, Parsed, RedisCommandSpec, RedisError, commands};
+use super::{Args, MemberScan, Parsed, RedisCommandSpec, RedisError, commands};
 
 /// Commands on sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -18,7 +18,7 @@ pub enum SetCommand {
     HasMany { name: Bytes, members: Vec<Bytes> },
     /// `SCARD`.
     Count { name: Bytes },
-    /// `SSCAN`: everything at once.
+    /// `SSCAN`: its usual first step, which older levels have, too.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `SRANDMEMBER`: without a number one member, with a negative one also the same several times.
     Random { name: Bytes, count: Option<i64>, seed: u64 },
@@ -34,6 +34,8 @@ pub enum SetCommand {
     Pop { name: Bytes, count: Option<u64>, seed: u64 },
     /// `SMOVE`.
     Move { from: Bytes, to: Bytes, member: Bytes },
+    /// `SSCAN`: any other step.
+    ScanFrom(MemberScan),
 }
 
 /// How sets are combined.
@@ -54,9 +56,11 @@ commands! {
         Ok(SetCommand::HasMany { name: it.text()?, members: it.all() }.into())
     };
     "scard" 2 reads [1 1 1] |it| Ok(SetCommand::Count { name: it.text()? }.into());
-    "sscan" -3 reads [1 1 1] |it| {
-        let (name, pattern) = it.scan()?;
-        Ok(SetCommand::Scan { name, pattern }.into())
+    "sscan" -3 reads [1 1 1] |it| match it.scan()? {
+        MemberScan { name, pattern, cursor: 0, with_values: true } => {
+            Ok(SetCommand::Scan { name, pattern }.into())
+        }
+        other => Ok(SetCommand::ScanFrom(other).into()),
     };
     "srandmember" -2 reads [1 1 1] |it| {
         Ok(SetCommand::Random { name: it.text()?, count: it.choices()?, seed: it.seed }.into())

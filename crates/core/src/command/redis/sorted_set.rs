@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::args::float;
-use super::{Args, Parsed, RedisCommandSpec, RedisError, commands};
+use super::{Args, Combination, MemberScan, Parsed, RedisCommandSpec, RedisError, commands};
 
 /// Commands on sorted sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub enum SortedCommand {
     CountRange { name: Bytes, span: SortedSpan },
     /// `ZRANGE` and its like.
     Range(SortedRange),
-    /// `ZSCAN`: everything at once.
+    /// `ZSCAN`: its usual first step, which older levels have, too.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `ZADD`; `changes`: it answers how many scores changed, not only how many members are new.
     Add { name: Bytes, pairs: Vec<(f64, Bytes)>, when: ScoreWhen, changes: bool },
@@ -37,6 +37,31 @@ pub enum SortedCommand {
     RemoveRange { name: Bytes, span: SortedSpan },
     /// `ZPOPMIN`, `ZPOPMAX`.
     Pop { name: Bytes, count: Option<u64>, max: bool },
+    /// `ZSCAN`: any other step.
+    ScanFrom(MemberScan),
+    /// `ZRANK` and `ZREVRANK` with `WITHSCORE`.
+    RankAndScore { name: Bytes, member: Bytes, reverse: bool },
+    /// `ZINTER`, `ZUNION`, `ZDIFF`, also with `STORE` at the end.
+    Combine(SortedCombination),
+}
+
+/// See [`SortedCommand::Combine`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SortedCombination {
+    /// The keys, and the factors for their scores.
+    pub weighted: Vec<(Bytes, f64)>,
+    pub how: Combination,
+    pub aggregate: Aggregate,
+    pub into: Option<Bytes>,
+    pub with_scores: bool,
+}
+
+/// What becomes of the scores of a member that several keys have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Aggregate {
+    Sum,
+    Min,
+    Max,
 }
 
 /// See [`SortedCommand::Range`].
@@ -81,8 +106,8 @@ commands! {
     "zmscore" -3 reads [1 1 1] |it| {
         Ok(SortedCommand::Scores { name: it.text()?, members: it.all() }.into())
     };
-    "zrank" 3 reads [1 1 1] |it| rank(it, false);
-    "zrevrank" 3 reads [1 1 1] |it| rank(it, true);
+    "zrank" -3 reads [1 1 1] |it| rank(it, false);
+    "zrevrank" -3 reads [1 1 1] |it| rank(it, true);
     "zcount" 4 reads [1 1 1] |it| {
         Ok(SortedCommand::CountRange { name: it.text()?, span: scores(it, false)? }.into())
     };
@@ -95,10 +120,18 @@ commands! {
     "zrevrangebyscore" -4 reads [1 1 1] |it| options(it.text()?, scores(it, true)?, true, it);
     "zrangebylex" -4 reads [1 1 1] |it| options(it.text()?, names(it, false)?, false, it);
     "zrevrangebylex" -4 reads [1 1 1] |it| options(it.text()?, names(it, true)?, true, it);
-    "zscan" -3 reads [1 1 1] |it| {
-        let (name, pattern) = it.scan()?;
-        Ok(SortedCommand::Scan { name, pattern }.into())
+    "zscan" -3 reads [1 1 1] |it| match it.scan()? {
+        MemberScan { name, pattern, cursor: 0, with_values: true } => {
+            Ok(SortedCommand::Scan { name, pattern }.into())
+        }
+        other => Ok(SortedCommand::ScanFrom(other).into()),
     };
+    "zinter" -3 reads [0 0 0] |it| combine(it, Combination::Intersection, false);
+    "zinterstore" -4 writes [1 1 1] |it| combine(it, Combination::Intersection, true);
+    "zunion" -3 reads [0 0 0] |it| combine(it, Combination::Union, false);
+    "zunionstore" -4 writes [1 1 1] |it| combine(it, Combination::Union, true);
+    "zdiff" -3 reads [0 0 0] |it| combine(it, Combination::Difference, false);
+    "zdiffstore" -4 writes [1 1 1] |it| combine(it, Combination::Difference, true);
     "zadd" -4 writes [1 1 1] add;
     "zincrby" 4 writes [1 1 1] |it| {
         let (name, by, member) = (it.text()?, it.float()?, it.text()?);
@@ -121,7 +154,36 @@ commands! {
 }
 
 fn rank(it: &mut Args<'_>, reverse: bool) -> Parsed {
-    Ok(SortedCommand::Rank { name: it.text()?, member: it.text()?, reverse }.into())
+    let (name, member) = (it.text()?, it.text()?);
+    Ok(match it.skip("WITHSCORE") {
+        true => SortedCommand::RankAndScore { name, member, reverse }.into(),
+        false => SortedCommand::Rank { name, member, reverse }.into(),
+    })
+}
+
+fn combine(it: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
+    let into = if stores { Some(it.text()?) } else { None };
+    let mut weighted = Vec::from_iter(it.counted_names()?.into_iter().map(|name| (name, 1.0)));
+    let (mut aggregate, mut with_scores) = (Aggregate::Sum, false);
+    while let Some(option) = it.option() {
+        match &*option {
+            "WITHSCORES" if !stores => with_scores = true,
+            "WEIGHTS" if how != Combination::Difference => {
+                for (_, weight) in &mut weighted {
+                    let wrong = || RedisError::new("ERR weight value is not a float");
+                    *weight = float(&it.text()?).ok_or_else(wrong)?;
+                }
+            }
+            "AGGREGATE" if how != Combination::Difference => {
+                use Aggregate::{Max, Min, Sum};
+                let named = it.one_of([("SUM", Sum), ("MIN", Min), ("MAX", Max)]);
+                aggregate = named.ok_or(RedisError::Syntax)?;
+            }
+            _ => return Err(RedisError::Syntax),
+        }
+    }
+    let combination = SortedCombination { weighted, how, aggregate, into, with_scores };
+    Ok(SortedCommand::Combine(combination).into())
 }
 
 fn pop(it: &mut Args<'_>, max: bool) -> Parsed {

@@ -200,7 +200,7 @@ pub(crate) fn no_key<T: Tables>(
     if owner.is_none_or(|owner| owner.since >= cutoff) {
         return Ok(Remainder::Unchanged);
     }
-    redis::remove(ctx, of.key, of.bytes)?;
+    redis::erase(ctx, of.key, of.bytes)?;
     Ok(Remainder::AlreadyRemoved)
 }
 

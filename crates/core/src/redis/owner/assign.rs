@@ -8,6 +8,7 @@
 //! | continues a session that has ended | stays as it is: the write is dropped |
 //! | the same, by a command that only creates keys | refused: the caller would rely on a lock |
 //! | belongs to a suspended user | refused: nobody could read it |
+//! | is a hash that has outgrown a session's size | refused: its user could not be checked |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,9 @@ use super::formats::PlaceContent;
 use crate::budget::{Budget, Work};
 use crate::command::{RedisCommand, RedisError, RunKeys};
 use crate::ids::{Position, SubjectId};
-use crate::redis::draft::{Key, Stop};
+use crate::limits;
+use crate::redis::draft::Stop;
+use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{KeyOwner, KeyState, KeyValue};
 use crate::revocation::roots;
@@ -67,8 +70,10 @@ impl<T: ReadTables> Assignment<'_, T> {
             }
             owned.keys.push((name, key));
         }
-        let mut created = self.steps.iter().flat_map(RedisCommand::created_if_absent);
-        if owned.late > 0 && created.any(|name| dropped.contains(name)) {
+        let created = self.steps.iter().flat_map(RedisCommand::created_if_absent);
+        // If a renamed key stayed, two keys would share its pages.
+        let moved = owned.keys.iter().filter_map(|(_, key)| Some(&key.as_ref()?.origin()?.name));
+        if owned.late > 0 && created.chain(moved).any(|name| dropped.contains(name)) {
             return Err(RedisError::OwnerRevoked.into());
         }
         Ok(owned)
@@ -85,12 +90,26 @@ impl<T: ReadTables> Assignment<'_, T> {
         let rules = KeyRules::of(&self.command.owner_rules, name);
         let finding = match named {
             Some(subject) => OwnerFinding::Read(PlaceContent::Subject(subject.clone())),
-            None => rules.find(&key.value, self.budget),
+            None => rules.find_in_key(key, self.rows, self.budget)?,
         };
         self.pay(Work::visited(name.len() + self.command.owner_rules.len()))?;
         // Commands that keep or move a value have left its owner in the draft.
         let carried = key.owner.take();
         let is_hash = matches!(key.value, KeyValue::Hash(_));
+        let may_be_owned = match finding {
+            OwnerFinding::Read(PlaceContent::Subject(_)) => true,
+            OwnerFinding::Read(PlaceContent::Nothing) => false,
+            OwnerFinding::Read(_) | OwnerFinding::Collection => {
+                self.former.contains_key(name) || carried.is_some()
+            }
+            _ => false,
+        };
+        // It may have been larger before there were rules.
+        let before = key.origin().filter(|origin| origin.name == name);
+        let bytes_max = before.map_or(0, |it| it.bytes).max(limits::KEY_VALUE_BYTES_MAX);
+        if is_hash && may_be_owned && key.bytes() > bytes_max {
+            return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
+        }
         let content = match finding {
             OwnerFinding::Read(content) if is_hash || content != PlaceContent::Nothing => content,
             // A request that logs its user out everywhere saves the rest of its session next. The

@@ -155,8 +155,8 @@ fn had_not_expired(
     head: &KeyHead,
     at: UnixMs,
 ) -> RowsResult<bool> {
-    let Some(end) = head.end.filter(|end| end.at <= at) else { return Ok(true) };
-    Ok(clock::surely(rows.tables, rows.now)? < end.at)
+    let Some(end) = head.ends_at().filter(|end| *end <= at) else { return Ok(true) };
+    Ok(clock::surely(rows.tables, rows.now)? < end)
 }
 
 fn revoked_by(
@@ -183,7 +183,7 @@ pub(in crate::redis) fn mark_if_ended<T: Tables>(
         return Ok(());
     }
     let RedisKey { tenant: id, db, name, .. } = RedisKey::of(key).expect("it is of its kind");
-    let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
+    let (Some(tenant), name) = (ctx.tenant(&id)?, head.name(name)) else { return Ok(()) };
     let session = match EndedSession::in_row(ctx.rows_of(&tenant), name, head)? {
         None => EndedSession::logged_out(ctx.rows_of(&tenant), name, head)?,
         revoked => revoked,

@@ -4,11 +4,20 @@
 //! out what a logout must never remove, as far as name and value show it: deny-lists, locks, and
 //! hashes with entries of several users. Lists, sets and sorted sets never belong to a user.
 
+use bytes::Bytes;
+
 use super::formats::{PlaceContent, read_place};
 use crate::budget::{Budget, Work};
 use crate::command::OwnerRule;
+use crate::context::clock;
 use crate::ids::SubjectId;
+use crate::limits;
+use crate::redis::collection::Member;
+use crate::redis::draft::Stop;
+use crate::redis::key::Key;
+use crate::redis::read::DatabaseRows;
 use crate::redis::row::{Hash, KeyValue};
+use crate::tables::ReadTables;
 
 /// Words in the names of deny-lists. Removing an entry would make a denied token valid.
 const DENYING_WORDS: [&str; 10] = [
@@ -35,7 +44,7 @@ pub enum OwnerFinding {
     NoRule,
     /// Only rules without a prefix are, and it is named like a deny-list or a lock.
     NoSessionName,
-    /// It is a list, a set or a sorted set.
+    /// It is a list, a set, a sorted set, or a hash that is too large to search.
     Collection,
     /// It is a hash whose fields name different users.
     Shared,
@@ -97,19 +106,57 @@ impl<'a> KeyRules<'a> {
                 let contents = self.rules.iter().map(|rule| in_text(text, &rule.place, budget));
                 OwnerFinding::Read(best(contents))
             }
-            KeyValue::Hash(hash) => self.in_hash(hash, budget),
+            KeyValue::Hash(hash) => self
+                .in_known_fields(hash, budget)
+                .unwrap_or_else(|| self.in_any_field(hash.values(), budget)),
             KeyValue::List(_) | KeyValue::Set(_) | KeyValue::Sorted(_) => OwnerFinding::Collection,
         }
     }
 
-    fn in_hash(&self, hash: &Hash, budget: &Budget) -> OwnerFinding {
-        let known = self.rules.iter().filter_map(|rule| in_known_field(hash, &rule.place, budget));
-        let mut found = best(known);
-        if found != PlaceContent::Nothing || self.has_prefix() {
-            return OwnerFinding::Read(found);
+    /// The same for a key whose value may be in pages. It reads only the fields that it needs.
+    pub(super) fn find_in_key(
+        &self,
+        key: &mut Key,
+        database: DatabaseRows<'_, impl ReadTables>,
+        budget: &Budget,
+    ) -> Result<OwnerFinding, Stop> {
+        let (KeyValue::Hash(_), Some(hash), [_, ..]) =
+            (&key.value, &mut key.collection, &self.rules[..])
+        else {
+            return Ok(self.find(&key.value, budget));
+        };
+        // A field that only a jump of the clock has ended may return.
+        let surely = clock::surely(database.rows.tables, database.rows.now)?;
+        let hash = hash.open(&database, budget, surely);
+        let pair = |field: &Member| (field.name.clone(), field.value.clone());
+        let places = self.rules.iter().map(|rule| &*rule.place);
+        let starts = places.clone().filter_map(|place| Some(place.split_once('.')?.0));
+        let mut known = Hash::new();
+        for field in places.chain(starts).chain(SESSION_FIELDS) {
+            known.extend(hash.get(field.as_bytes())?.map(pair));
         }
-        // Any field may be the session, or each field a session of its own.
-        for value in hash.values() {
+        Ok(match self.in_known_fields(&known, budget) {
+            Some(found) => found,
+            None if hash.bytes() > limits::KEY_VALUE_BYTES_MAX => OwnerFinding::Collection,
+            None => self.in_any_field(hash.all()?.iter().map(|it| &it.value), budget),
+        })
+    }
+
+    /// `None`: the other fields must be searched.
+    fn in_known_fields(&self, hash: &Hash, budget: &Budget) -> Option<OwnerFinding> {
+        let known = self.rules.iter().filter_map(|rule| in_known_field(hash, &rule.place, budget));
+        let found = best(known);
+        (found != PlaceContent::Nothing || self.has_prefix()).then_some(OwnerFinding::Read(found))
+    }
+
+    /// Any field may be the session, or each field a session of its own.
+    fn in_any_field<'v>(
+        &self,
+        values: impl Iterator<Item = &'v Bytes>,
+        budget: &Budget,
+    ) -> OwnerFinding {
+        let mut found = PlaceContent::Nothing;
+        for value in values {
             let contents = self.rules.iter().map(|rule| in_text(value, &rule.place, budget));
             match (best(contents), &found) {
                 (PlaceContent::Subject(one), PlaceContent::Subject(other)) if one != *other => {

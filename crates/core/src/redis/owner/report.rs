@@ -7,6 +7,7 @@ use crate::command::OwnerRule;
 use crate::error::Error;
 use crate::ids::{SubjectId, TenantId, UnixMs};
 use crate::redis::draft::KeySource as _;
+use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{FoundKey, KeyState};
 use crate::reply::Refusal;
@@ -51,7 +52,8 @@ pub fn report<T: ReadTables>(
         database.find(name)?
     {
         let budget = Budget::new(Work::COMMAND);
-        let finding = rules.find(&key.value, &budget);
+        let mut key = Key::stored(name, key);
+        let finding = rules.find_in_key(&mut key, database, &budget)?;
         tables.spend(budget.spent());
         if budget.is_spent() {
             return Err(Refusal::too_costly().into());

@@ -1,7 +1,8 @@
 //! Keys of rows for keys of the Redis protocol.
 //!
 //! ```text
-//!  REDIS_KEY   │ tenant │ database (1) │ place (6) │ name
+//!  REDIS_KEY   │ tenant │ database (1) │ place (6) │ name, or the digest of a long one
+//!  REDIS_PAGE  │ tenant │ id of the collection (16) │ number (8)
 //!  REDIS_ENDED │ tenant │ database (1) │ digest of the name (16)
 //! ```
 //!
@@ -11,11 +12,13 @@
 use sha2::{Digest as _, Sha256};
 
 use super::{kind, split_tenant, start};
-use crate::ids::TenantId;
+use crate::ids::{Position, TenantId};
+use crate::limits;
 use crate::tables::digest::bytes_digest;
 
 /// Bits of a place.
 const PLACE_BITS: u32 = 48;
+pub(crate) const PLACES: u64 = 1 << PLACE_BITS;
 const PLACE_BYTES: usize = PLACE_BITS as usize / 8;
 
 /// The prefix of the keys of all rows of a database.
@@ -34,7 +37,11 @@ pub(crate) fn from_place(tenant: &TenantId, db: u8, place: u64) -> Option<Vec<u8
 }
 
 pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
+    let digest = (name.len() > limits::KEY_SHORT_NAME_BYTES).then(|| Sha256::digest(name));
+    let name = digest.as_ref().map_or(name, |digest| &digest[..]);
     let place = (bytes_digest(name) >> (u128::BITS - PLACE_BITS)) as u64;
+    // So a long name never has the row of the short one that equals its digest.
+    let place = place ^ u64::from(digest.is_some());
     let mut key = from_place(tenant, db, place).expect("it has as many bits as a place");
     key.extend_from_slice(name);
     key
@@ -79,4 +86,20 @@ pub(crate) fn flush_of(key: &[u8]) -> Option<(TenantId, u8)> {
     let (tenant, rest) = split_tenant(key)?;
     let [db] = rest else { return None };
     Some((tenant, *db))
+}
+
+pub(crate) fn page(tenant: &TenantId, (created, nth): (Position, u64), number: u64) -> Vec<u8> {
+    super::redis_page(tenant, created, nth, number)
+}
+
+/// The key of the row that leads the sweep to the pages of a collection.
+pub(crate) fn dropped(tenant: &TenantId, (created, nth): (Position, u64)) -> Vec<u8> {
+    super::redis_dropped(tenant, created, nth)
+}
+
+/// Returns the tenant and the collection's id in such a key.
+pub(crate) fn dropped_of(key: &[u8]) -> Option<(TenantId, (Position, u64))> {
+    let (tenant, rest) = split_tenant(key)?;
+    let ([created, nth], []) = rest.as_chunks() else { return None };
+    Some((tenant, (Position(u64::from_be_bytes(*created)), u64::from_be_bytes(*nth))))
 }

@@ -3,7 +3,6 @@ package io.github.jetonstore.session;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.jetonstore.Cluster;
@@ -19,7 +18,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.ConfigurableApplicationContext;
-import org.springframework.core.NestedExceptionUtils;
+import org.springframework.session.FindByIndexNameSessionRepository;
 
 /** Spring Session keeps its sessions in Jeton, through the Redis protocol. */
 @Timeout(300)
@@ -99,9 +98,8 @@ class SpringSessionTest {
     }
   }
 
-  /** It needs events of Redis. */
   @Test
-  void theIndexedRepositoryIsRefusedWhenTheApplicationStarts() throws Exception {
+  void theIndexedRepositoryFindsSessionsByTheirUser() throws Exception {
     try (DevNode node = new DevNode()) {
       Map<String, Object> indexed =
           Map.of(
@@ -109,9 +107,17 @@ class SpringSessionTest {
               "redis://" + node.address(),
               "spring.session.data.redis.repository-type",
               "indexed");
-      Exception error = assertThrows(Exception.class, () -> Shop.start(indexed).close());
-      String cause = NestedExceptionUtils.getMostSpecificCause(error).getMessage();
-      assertTrue(cause.contains("isn't supported by Jeton"), cause);
+      try (ConfigurableApplicationContext shop = Shop.start(indexed)) {
+        FindByIndexNameSessionRepository<?> sessions =
+            shop.getBean(FindByIndexNameSessionRepository.class);
+        Browser browser = new Browser();
+        assertEquals("to /login", browser.open(shop, "/"));
+        browser.signIn(shop);
+        assertEquals("alice has 1", browser.open(shop, "/"));
+        assertEquals(1, sessions.findByPrincipalName("alice").size());
+        browser.signOut(shop);
+        assertEquals(0, sessions.findByPrincipalName("alice").size());
+      }
     }
   }
 }

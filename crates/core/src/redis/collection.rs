@@ -1,0 +1,188 @@
+//! Hashes, lists, sets and sorted sets, as commands work on them.
+//!
+//! A small collection is stored in the row of its key. A larger one moves into [pages](tree), and
+//! stays there. Commands see no difference: to them, each collection consists of two trees.
+//!
+//! | type | `members`, by name | `ordered`, by `order` and then by name |
+//! |---|---|---|
+//! | set | name | – |
+//! | list | value; no name, so it stays where it is put | – |
+//! | sorted set | name, and the score as `number` | the score as `order` |
+//! | hash | name, value, and its end as `number` | that end, and where it was set as `number` |
+//!
+//! In pages, `members` has a digest of each name as its `order`. The cursor of a scan is such a
+//! digest, so it stays valid whatever changes.
+
+mod members;
+pub(crate) mod pages;
+mod tree;
+
+use bytes::Bytes;
+
+pub(super) use members::Members;
+pub(super) use tree::Member;
+pub(crate) use tree::MemberPage;
+use tree::{PageChanges, Tree};
+
+use super::row::{FieldEnds, KeyEnd, KeyType, KeyValue, PagesHead, PagesId, PagesOrigin};
+use crate::ids::{Position, UnixMs};
+use crate::limits::KEY_ELEMENT_BYTES;
+use crate::tables::digest::bytes_digest;
+
+/// A collection with more members or bytes moves into pages.
+const SMALL_MEMBERS: usize = 128;
+const SMALL_BYTES: usize = 16 * 1024;
+/// The value in the twin of a field whose end the client has named by its own clock.
+const ABSOLUTE: Bytes = Bytes::from_static(b"@");
+const SIGN: u64 = 1 << 63;
+
+/// A collection in a draft.
+#[derive(Clone)]
+pub(super) struct Collection {
+    kind: KeyType,
+    members: Tree,
+    ordered: Tree,
+    /// As [`KeyValue::bytes`] counts them.
+    pub(super) bytes: usize,
+    field_ends: Option<FieldEnds>,
+    /// `None`: it has no pages yet, and all of it is in memory.
+    pub(super) origin: Option<PagesOrigin>,
+    last_page: u64,
+}
+
+/// A number that sorts as the score does. It is never 0.
+pub(super) fn order_of(score: f64) -> u64 {
+    if score.is_sign_negative() { !score.to_bits() } else { score.to_bits() | SIGN }
+}
+
+/// Reverses [`order_of`].
+pub(super) fn score_of(order: u64) -> f64 {
+    f64::from_bits(if order & SIGN == 0 { !order } else { order ^ SIGN })
+}
+
+fn digest_of(name: &[u8]) -> u64 {
+    u64::from(bytes_digest(name) as u32)
+}
+
+fn bytes_of(kind: KeyType, member: &Member) -> usize {
+    let elements = if matches!(kind, KeyType::Hash | KeyType::Sorted) { 2 } else { 1 };
+    member.name.len() + member.value.len() + elements * KEY_ELEMENT_BYTES
+}
+
+impl Member {
+    pub(super) fn named(name: Bytes) -> Self {
+        Self { name, ..Self::default() }
+    }
+
+    pub(super) fn field((name, value): (Bytes, Bytes)) -> Self {
+        Self { name, value, ..Self::default() }
+    }
+
+    pub(super) fn scored((name, score): (Bytes, f64)) -> Self {
+        Self { name, number: order_of(score), ..Self::default() }
+    }
+
+    fn element(value: Bytes) -> Self {
+        Self { value, ..Self::default() }
+    }
+
+    /// The end in the twin of a field, and the position at which it was set.
+    pub(super) fn field_end(&self) -> (KeyEnd, Position) {
+        let set = Position(if self.value == ABSOLUTE { 0 } else { self.number });
+        (KeyEnd { at: UnixMs(self.order), set }, Position(self.number))
+    }
+
+    /// Its twin in the second tree, if it has a score or an end.
+    fn twin(&self) -> Option<Self> {
+        let twin = || Self { order: self.number, ..Self::named(self.name.clone()) };
+        (self.number > 0).then(twin)
+    }
+}
+
+impl Collection {
+    /// A collection without pages. No name may occur twice.
+    pub(super) fn of(kind: KeyType, members: impl IntoIterator<Item = Member>) -> Self {
+        let members: Vec<_> = members.into_iter().map(|it| Member { order: 0, ..it }).collect();
+        let bytes = members.iter().map(|member| bytes_of(kind, member)).sum();
+        let twins = members.iter().filter_map(Member::twin);
+        let (ordered, members) = (Tree::of(twins.collect()), Tree::of(members));
+        Self { kind, members, ordered, bytes, field_ends: None, origin: None, last_page: 0 }
+    }
+
+    /// The collection in the row of a key.
+    pub(super) fn of_value(value: KeyValue) -> Self {
+        let kind = value.kind();
+        match value {
+            KeyValue::Text(_) => Self::of(kind, []),
+            KeyValue::Hash(hash) => Self::of(kind, hash.into_iter().map(Member::field)),
+            KeyValue::List(list) => Self::of(kind, list.into_iter().map(Member::element)),
+            KeyValue::Set(set) => Self::of(kind, set.into_iter().map(Member::named)),
+            KeyValue::Sorted(sorted) => Self::of(kind, sorted.into_iter().map(Member::scored)),
+        }
+    }
+
+    /// The collection in the pages of the key with this name and last change.
+    pub(super) fn stored(kind: KeyType, head: &PagesHead, name: &[u8], changed: Position) -> Self {
+        Self {
+            kind,
+            members: Tree::stored(head.members),
+            ordered: Tree::stored(head.ordered),
+            bytes: head.bytes as usize,
+            field_ends: head.field_ends,
+            origin: Some(PagesOrigin {
+                name: Bytes::copy_from_slice(name),
+                changed,
+                id: head.id,
+                bytes: head.bytes as usize,
+            }),
+            last_page: head.last_page,
+        }
+    }
+
+    /// Whether it belongs in the row of its key.
+    pub(super) fn is_small(&self) -> bool {
+        let fits = self.members.len() <= SMALL_MEMBERS && self.bytes <= SMALL_BYTES;
+        fits && self.origin.is_none() && self.field_ends.is_none()
+    }
+
+    /// About how many bytes a change writes, besides the pages that exist already.
+    pub(super) fn written_bytes(&self) -> usize {
+        match (&self.origin, self.is_small()) {
+            (Some(_), _) => size_of::<PagesHead>(),
+            (None, true) => self.bytes,
+            (None, false) => self.bytes * if self.ordered.len() > 0 { 3 } else { 2 },
+        }
+    }
+
+    /// A collection without pages, as the value in a row.
+    pub(super) fn into_value(self) -> KeyValue {
+        let all = self.members.into_members().into_iter();
+        match self.kind {
+            KeyType::Text => KeyValue::empty(self.kind),
+            KeyType::Hash => KeyValue::Hash(all.map(|it| (it.name, it.value)).collect()),
+            KeyType::List => KeyValue::List(all.map(|it| it.value).collect()),
+            KeyType::Set => KeyValue::Set(all.map(|it| it.name).collect()),
+            KeyType::Sorted => {
+                KeyValue::Sorted(all.map(|it| (it.name, score_of(it.number))).collect())
+            }
+        }
+    }
+
+    /// Its head and its changed pages. It takes the id if it has none yet.
+    fn into_pages(mut self, new_id: PagesId) -> (PagesHead, PageChanges) {
+        if self.origin.is_none() && self.kind != KeyType::List {
+            let placed = |member: Member| Member { order: digest_of(&member.name), ..member };
+            self.members = Tree::of(self.members.into_members().into_iter().map(placed).collect());
+        }
+        let mut changes = Vec::new();
+        let head = PagesHead {
+            id: self.origin.map_or(new_id, |origin| origin.id),
+            members: self.members.write(&mut self.last_page, &mut changes),
+            ordered: self.ordered.write(&mut self.last_page, &mut changes),
+            last_page: self.last_page,
+            bytes: self.bytes as u64,
+            field_ends: self.field_ends,
+        };
+        (head, changes)
+    }
+}

@@ -1,0 +1,89 @@
+//! Writes and removes the rows of a collection's pages.
+//!
+//! Pages are stored under an id, so renaming a key moves none of them. Exactly one row names each
+//! id: first the key's, and then a [`DroppedPages`], from which the sweep removes them in steps.
+//! One entry exchanges these two rows, so a crash never leaves pages that no row names.
+
+use serde::{Deserialize, Serialize};
+
+use super::Collection;
+use crate::codec::read_row;
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
+use crate::ids::TenantId;
+use crate::redis::row::{PagesHead, PagesId};
+use crate::rows::keys;
+use crate::tables::{RowsResult, Tables};
+
+/// Pages that are read at once. They may be large.
+const READ_ROWS: usize = 8;
+
+/// The pages of a collection that no key has any more.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DroppedPages {
+    /// All pages with lower numbers were removed.
+    next: u64,
+}
+
+/// Writes the changed pages of a collection. `nth` tells it from the others of this command.
+pub(in crate::redis) fn write<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    tenant: &TenantId,
+    collection: Collection,
+    nth: usize,
+) -> RowsResult<Box<PagesHead>> {
+    let (head, changes) = collection.into_pages((ctx.position, nth as u64));
+    for (number, page) in changes {
+        let key = keys::redis::page(tenant, head.id, number);
+        match (page, ctx.tables.get(&key)?) {
+            (Some(page), old) if old.as_deref() != Some(&page) => ctx.put(key, old.as_ref(), page),
+            (None, Some(old)) => ctx.delete(&key, &old),
+            _ => {}
+        }
+    }
+    Ok(Box::new(head))
+}
+
+/// Leaves the pages of a collection to the sweep.
+pub(in crate::redis) fn drop_later<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    tenant: &TenantId,
+    id: PagesId,
+) -> RowsResult<()> {
+    expiry::write(ctx, keys::redis::dropped(tenant, id), &DroppedPages { next: 0 }, ctx.now)
+}
+
+/// Removes a few pages from the number `next` on, and returns how many.
+pub(in crate::redis) fn drop_some<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    tenant: &TenantId,
+    id: PagesId,
+    next: &mut u64,
+) -> RowsResult<u32> {
+    let [from, to] = [*next, u64::MAX].map(|number| keys::redis::page(tenant, id, number));
+    let found = ctx.tables.scan(&from, &to, READ_ROWS)?;
+    for (key, page) in &found {
+        ctx.delete(key, page);
+        *next = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
+    }
+    Ok(found.len() as u32)
+}
+
+/// Called by the sweep: removes some of the dropped pages.
+pub(crate) fn visit<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    rows_max: u32,
+) -> RowsResult<VisitResult> {
+    let (tenant, id) = keys::redis::dropped_of(key).expect("only rows of this kind are due");
+    let mut dropped: DroppedPages = read_row(ctx.tables, key)?.expect("the sweep has found it");
+    let mut rows = 0;
+    while let removed @ 1.. = drop_some(ctx, &tenant, id, &mut dropped.next)? {
+        rows += removed;
+        if rows >= rows_max || ctx.tables.is_spent() {
+            ctx.write(key.to_vec(), &dropped)?;
+            return Ok(VisitResult::Bulk { rows, next: Some(ctx.now) });
+        }
+    }
+    Ok(VisitResult::Bulk { rows, next: None })
+}

@@ -1,0 +1,467 @@
+//! A B+ tree that counts its members, so it finds one by its rank as quickly as by its name.
+//!
+//! ```text
+//!  root: 1,000 ─┬─ 480 ─┬─ 12 members      Each page is a row. It is read when a command
+//!               │       └─ …               needs it, and written if a command has changed it.
+//!               └─ 520 ─── …
+//! ```
+//!
+//! A page is split when it is full, and removed when it is empty. Pages are never merged: at worst,
+//! each member has one of its own.
+
+use std::cell::OnceCell;
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::budget::{Budget, Work};
+use crate::codec::{decode, encode};
+use crate::command::RedisError;
+use crate::limits;
+use crate::redis::draft::{KeySource, Stop};
+use crate::redis::row::{PageLink, PagesOrigin};
+use crate::tables::{RowsResult, TablesError};
+
+/// A larger page is split. Changing this changes what apply writes, so it needs a new level.
+const PAGE_BYTES: usize = 768;
+/// What a member or a subtree counts in a page, besides its texts.
+const ITEM_BYTES: usize = 16;
+
+/// An element of a collection. The table in [`super`] says what its fields mean.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) order: u64,
+    pub(crate) name: Bytes,
+    pub(crate) value: Bytes,
+    pub(crate) number: u64,
+}
+
+/// What members are sorted by.
+pub(super) type SortKey<'a> = (u64, &'a [u8]);
+
+/// The row of a page.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum MemberPage {
+    Leaf(Vec<Member>),
+    Branch(Vec<Subtree>),
+}
+
+/// A page, as the page above it knows it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Subtree {
+    /// None of its members sorts lower. The first subtree of a page has no edge.
+    edge: (u64, Bytes),
+    link: PageLink,
+    #[serde(skip)]
+    page: OnceCell<MemberPage>,
+    #[serde(skip)]
+    is_changed: bool,
+}
+
+/// Members in their order.
+#[derive(Clone, Default)]
+pub(super) struct Tree {
+    root: Subtree,
+    /// The numbers of pages that were removed.
+    freed: Vec<u64>,
+}
+
+/// Reads the pages of one collection, and pays for the work on them.
+pub(super) struct PageReader<'a> {
+    pub(super) source: &'a dyn KeySource,
+    pub(super) origin: Option<PagesOrigin>,
+    pub(super) budget: &'a Budget,
+}
+
+/// The pages that must be written, by their numbers. `None`: its row must be removed.
+pub(in crate::redis) type PageChanges = Vec<(u64, Option<Vec<u8>>)>;
+
+/// Receives members with their ranks, and returns whether it wants more.
+pub(super) type Visit<'v, 'm> = &'v mut dyn FnMut(usize, &'m Member) -> bool;
+
+impl Member {
+    fn sort_key(&self) -> SortKey<'_> {
+        (self.order, &self.name)
+    }
+
+    fn bytes(&self) -> usize {
+        ITEM_BYTES + self.name.len() + self.value.len()
+    }
+
+    /// The shortest edge between the member before and this one.
+    fn edge_after(&self, before: &Self) -> (u64, Bytes) {
+        let common = self.name.iter().zip(&before.name).take_while(|(a, b)| a == b).count();
+        let len = if self.order == before.order { self.name.len().min(common + 1) } else { 0 };
+        (self.order, self.name.slice(..len))
+    }
+}
+
+impl PageReader<'_> {
+    pub(super) fn pay(&self, work: Work) -> Result<(), Stop> {
+        self.budget.spend(work);
+        if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
+    }
+
+    fn read(&self, link: PageLink) -> Result<MemberPage, Stop> {
+        let Some(origin) = self.origin.as_ref().filter(|_| link.members > 0) else {
+            return Ok(MemberPage::Leaf(Vec::new()));
+        };
+        let row = self.source.page(origin, link.number)?;
+        let row = row.ok_or_else(|| TablesError("a page of a collection is missing".into()))?;
+        self.pay(Work::rows(1) + Work::read(4 * row.len()))?;
+        Ok(MemberPage::decode(&row)?)
+    }
+}
+
+impl MemberPage {
+    /// A page has at most two texts of the largest size.
+    pub(crate) fn decode(row: &[u8]) -> RowsResult<Self> {
+        let bytes_max = 2 * limits::KEY_VALUE_BYTES_MAX + PAGE_BYTES;
+        decode(row, bytes_max).map_err(|error| TablesError(Box::new(error)))
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Leaf(members) => members.iter().map(Member::bytes).sum(),
+            Self::Branch(subtrees) => subtrees.iter().map(|it| ITEM_BYTES + it.edge.1.len()).sum(),
+        }
+    }
+
+    fn members(&self) -> u64 {
+        match self {
+            Self::Leaf(members) => members.len() as u64,
+            Self::Branch(subtrees) => subtrees.iter().map(|it| it.link.members).sum(),
+        }
+    }
+
+    /// Takes the second half out of a page that is too large.
+    fn split_off(&mut self) -> Option<Subtree> {
+        let (edge, half) = match (self.bytes() > PAGE_BYTES, self) {
+            (true, Self::Leaf(members)) if members.len() >= 2 => {
+                let half = members.split_off(members.len() / 2);
+                members.shrink_to_fit();
+                (half[0].edge_after(&members[members.len() - 1]), Self::Leaf(half))
+            }
+            // With fewer, long edges could make the tree as high as it has members.
+            (true, Self::Branch(subtrees)) if subtrees.len() >= 4 => {
+                let mut half = subtrees.split_off(subtrees.len() / 2);
+                (std::mem::take(&mut half[0].edge), Self::Branch(half))
+            }
+            _ => return None,
+        };
+        Some(Subtree { edge, ..Subtree::new(half) })
+    }
+}
+
+/// The subtree in which a key belongs.
+fn holder_of(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
+    subtrees[1..].partition_point(|it| (it.edge.0, &it.edge.1[..]) <= key)
+}
+
+/// The subtrees that have some of these ranks, each with the rank of its first member.
+fn overlapping(subtrees: &[Subtree], first: usize, ranks: &Range<usize>) -> Vec<(usize, usize)> {
+    let (mut found, mut next) = (Vec::new(), first);
+    for (at, subtree) in subtrees.iter().enumerate() {
+        if next < ranks.end && ranks.start < next + subtree.len() {
+            found.push((at, next));
+        }
+        next += subtree.len();
+    }
+    found
+}
+
+/// The indexes of these ranks in a leaf.
+fn within(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<usize> {
+    ranks.start.saturating_sub(first)..leaf.len().min(ranks.end - first)
+}
+
+impl Subtree {
+    fn new(page: MemberPage) -> Self {
+        let link = PageLink { number: 0, members: page.members() };
+        Self { link, page: page.into(), is_changed: true, ..Self::default() }
+    }
+
+    fn len(&self) -> usize {
+        self.link.members as usize
+    }
+
+    fn page(&self, reader: &PageReader<'_>) -> Result<&MemberPage, Stop> {
+        reader.pay(Work::visited(8))?;
+        match self.page.get() {
+            Some(page) => Ok(page),
+            None => reader.read(self.link).map(|page| self.page.get_or_init(|| page)),
+        }
+    }
+
+    fn page_mut(&mut self, reader: &PageReader<'_>) -> Result<&mut MemberPage, Stop> {
+        let page = self.page(reader)?;
+        if !self.is_changed {
+            reader.pay(Work::rows(2) + Work::written(page.bytes()))?;
+        }
+        self.is_changed = true;
+        Ok(self.page.get_mut().expect("it was read"))
+    }
+
+    /// Splits a changed page until it fits, and returns the new subtrees behind it.
+    fn split(&mut self) -> Vec<Self> {
+        let Some(mut half) = self.page.get_mut().and_then(MemberPage::split_off) else {
+            return Vec::new();
+        };
+        self.link.members -= half.link.members;
+        let (before, behind) = (self.split(), half.split());
+        before.into_iter().chain([half]).chain(behind).collect()
+    }
+
+    fn put(
+        &mut self,
+        reader: &PageReader<'_>,
+        mut rank: Option<usize>,
+        new: Member,
+    ) -> Result<Option<Member>, Stop> {
+        let old = match self.page_mut(reader)? {
+            MemberPage::Leaf(members) => {
+                let search = || members.binary_search_by_key(&new.sort_key(), Member::sort_key);
+                match rank.map_or_else(search, Err) {
+                    Ok(at) => Some(std::mem::replace(&mut members[at], new)),
+                    Err(at) => {
+                        members.insert(at, new);
+                        None
+                    }
+                }
+            }
+            MemberPage::Branch(subtrees) => {
+                let mut at = if rank.is_some() { 0 } else { holder_of(subtrees, new.sort_key()) };
+                while let Some(later) = rank.filter(|rank| *rank > subtrees[at].len()) {
+                    (rank, at) = (Some(later - subtrees[at].len()), at + 1);
+                }
+                let old = subtrees[at].put(reader, rank, new)?;
+                let more = subtrees[at].split();
+                subtrees.splice(at + 1..at + 1, more);
+                old
+            }
+        };
+        self.link.members += u64::from(old.is_none());
+        Ok(old)
+    }
+
+    /// `first` is the rank of its first member.
+    fn remove(
+        &mut self,
+        reader: &PageReader<'_>,
+        (first, ranks): (usize, &Range<usize>),
+        (removed, freed): (&mut Vec<Member>, &mut Vec<u64>),
+    ) -> Result<(), Stop> {
+        // A page that becomes empty is not written, so it isn't paid for.
+        self.is_changed |= ranks.start <= first && first + self.len() <= ranks.end;
+        let page = self.page_mut(reader)?;
+        match page {
+            MemberPage::Leaf(leaf) => removed.extend(leaf.drain(within(leaf, first, ranks))),
+            MemberPage::Branch(subtrees) => {
+                for (at, first) in overlapping(subtrees, first, ranks) {
+                    subtrees[at].remove(reader, (first, ranks), (removed, freed))?;
+                }
+                subtrees.retain(|it| it.len() > 0);
+                if let Some(first) = subtrees.first_mut() {
+                    first.edge = Default::default();
+                }
+            }
+        }
+        self.link.members = page.members();
+        if self.link.members == 0 {
+            freed.push(std::mem::take(self).link.number);
+            reader.pay(Work::rows(2))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `visit` wants more.
+    fn walk<'m>(
+        &'m self,
+        reader: &PageReader<'_>,
+        (first, ranks): (usize, &Range<usize>),
+        reverse: bool,
+        visit: Visit<'_, 'm>,
+    ) -> Result<bool, Stop> {
+        match self.page(reader)? {
+            MemberPage::Leaf(leaf) => {
+                let mut indexes = within(leaf, first, ranks);
+                reader.pay(Work::read(leaf[indexes.clone()].iter().map(Member::bytes).sum()))?;
+                let each = |at: usize| visit(first + at, &leaf[at]);
+                Ok(if reverse { indexes.rev().all(each) } else { indexes.all(each) })
+            }
+            MemberPage::Branch(subtrees) => {
+                let mut below = overlapping(subtrees, first, ranks);
+                if reverse {
+                    below.reverse();
+                }
+                for (at, first) in below {
+                    if !subtrees[at].walk(reader, (first, ranks), reverse, visit)? {
+                        return Ok(false);
+                    }
+                }
+                Ok(true)
+            }
+        }
+    }
+
+    fn write(&mut self, last_number: &mut u64, changes: &mut PageChanges) {
+        let is_written = self.is_changed && self.link.members > 0;
+        let Some(page) = self.page.get_mut().filter(|_| is_written) else { return };
+        if let MemberPage::Branch(subtrees) = page {
+            subtrees.iter_mut().for_each(|subtree| subtree.write(last_number, changes));
+        }
+        if self.link.number == 0 {
+            *last_number += 1;
+            self.link.number = *last_number;
+        }
+        changes.push((self.link.number, Some(encode(page))));
+    }
+
+    fn drain_into(self, all: &mut Vec<Member>) {
+        match self.page.into_inner() {
+            Some(MemberPage::Leaf(members)) => all.extend(members),
+            Some(MemberPage::Branch(below)) => below.into_iter().for_each(|it| it.drain_into(all)),
+            None => {}
+        }
+    }
+}
+
+impl Tree {
+    /// A tree whose pages are in rows.
+    pub(super) fn stored(link: PageLink) -> Self {
+        Self { root: Subtree { link, ..Subtree::default() }, freed: Vec::new() }
+    }
+
+    /// A new tree. Members that sort alike keep their order.
+    pub(super) fn of(mut members: Vec<Member>) -> Self {
+        members.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+        let mut tree = Self { root: Subtree::new(MemberPage::Leaf(members)), freed: Vec::new() };
+        tree.split_root();
+        tree
+    }
+
+    /// The members of a tree that was never stored.
+    pub(super) fn into_members(self) -> Vec<Member> {
+        let mut all = Vec::with_capacity(self.len());
+        self.root.drain_into(&mut all);
+        all
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.root.len()
+    }
+
+    fn split_root(&mut self) {
+        while let mut subtrees = self.root.split()
+            && !subtrees.is_empty()
+        {
+            subtrees.insert(0, std::mem::take(&mut self.root));
+            self.root = Subtree::new(MemberPage::Branch(subtrees));
+        }
+    }
+
+    /// The number of members before a key, and the member that has it.
+    pub(super) fn seek(
+        &self,
+        reader: &PageReader<'_>,
+        key: SortKey<'_>,
+    ) -> Result<(usize, Option<&Member>), Stop> {
+        let (mut subtree, mut rank) = (&self.root, 0);
+        loop {
+            reader.pay(Work::read(key.1.len()))?;
+            match subtree.page(reader)? {
+                MemberPage::Leaf(members) => {
+                    let at = members.partition_point(|member| member.sort_key() < key);
+                    return Ok((rank + at, members.get(at).filter(|it| it.sort_key() == key)));
+                }
+                MemberPage::Branch(subtrees) => {
+                    let at = holder_of(subtrees, key);
+                    rank += subtrees[..at].iter().map(Subtree::len).sum::<usize>();
+                    subtree = &subtrees[at];
+                }
+            }
+        }
+    }
+
+    /// Inserts a member at a rank, or else by its key. Returns the member that it has replaced.
+    pub(super) fn put(
+        &mut self,
+        reader: &PageReader<'_>,
+        rank: Option<usize>,
+        new: Member,
+    ) -> Result<Option<Member>, Stop> {
+        // The draft pays for writing a collection that has no pages yet.
+        let price = if reader.origin.is_some() { Work::written } else { Work::read };
+        reader.pay(Work::built(1) + price(new.bytes()))?;
+        let old = self.root.put(reader, rank, new)?;
+        self.split_root();
+        Ok(old)
+    }
+
+    /// Removes the members with these ranks, and returns them.
+    pub(super) fn remove(
+        &mut self,
+        reader: &PageReader<'_>,
+        ranks: Range<usize>,
+    ) -> Result<Vec<Member>, Stop> {
+        let mut removed = Vec::new();
+        if !ranks.is_empty() {
+            reader.pay(Work::built(ranks.len()))?;
+            self.root.remove(reader, (0, &ranks), (&mut removed, &mut self.freed))?;
+        }
+        while let Some(MemberPage::Branch(subtrees)) = self.root.page.get_mut()
+            && let [only] = &mut subtrees[..]
+        {
+            self.freed.push(self.root.link.number);
+            self.root = std::mem::take(only);
+        }
+        Ok(removed)
+    }
+
+    /// Removes the member with this key, and returns it.
+    pub(super) fn take(
+        &mut self,
+        reader: &PageReader<'_>,
+        key: SortKey<'_>,
+    ) -> Result<Option<Member>, Stop> {
+        let (rank, Some(_)) = self.seek(reader, key)? else { return Ok(None) };
+        Ok(self.remove(reader, rank..rank + 1)?.pop())
+    }
+
+    /// Visits the members with these ranks.
+    pub(super) fn walk<'m>(
+        &'m self,
+        reader: &PageReader<'_>,
+        ranks: Range<usize>,
+        reverse: bool,
+        visit: Visit<'_, 'm>,
+    ) -> Result<(), Stop> {
+        if ranks.start < ranks.end.min(self.len()) {
+            self.root.walk(reader, (0, &ranks), reverse, visit)?;
+        }
+        Ok(())
+    }
+
+    /// The members with these ranks.
+    pub(super) fn range(
+        &self,
+        reader: &PageReader<'_>,
+        ranks: Range<usize>,
+    ) -> Result<Vec<&Member>, Stop> {
+        reader.pay(Work::built(ranks.len()))?;
+        let mut found = Vec::with_capacity(ranks.len());
+        self.walk(reader, ranks, false, &mut |_, member| {
+            found.push(member);
+            true
+        })?;
+        Ok(found)
+    }
+
+    /// Numbers the new pages, adds all changed ones to `changes`, and returns the root.
+    pub(super) fn write(mut self, last_number: &mut u64, changes: &mut PageChanges) -> PageLink {
+        changes.extend(self.freed.iter().filter(|number| **number > 0).map(|it| (*it, None)));
+        self.root.write(last_number, changes);
+        self.root.link
+    }
+}

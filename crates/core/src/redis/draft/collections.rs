@@ -1,0 +1,118 @@
+//! How the commands of a draft read and change collections.
+
+use bytes::Bytes;
+
+use super::{CommandResult, Draft, KeySource, Stop, check_value};
+use crate::budget::Work;
+use crate::command::RedisError;
+use crate::context::level::Level;
+use crate::limits;
+use crate::redis::collection::{Collection, Members};
+use crate::redis::key::Key;
+use crate::redis::row::{KeyType, KeyValue};
+use crate::reply::RedisAnswer;
+
+impl<S: KeySource> Draft<S> {
+    /// The members of a key, which must have this type. Only [`Self::edit`] may change them.
+    pub(in crate::redis) fn members(
+        &mut self,
+        name: &Bytes,
+        kind: KeyType,
+    ) -> Result<Members<'_>, Stop> {
+        if self.get(name)?.is_some_and(|key| key.value.kind() != kind) {
+            return Err(RedisError::WrongType.into());
+        }
+        let collection = match self.touched.get_mut(name).and_then(|it| it.key.as_mut()) {
+            Some(key) => key.unpack(),
+            None => self.empty.insert(Collection::of(kind, [])),
+        };
+        Ok(collection.open(&self.source, &self.budget, self.now))
+    }
+
+    /// Changes a collection, which is created if there is none. `edit` may add the `added` texts.
+    /// It must change nothing before it refuses.
+    pub(in crate::redis) fn edit<'t, A>(
+        &mut self,
+        name: &Bytes,
+        kind: KeyType,
+        added: impl IntoIterator<Item = &'t Bytes>,
+        edit: impl FnOnce(&mut Members<'_>) -> Result<A, Stop>,
+    ) -> Result<A, Stop> {
+        let before = self.prepare_edit(name, kind, &mut added.into_iter())?;
+        let mut members = self.members(name, kind)?;
+        let answer = edit(&mut members)?;
+        if members.finish()? {
+            let is_empty = members.len()? == 0;
+            self.keep_edit(name, kind, is_empty, before)?;
+        }
+        Ok(answer)
+    }
+
+    /// Older levels limit the size of a whole collection. If an edit may exceed that, this returns
+    /// a copy by which it can be undone.
+    fn prepare_edit(
+        &mut self,
+        name: &Bytes,
+        kind: KeyType,
+        added: &mut dyn Iterator<Item = &Bytes>,
+    ) -> Result<Option<Key>, Stop> {
+        let (growth, largest) = added.fold((0, 0), |(growth, largest), text| {
+            (growth + text.len() + 2 * limits::KEY_ELEMENT_BYTES, text.len().max(largest))
+        });
+        if growth == 0 {
+            self.delete_ended(name)?;
+        }
+        if self.level >= Level::OF_BUDGETS {
+            return Ok(check_value(largest).map(|()| None)?);
+        }
+        let may_exceed = check_value(self.members(name, kind)?.bytes() + growth).is_err();
+        if may_exceed { self.copy(name) } else { Ok(None) }
+    }
+
+    fn keep_edit(
+        &mut self,
+        name: &Bytes,
+        kind: KeyType,
+        is_empty: bool,
+        before: Option<Key>,
+    ) -> Result<(), Stop> {
+        let touched = self.touched.get_mut(name).expect("it was read");
+        let key = touched.key.get_or_insert_with(|| Key {
+            collection: self.empty.take().map(Box::new),
+            ..Key::new(KeyValue::empty(kind), None)
+        });
+        touched.bytes = key.written_bytes();
+        if self.level < Level::OF_BUDGETS {
+            check_value(key.bytes()).inspect_err(|_| touched.key = before)?;
+        }
+        if is_empty {
+            return self.delete(name).map(drop);
+        }
+        self.budget.spend(touched.change(name));
+        Ok(())
+    }
+
+    /// Replaces a key by a set or sorted set, and answers with the number of members.
+    pub(in crate::redis) fn store(&mut self, name: &Bytes, value: KeyValue) -> CommandResult {
+        let count = value.elements();
+        if count == 0 {
+            self.delete(name)?;
+        } else {
+            self.pay(Work::built(count))?;
+            let mut key = Key::new(value, None);
+            key.unpack();
+            self.put(name, key)?;
+        }
+        Ok(RedisAnswer::count(count))
+    }
+
+    /// A copy of a key that shares no page with it.
+    pub(in crate::redis) fn copy(&mut self, name: &Bytes) -> Result<Option<Key>, Stop> {
+        let Some(key) = self.get(name)? else { return Ok(None) };
+        let mut copy = Key { owner: key.owner.clone(), ..Key::new(key.value.clone(), key.end) };
+        if key.collection.is_some() {
+            copy.collection = Some(Box::new(self.members(name, copy.value.kind())?.copy()?));
+        }
+        Ok(Some(copy))
+    }
+}

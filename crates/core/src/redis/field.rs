@@ -1,0 +1,134 @@
+//! Commands on the lifetimes of a hash's fields.
+
+use bytes::Bytes;
+
+use super::collection::{Member, Members};
+use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::hash::for_each;
+use super::row::KeyEnd;
+use super::row::KeyType::Hash;
+use crate::command::{EndChange, EndWhen, FieldCommand, SetWhen};
+use crate::ids::{Position, UnixMs};
+use crate::reply::RedisAnswer;
+
+const NO_FIELD: RedisAnswer = RedisAnswer::Int(-2);
+const NO_END: RedisAnswer = RedisAnswer::Int(-1);
+const DELETED: RedisAnswer = RedisAnswer::Int(2);
+
+/// What a command does to the ends of its fields.
+#[derive(Clone, Copy, PartialEq)]
+enum FieldChange {
+    Keep,
+    Persist,
+    EndAt(KeyEnd, Position),
+    /// The new end has passed.
+    Delete,
+}
+
+impl FieldChange {
+    fn of<S: KeySource>(keys: &Draft<S>, change: EndChange) -> Self {
+        match keys.end(change, None) {
+            Some(end) if end.at <= keys.now => Self::Delete,
+            Some(end) => Self::EndAt(end, keys.position),
+            None if change == EndChange::Keep => Self::Keep,
+            None => Self::Persist,
+        }
+    }
+
+    /// Writes a field, whose `number` is its old end.
+    fn write(self, hash: &mut Members<'_>, field: Member) -> Result<bool, Stop> {
+        match self {
+            Self::Keep => hash.put(field),
+            Self::Persist => hash.put(Member { number: 0, ..field }),
+            Self::EndAt(end, set) => hash.put_field((field.name, field.value), end, set),
+            Self::Delete => hash.remove(&field.name),
+        }
+    }
+
+    /// Changes the fields that exist, if `decide` agrees. It also returns the answer for each.
+    fn apply<S: KeySource>(
+        self,
+        keys: &mut Draft<S>,
+        (name, fields): (&Bytes, &[Bytes]),
+        absent: &RedisAnswer,
+        decide: impl Fn(&Member) -> (bool, RedisAnswer),
+    ) -> CommandResult {
+        // Only a command that deletes may remove a key that has ended.
+        if self != Self::Delete && keys.get(name)?.is_none() {
+            return for_each(fields, |_| Ok(absent.clone()));
+        }
+        keys.edit(name, Hash, [], |hash| {
+            for_each(fields, |name| {
+                let field = hash.get(name)?.cloned();
+                let (changes, answer) =
+                    field.as_ref().map_or((self == Self::Delete, absent.clone()), &decide);
+                if changes {
+                    self.write(hash, field.unwrap_or_else(|| Member::named(name.clone())))?;
+                }
+                Ok(answer)
+            })
+        })
+    }
+}
+
+fn end_of(field: &Member) -> Option<UnixMs> {
+    (field.number > 0).then_some(UnixMs(field.number))
+}
+
+impl FieldCommand {
+    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
+        match self {
+            Self::Time { name, fields, is_left, in_seconds } => {
+                let since = if *is_left { keys.now } else { UnixMs(0) };
+                let unit = if *in_seconds { 1_000 } else { 1 };
+                let time = |end: UnixMs| RedisAnswer::Int(end.since(since).0.div_ceil(unit) as i64);
+                let hash = keys.members(name, Hash)?;
+                for_each(fields, |field| {
+                    Ok(hash.get(field)?.map_or(NO_FIELD, |it| end_of(it).map_or(NO_END, time)))
+                })
+            }
+            Self::SetEnd { name, fields, end, when } => {
+                let change = FieldChange::of(keys, EndChange::Set(*end));
+                let (new, done) = match change {
+                    FieldChange::EndAt(end, _) => (end.at, true.into()),
+                    _ => (keys.now, DELETED),
+                };
+                change.apply(keys, (name, fields), &NO_FIELD, |field| {
+                    let sets = EndWhen::sets(*when, end_of(field), new);
+                    (sets, if sets { done.clone() } else { false.into() })
+                })
+            }
+            Self::Persist { name, fields } => {
+                FieldChange::Persist.apply(keys, (name, fields), &NO_FIELD, |field| {
+                    end_of(field).map_or((false, NO_END), |_| (true, true.into()))
+                })
+            }
+            Self::Get { name, fields, end } => FieldChange::of(keys, *end).apply(
+                keys,
+                (name, fields),
+                &RedisAnswer::Nil,
+                |field| {
+                    let stays = *end == EndChange::Keep
+                        || *end == EndChange::Remove && end_of(field).is_none();
+                    (!stays, RedisAnswer::Text(field.value.clone()))
+                },
+            ),
+            Self::Set { name, pairs, when, end } => {
+                keys.delete_ended_by(name, *end)?;
+                let change = FieldChange::of(keys, *end);
+                keys.edit(name, Hash, pairs.iter().flat_map(|it| [&it.0, &it.1]), |hash| {
+                    for (field, _) in pairs.iter().filter(|_| *when != SetWhen::Always) {
+                        if hash.has(field)? != (*when == SetWhen::Present) {
+                            return Ok(false.into());
+                        }
+                    }
+                    for pair in pairs {
+                        let number = hash.get(&pair.0)?.map_or(0, |old| old.number);
+                        change.write(hash, Member { number, ..Member::field(pair.clone()) })?;
+                    }
+                    Ok(true.into())
+                })
+            }
+        }
+    }
+}

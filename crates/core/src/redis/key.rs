@@ -1,0 +1,79 @@
+//! A key in a draft.
+
+use super::collection::Collection;
+use super::row::{KeyEnd, KeyOwner, KeyValue, PagesOrigin, StoredKey};
+use crate::budget::Work;
+use crate::context::level::Level;
+use crate::limits;
+
+/// A key in a draft.
+#[derive(Clone)]
+pub(super) struct Key {
+    /// Empty while there is a `collection`.
+    pub(super) value: KeyValue,
+    /// Its members, if they are in pages or a command has needed them.
+    pub(super) collection: Option<Box<Collection>>,
+    pub(super) end: Option<KeyEnd>,
+    pub(super) owner: Option<KeyOwner>,
+}
+
+impl Key {
+    pub(super) fn new(value: KeyValue, end: Option<KeyEnd>) -> Self {
+        Self { value, collection: None, end, owner: None }
+    }
+
+    pub(super) fn stored(name: &[u8], row: StoredKey) -> Self {
+        let collection = row.collection(name).map(Box::new);
+        Self { value: row.value, collection, end: row.end, owner: row.owner }
+    }
+
+    /// Where its pages were found, if it has any.
+    pub(super) fn origin(&self) -> Option<&PagesOrigin> {
+        self.collection.as_ref()?.origin.as_ref()
+    }
+
+    /// Its size as limits count it.
+    pub(super) fn bytes(&self) -> usize {
+        self.collection.as_ref().map_or_else(|| self.value.bytes(), |it| it.bytes)
+    }
+
+    /// About how many bytes a change writes, besides the pages that exist already.
+    pub(super) fn written_bytes(&self) -> usize {
+        self.collection.as_ref().map_or_else(|| self.value.bytes(), |it| it.written_bytes())
+    }
+
+    /// About what it costs to look for a user in all its pages.
+    pub(super) fn search_work(&self) -> Work {
+        match (&self.value, self.origin().map(|origin| origin.bytes)) {
+            (KeyValue::Hash(_), Some(bytes @ ..=limits::KEY_VALUE_BYTES_MAX)) => {
+                Work::visited(2 * bytes)
+            }
+            _ => Work::NONE,
+        }
+    }
+
+    /// The members of a key that is no string.
+    pub(super) fn unpack(&mut self) -> &mut Collection {
+        self.collection.get_or_insert_with(|| {
+            let empty = KeyValue::empty(self.value.kind());
+            Box::new(Collection::of_value(std::mem::replace(&mut self.value, empty)))
+        })
+    }
+
+    /// The key as it is written: it keeps its `collection` only if that belongs in pages.
+    pub(super) fn packed(mut self, level: Level) -> Self {
+        if let Some(small) =
+            self.collection.take_if(|it| it.is_small() || level < Level::OF_BUDGETS)
+        {
+            self.value = small.into_value();
+        }
+        self
+    }
+}
+
+impl StoredKey {
+    /// The collection in its pages, if it has any.
+    pub(super) fn collection(&self, name: &[u8]) -> Option<Collection> {
+        Some(Collection::stored(self.value.kind(), self.pages.as_ref()?, name, self.changed))
+    }
+}

@@ -1,0 +1,283 @@
+//! Writes and removes the rows of keys, with their pages and their entries in indexes.
+//!
+//! A key that can end has one entry in the expiry index. A later end doesn't move it, only the
+//! sweep does. So a session whose lifetime starts anew with each request costs one row each time.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::collection::{Members, pages};
+use super::draft::Stop;
+use super::flush;
+use super::head::KeyHead;
+use super::key::Key;
+use super::owner::mark_if_ended;
+use super::read::DatabaseRows;
+use super::row::{KeyEnd, KeyOwner, KeyState, StoredKey};
+use crate::budget::{Budget, Work};
+use crate::codec::{decode_row, encode};
+use crate::context::expiry::{self, VisitResult};
+use crate::context::level::Level;
+use crate::context::{Context, subject_index};
+use crate::ids::{DurationMs, Position, TenantId, UnixMs};
+use crate::limits;
+use crate::reply::KeyNotice;
+use crate::rows::keys;
+use crate::rows::keys::redis::RedisKey;
+use crate::tables::{RowsResult, Tables, TablesError};
+
+/// How much longer than needed a row may stay, so that its entry in the expiry index stays, too.
+const SLACK: DurationMs = DurationMs::from_secs(1);
+/// The same at levels at which no subscriber waits for the sweep.
+const OLDER_SLACK: DurationMs = DurationMs::from_secs(60);
+/// How often the sweep visits a key that belongs to a subject. A revocation is in force for much
+/// longer, but perhaps not until the key ends.
+pub(crate) const VISIT_EVERY: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
+/// When the sweep visits a key that has lost its end.
+const NEVER: UnixMs = UnixMs(u64::MAX);
+/// The work after which a visit of the sweep leaves the other ended fields to the next one.
+const FIELDS_WORK: Work = Work(Work::STEP.0 / 8);
+
+/// Writes the keys that a command has changed, or removes their rows.
+pub(super) fn all<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    tenant: &TenantId,
+    db: u8,
+    changes: Vec<(Bytes, Option<Key>)>,
+) -> RowsResult<()> {
+    let kept_pages = changes.iter().filter_map(|(_, key)| Some(key.as_ref()?.origin()?.id));
+    let kept_pages = BTreeSet::from_iter(kept_pages);
+    for (nth, (name, key)) in changes.into_iter().enumerate() {
+        let at = keys::redis::key(tenant, db, &name);
+        let old = ctx.tables.get(&at)?;
+        let mut was = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
+        if let Some(was) = &mut was {
+            if was.ends_at().is_some_and(|end| end <= ctx.now) {
+                announce_end(ctx, &at, was)?;
+            }
+            was.pages.take_if(|pages| kept_pages.contains(&pages.id));
+            drop_pages(ctx, &at, was)?;
+        }
+        let Some(Key { value, collection, end, owner }) = key else {
+            old.zip(was).map_or(Ok(()), |(old, was)| remove_row(ctx, &at, &old, &was))?;
+            continue;
+        };
+        if let Some(was) = was.as_ref().filter(|was| was.owner != owner) {
+            mark_if_ended(ctx, &at, was)?;
+        }
+        let (due, old_owner) = was.map(|was| (was.due, was.owner)).unwrap_or_default();
+        change_owner(ctx, &at, old_owner.as_ref(), owner.as_ref())?;
+        let pages = collection.map(|it| pages::write(ctx, tenant, *it, nth)).transpose()?;
+        let long_name = (name.len() > limits::KEY_SHORT_NAME_BYTES).then_some(name);
+        let mut row = StoredKey { value, end, changed: ctx.position, owner, due, pages, long_name };
+        schedule(ctx, &at, &mut row)?;
+        ctx.put(at, old.as_ref(), encode(&row));
+    }
+    Ok(())
+}
+
+fn parts(key: &[u8]) -> RedisKey<'_> {
+    RedisKey::of(key).expect("it is of its kind")
+}
+
+/// Notifies subscribers of a key that has ended without a command. As in Redis, a flush doesn't.
+fn announce_end<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
+    if !flush::has_removed(ctx.tables, key, head)? {
+        let RedisKey { tenant, db, name, .. } = parts(key);
+        let has_expired = head.end.is_some_and(|end| end.at <= ctx.now);
+        let notice = if has_expired { KeyNotice::Expired } else { KeyNotice::Deleted };
+        ctx.replies.key_notice(&tenant, db, notice(Bytes::copy_from_slice(head.name(name))));
+    }
+    Ok(())
+}
+
+fn drop_pages<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
+    head.pages.as_ref().map_or(Ok(()), |it| pages::drop_later(ctx, &parts(key).tenant, it.id))
+}
+
+/// Updates the index by subject, which lists a key under its owner.
+fn change_owner<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    old: Option<&KeyOwner>,
+    new: Option<&KeyOwner>,
+) -> RowsResult<()> {
+    if old == new {
+        return Ok(());
+    }
+    let (before, after) = (old.map(KeyOwner::name), new.map(KeyOwner::name));
+    subject_index::update(ctx, key, before.as_slice(), after.as_slice())
+}
+
+/// When the sweep must visit a key; `None`: never.
+fn visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
+    let next = row.owner.as_ref().map(|_| now.plus(VISIT_EVERY));
+    [row.ends_at(), row.first_field_end(), next].into_iter().flatten().min()
+}
+
+/// Moves the sweep's visit to a key if it would be too late.
+fn schedule<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    row: &mut StoredKey,
+) -> RowsResult<()> {
+    let slack = if ctx.level >= Level::OF_BUDGETS { SLACK } else { OLDER_SLACK };
+    // While the sweep removes ended fields, the key waits in line behind the other rows.
+    let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
+    let is_earlier = |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
+    let Some(at) = visit_at(row, ctx.now).filter(is_earlier) else { return Ok(()) };
+    if let Some(due) = row.due.replace(at) {
+        ctx.remove(&keys::expiry(due, key))?;
+    }
+    expiry::lead(ctx, key, at)
+}
+
+/// Removes a key, and leaves its pages to the sweep.
+pub(super) fn remove<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    bytes: &Bytes,
+) -> RowsResult<()> {
+    let head = KeyHead::decode(ctx.tables, bytes)?;
+    drop_pages(ctx, key, &head)?;
+    remove_row(ctx, key, bytes, &head)
+}
+
+/// Removes the key of a subject. Its pages go at once, unless there are more than a session has.
+pub(crate) fn erase<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    bytes: &Bytes,
+) -> RowsResult<()> {
+    let (mut head, mut next) = (KeyHead::decode(ctx.tables, bytes)?, 0);
+    if let Some(few) = head.pages.take_if(|it| it.bytes <= limits::KEY_VALUE_BYTES_MAX as u64) {
+        while pages::drop_some(ctx, &parts(key).tenant, few.id, &mut next)? > 0 {}
+    }
+    announce_end(ctx, key, &head)?;
+    drop_pages(ctx, key, &head)?;
+    remove_row(ctx, key, bytes, &head)
+}
+
+fn remove_row<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    bytes: &Bytes,
+    head: &KeyHead,
+) -> RowsResult<()> {
+    mark_if_ended(ctx, key, head)?;
+    if let Some(due) = head.due {
+        ctx.remove(&keys::expiry(due, key))?;
+    }
+    change_owner(ctx, key, head.owner.as_ref(), None)?;
+    ctx.delete(key, bytes);
+    Ok(())
+}
+
+/// Called by the sweep for a key that is due.
+pub(crate) fn visit<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    bytes: &Bytes,
+) -> RowsResult<VisitResult> {
+    let RedisKey { tenant: id, db, .. } = parts(key);
+    let mut row: StoredKey = decode_row(bytes)?;
+    ctx.tables.spend(Work::built(row.value.elements()));
+    let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
+    let state = DatabaseRows::open(ctx.rows_of(&tenant), db)?.state(&row)?;
+    let due = match state {
+        // A request in progress may write the key again: it must find that its owner is revoked.
+        KeyState::Revoked(at)
+            if ctx.level >= Level::OF_LASTING_REVOCATIONS
+                && ctx.now.since(at) < limits::KEY_ENDED_REUSED =>
+        {
+            at.plus(limits::KEY_ENDED_REUSED)
+        }
+        KeyState::Over | KeyState::Revoked(_) => {
+            let head = KeyHead::decode(ctx.tables, bytes)?;
+            mark_if_ended(ctx, key, &head)?;
+            announce_end(ctx, key, &head)?;
+            drop_pages(ctx, key, &head)?;
+            return Ok(VisitResult::Remove);
+        }
+        _ if row.first_field_end().is_some_and(|end| end <= ctx.now) => {
+            let rows = edit_fields(ctx, key, &mut row, ctx.now, remove_ended_fields)?;
+            row.due = Some(visit_at(&row, ctx.now).unwrap_or(NEVER).max(ctx.now));
+            ctx.put(key.to_vec(), Some(bytes), encode(&row));
+            return Ok(VisitResult::Bulk { rows, next: row.due });
+        }
+        KeyState::Exists | KeyState::Suspended => visit_at(&row, ctx.now).unwrap_or(NEVER),
+    };
+    row.due = Some(due);
+    Ok(VisitResult::Later(due, Some(encode(&row))))
+}
+
+fn remove_ended_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, Stop> {
+    let mut removed = 0;
+    while hash.ended()? > 0 && (removed == 0 || budget.spent() < FIELDS_WORK) {
+        let first = hash.ranked(0..1)?[0].name.clone();
+        hash.remove(&first)?;
+        removed += 1;
+    }
+    Ok(removed)
+}
+
+/// Corrects the ends of a hash's fields after the clock was set back. `correct` also gets the
+/// position at which one was set, and returns whether it has changed the end.
+pub(crate) fn correct_field_ends<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    bytes: &Bytes,
+    correct: impl Fn(&mut KeyEnd, Position) -> bool,
+) -> RowsResult<()> {
+    let head = KeyHead::decode(ctx.tables, bytes)?;
+    let Some(pages) = head.pages.as_ref().filter(|it| it.field_ends.is_some()) else {
+        return Ok(());
+    };
+    if flush::has_removed(ctx.tables, key, &head)? {
+        return Ok(());
+    }
+    let mut row: StoredKey = decode_row(bytes)?;
+    // At that time, no field is hidden.
+    edit_fields(ctx, key, &mut row, UnixMs(0), |hash, _| {
+        let ending = hash.ranked(0..pages.ordered.members as usize)?;
+        for field in Vec::from_iter(ending.into_iter().cloned()) {
+            let (mut end, set) = field.field_end();
+            if correct(&mut end, set)
+                && let Some(value) = hash.value(&field.name)?.cloned()
+            {
+                hash.put_field((field.name, value), end, set)?;
+            }
+        }
+        Ok(())
+    })?;
+    schedule(ctx, key, &mut row)?;
+    ctx.put(key.to_vec(), Some(bytes), encode(&row));
+    Ok(())
+}
+
+/// Changes the pages of a hash outside of a draft. The caller must write the row.
+fn edit_fields<T: Tables, A: Default>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    row: &mut StoredKey,
+    now: UnixMs,
+    edit: impl FnOnce(&mut Members<'_>, &Budget) -> Result<A, Stop>,
+) -> RowsResult<A> {
+    let RedisKey { tenant: id, db, name, .. } = parts(key);
+    let Some((tenant, mut hash)) = ctx.tenant(&id)?.zip(row.collection(name)) else {
+        return Ok(A::default());
+    };
+    let (rows, budget) =
+        (DatabaseRows::open(ctx.rows_of(&tenant), db)?, Budget::new(Work::UNLIMITED));
+    let mut members = hash.open(&rows, &budget, now);
+    let edited = edit(&mut members, &budget).and_then(|answer| Ok((answer, members.finish()?)));
+    let (answer, is_changed) = edited.map_err(|stop| match stop {
+        Stop::Failed(error) => error,
+        Stop::Refused(error) => TablesError(Box::new(error)),
+    })?;
+    if is_changed {
+        (row.pages, row.changed) = (Some(pages::write(ctx, &id, hash, 0)?), ctx.position);
+    }
+    Ok(answer)
+}

@@ -1,0 +1,228 @@
+//! Collections in pages: they answer as those in one row do, and leave no page behind.
+
+use jeton_core::budget::{Budget, Work};
+use jeton_core::command::*;
+use jeton_core::ids::*;
+use jeton_core::level::Level;
+use jeton_core::reply::*;
+use jeton_core::tables::Metered;
+use jeton_core::text::hex;
+use jeton_core::{codec, inspect, redis};
+use proptest::prelude::*;
+
+use crate::fixture::{State, acme};
+use crate::golden::golden;
+use crate::story::redis::{parse, show};
+
+/// The commands that need level 13.
+pub const NEWER_LINES: &[&str] = &[
+    "HSETEX h FNX PX 9000 FIELDS 2 f v g w",
+    "HTTL h FIELDS 1 f",
+    "HPTTL h FIELDS 1 f",
+    "HEXPIRETIME h FIELDS 1 f",
+    "HPEXPIRETIME h FIELDS 1 f",
+    "HEXPIRE h 10 NX FIELDS 1 f",
+    "HPEXPIRE h 10 XX FIELDS 1 f",
+    "HEXPIREAT h 1800000100 GT FIELDS 1 f",
+    "HPEXPIREAT h 1800000050000 LT FIELDS 1 f",
+    "HPERSIST h FIELDS 1 x",
+    "HGETEX h PERSIST FIELDS 1 x",
+    "HGETDEL h FIELDS 1 x",
+    "HSCAN h 0 NOVALUES",
+    "SSCAN s 7",
+    "ZSCAN z 7 MATCH a",
+    "ZRANK z v WITHSCORE",
+    "ZINTER 2 y z WITHSCORES",
+    "ZUNION 2 y z AGGREGATE MAX",
+    "ZDIFF 2 y z",
+    "ZINTERSTORE x 2 y z WEIGHTS 2 0.5 AGGREGATE MIN",
+    "ZUNIONSTORE x 1 y",
+    "ZDIFFSTORE x 1 y",
+    "PUBLISH news hello",
+    "SPUBLISH news hello",
+];
+
+/// `#` is a number, `%` one that may be negative, and `?` is 0 or 1. What follows `|` is repeated.
+const FORMS: &[&str] = &[
+    "SADD s?| m#",
+    "SREM s?| m#",
+    "SMOVE s? s? m# ; SISMEMBER s? m# ; SCARD s?",
+    "SINTERSTORE s? s? s? ; SUNIONSTORE s? s? s? ; SDIFF s? s?",
+    "HSET h?| f# x*#",
+    "HDEL h?| f#",
+    "HSETNX h? f# 1 ; HINCRBY h? f# 1 ; HGET h? f#",
+    "ZADD z?| % m#",
+    "ZADD z?| 0 m#",
+    "ZREM z?| m#",
+    "ZRANK z? m# ; ZCOUNT z? (% % ; ZREVRANGEBYSCORE z? # % LIMIT ? # ; ZRANGEBYLEX z? (m# [m#",
+    "ZREMRANGEBYRANK z? % %",
+    "ZREMRANGEBYSCORE z? % % ; ZPOPMAX z? 9",
+    "RPUSH l?| e#",
+    "LPUSH l?| e?",
+    "LINSERT l? AFTER e# new ; LSET l? % set ; LMOVE l? l? LEFT RIGHT ; LPOS l? e? RANK -2",
+    "LREM l? % e? ; RPOP l? #",
+    "LTRIM l? % %",
+    "RENAME h? h? ; RENAME z0 t ; RENAME z1 z0 ; RENAME t z1 ; COPY l0 l1 REPLACE",
+    "COPY z1 z0 REPLACE ; COPY h0 h1 ; PEXPIRE s? #",
+    "SET l? text ; DEL l? h? ; RPUSH l?| e#",
+];
+const CONTENTS: &str = "SMEMBERS s? ; HGETALL h? ; ZRANGE z? 0 -1 WITHSCORES ; LRANGE l? 0 -1";
+const FIELD_FORMS: &[&str] = &[
+    "HSET h?| f# v",
+    "HSETEX h? PX # FIELDS 200| f# v",
+    "HPEXPIRE h? # FIELDS 200| f#",
+    "HPERSIST h? FIELDS 200| f#",
+    "HGETDEL h? FIELDS 200| f#",
+    "HPTTL h? FIELDS 200| f#",
+    "HINCRBY h? f# 1 ; HLEN h? ; EXISTS h? ; RENAME h? h?",
+    "COPY h0 h1 REPLACE",
+];
+
+fn fill(form: &str, mut seed: u64) -> String {
+    let (start, repeated) = form.split_once('|').unwrap_or((form, ""));
+    let letter = |letter| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        let number = (seed >> 33) as i64;
+        match letter {
+            '#' => (number % 400).to_string(),
+            '%' => (number % 400 - 200).to_string(),
+            '?' => (number % 2).to_string(),
+            _ => String::from(letter),
+        }
+    };
+    start.chars().chain(repeated.repeat(200).chars()).map(letter).collect()
+}
+
+fn state(level: Level) -> State {
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(level)).unwrap();
+    state
+}
+
+fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
+    let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
+    let run = RunKeys { steps, whole: true, ..RunKeys::default() };
+    match state.ask(Operation::RunKeys(Box::new(run))) {
+        Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
+        other => panic!("{lines:.80}: {other:?}"),
+    }
+}
+
+fn sweep(state: &mut State) {
+    let step = || Operation::Sweep(Sweep { rows_max: 20 });
+    while matches!(state.ask(step()), Ok(Done::Swept { more: true, .. })) {}
+}
+
+fn rows(state: &State) -> Vec<(String, String)> {
+    let ours = state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("redis"));
+    ours.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect()
+}
+
+fn words(numbers: std::ops::Range<usize>, form: &str) -> String {
+    numbers.map(|number| form.replace('#', &number.to_string())).collect()
+}
+
+/// Runs the same on two states, of which only the first is swept. In the end, no row is left.
+fn compare(mut states: [State; 2], forms: &[&str], steps: &[(usize, u64)]) {
+    for (form, seed) in steps {
+        for lines in [fill(forms[form % forms.len()], *seed), fill(CONTENTS, *seed)] {
+            states.iter_mut().for_each(|state| state.now = state.now.plus(DurationMs(40)));
+            sweep(&mut states[0]);
+            assert!(run(&mut states[0], &lines) == run(&mut states[1], &lines), "{lines:.200}");
+        }
+    }
+    for state in &mut states {
+        run(state, "FLUSHALL");
+        for _ in 0..9 {
+            state.now = state.now.plus(DurationMs(1));
+            sweep(state);
+        }
+        assert_eq!(rows(state), []);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, ..crate::properties::config() })]
+
+    #[test]
+    fn pages_change_no_answer(steps in prop::collection::vec(any::<(usize, u64)>(), 60)) {
+        compare([Level::KNOWN, Level::OF_KEYS].map(state), FORMS, &steps);
+    }
+
+    #[test]
+    fn the_sweep_changes_no_field(steps in prop::collection::vec(any::<(usize, u64)>(), 30)) {
+        compare([Level::KNOWN; 2].map(state), FIELD_FORMS, &steps);
+    }
+}
+
+#[test]
+fn a_full_set_of_an_older_level_grows_and_a_command_reads_only_its_part() {
+    let mut state = state(Level::OF_KEYS);
+    let member = " #-padded-to-a-long-identifier";
+    let add = |part: usize| format!("SADD s{}", words(part * 4_000..(part + 1) * 4_000, member));
+    assert_eq!(run(&mut state, &add(0)), [RedisAnswer::Int(4_000)]);
+    assert!(show(&run(&mut state, &add(1))[0]).contains("a value has at most"));
+    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    (1..8).for_each(|part| assert_eq!(run(&mut state, &add(part)), [RedisAnswer::Int(4_000)]));
+    run(&mut state, "SADD few 7-padded-to-a-long-identifier");
+    for (line, is) in [("SCARD s", 32_000), ("SISMEMBER s x", 0), ("SINTERCARD 2 s few", 1)] {
+        let (budget, steps) = (Budget::new(Work::ORDINARY), [parse(line, 0).0.unwrap()]);
+        let rows = Metered::new(&state.tables, &budget);
+        let answers = redis::answer(&rows, state.now, &acme(), 0, &steps, true).unwrap();
+        assert_eq!((answers, budget.is_spent()), (vec![RedisAnswer::Int(is)], false), "{line}");
+    }
+    let before = rows(&state).len();
+    run(&mut state, "DEL s");
+    assert_eq!(rows(&state).len(), before, "one row is exchanged for another");
+    sweep(&mut state);
+    assert_eq!(rows(&state).len(), 1);
+}
+
+#[test]
+fn a_scan_finds_each_member_that_stays_while_others_come_and_go() {
+    let (mut state, mut cursor, mut found) = (state(Level::KNOWN), "0".to_owned(), Vec::new());
+    run(&mut state, &format!("SADD s{}", words(0..2_000, " stays#")));
+    for step in 0.. {
+        run(&mut state, &fill(["SADD s| m#", "SREM s| m#"][step % 2], step as u64));
+        let page = show(&run(&mut state, &format!("SSCAN s {cursor} MATCH stays*"))[0]);
+        let mut texts = page.split('"').skip(1).step_by(2).map(str::to_owned);
+        cursor = texts.next().unwrap();
+        found.extend(texts);
+        if cursor == "0" {
+            assert!(step > 5);
+            break;
+        }
+    }
+    assert_eq!((found.len(), std::collections::BTreeSet::from_iter(&found).len()), (2_000, 2_000));
+}
+
+#[test]
+fn members_of_the_largest_size_may_differ_only_at_their_end() {
+    let (mut state, start) = (state(Level::KNOWN), "x".repeat(256 * 1024 - 1));
+    for command in ["ZADD z 1", "ZREM z"] {
+        for last in "314059268".chars() {
+            assert_eq!(run(&mut state, &format!("{command} {start}{last}")), [true.into()]);
+        }
+    }
+    let answers = run(&mut state, "HSET h f*262144 v*262144 ; HSET h a b c v*262145");
+    assert!(show(&answers[1]).contains("a value has at most"));
+    assert_eq!(run(&mut state, "HSTRLEN h f*262144 ; HLEN h"), [262_144, 1].map(RedisAnswer::Int));
+}
+
+#[test]
+fn newer_commands_and_pages_keep_their_bytes() {
+    let (mut state, mut lines) = (state(Level::KNOWN), Vec::new());
+    for line in NEWER_LINES {
+        let command = parse(line, 0).0.unwrap();
+        assert_eq!(command.level(), Level::OF_BUDGETS, "{line}");
+        lines.push(((*line).to_owned(), hex::encode(&codec::encode(&command))));
+        run(&mut state, line);
+    }
+    run(&mut state, &format!("SET n*1025 v ; COPY h dropped ; ZADD z{}", words(0..129, " # #")));
+    run(&mut state, "DEL dropped");
+    lines.extend(rows(&state));
+    for (key, row) in &golden("pages-1.txt", &lines)[NEWER_LINES.len()..] {
+        let shown = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
+        assert!(!shown.contains("damaged") && !shown.contains("nnn"), "{shown}");
+    }
+}

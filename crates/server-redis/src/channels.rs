@@ -1,0 +1,242 @@
+//! Delivers published messages and keyspace events to the subscribers of this node.
+//!
+//! ```text
+//!  applied entry ─▶ the tenant's queue ─▶ its task matches ─▶ mailboxes ─▶ connections
+//! ```
+//!
+//! Every node applies every entry, so nodes exchange nothing else, and all deliver in one order.
+//! Nothing here ever waits for a subscriber. One that would miss a message is disconnected instead,
+//! so an open connection has no gaps.
+
+mod mailbox;
+mod subscriptions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::budget::Work;
+use jeton_core::command::{ChannelMessage, RedisError, RunKeys};
+use jeton_core::ids::TenantId;
+use jeton_core::reply::{Event, KeyNotice};
+use jeton_raft::EventSink;
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
+
+use crate::pinned_memory::Claim;
+use mailbox::{Backlog, BacklogShare, QueuedMessage};
+pub(crate) use mailbox::{Delivery, Mailbox};
+pub(crate) use subscriptions::{Subscriptions, TopicKind};
+
+/// Bytes of the messages in all mailboxes. Beyond them, the slowest subscriber is disconnected.
+const NODE_BYTES_MAX: usize = 64 << 20;
+/// Bytes of the messages that wait for the task of their tenant.
+const QUEUE_BYTES_MAX: usize = NODE_BYTES_MAX / 2;
+/// The memory of a subscription, besides its name.
+const SUBSCRIPTION_BYTES: usize = 512;
+
+/// The subscribers of all tenants.
+#[derive(Default)]
+pub(crate) struct Channels {
+    tenants: Mutex<BTreeMap<TenantId, Weak<TenantChannels>>>,
+    /// By the numbers of their connections.
+    mailboxes: Mutex<BTreeMap<u64, Arc<Mailbox>>>,
+    backlog: Backlog,
+    /// The part of it that has not reached any mailbox yet.
+    queued: Backlog,
+    last_message: AtomicU64,
+}
+
+/// The channels of a tenant. They exist as long as it has a subscriber.
+pub(crate) struct TenantChannels {
+    queue: UnboundedSender<(QueuedMessage, [BacklogShare; 2])>,
+    queued: Backlog,
+    last_queued: AtomicU64,
+    last_delivered: watch::Sender<u64>,
+    pub(crate) subscriptions: Mutex<Subscriptions>,
+}
+
+/// The subscriptions of one connection. They end when this is dropped.
+pub(crate) struct Subscriber {
+    channels: Arc<Channels>,
+    of_tenant: Arc<TenantChannels>,
+    pub(crate) mailbox: Arc<Mailbox>,
+    /// By their [`TopicKind`].
+    topics: [BTreeSet<Bytes>; 3],
+    memory: Claim,
+}
+
+impl Channels {
+    pub(crate) fn of(&self, tenant: &TenantId) -> Option<Arc<TenantChannels>> {
+        self.tenants.lock().get(tenant)?.upgrade()
+    }
+
+    /// How many subscribers of this node would receive a message.
+    pub(crate) fn receivers(&self, tenant: &TenantId, message: &ChannelMessage) -> usize {
+        self.of(tenant).map_or(0, |channels| channels.subscriptions.lock().receivers(message))
+    }
+
+    /// A subscriber without subscriptions, for the connection with this number.
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        tenant: &TenantId,
+        number: u64,
+        memory: Claim,
+    ) -> Subscriber {
+        let mailbox = Arc::new(Mailbox::new(tenant.clone(), number));
+        self.mailboxes.lock().insert(number, Arc::clone(&mailbox));
+        let mut tenants = self.tenants.lock();
+        let of_tenant = tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let (queue, messages) = unbounded_channel();
+            let (queued, last_queued, last_delivered, subscriptions) = Default::default();
+            let new = Arc::new(TenantChannels {
+                queue,
+                queued,
+                last_queued,
+                last_delivered,
+                subscriptions,
+            });
+            tenants.retain(|_, others| others.strong_count() > 0);
+            tenants.insert(tenant.clone(), Arc::downgrade(&new));
+            tokio::spawn(Arc::clone(self).distribute(Arc::downgrade(&new), messages));
+            new
+        });
+        Subscriber {
+            channels: Arc::clone(self),
+            of_tenant,
+            mailbox,
+            topics: <_>::default(),
+            memory,
+        }
+    }
+
+    async fn distribute(
+        self: Arc<Self>,
+        of_tenant: Weak<TenantChannels>,
+        mut messages: UnboundedReceiver<(QueuedMessage, [BacklogShare; 2])>,
+    ) {
+        let mut work = Work::NONE;
+        while let Some((message, _)) = messages.recv().await
+            && let Some(of_tenant) = of_tenant.upgrade()
+        {
+            let number = message.number;
+            work += of_tenant.subscriptions.lock().deliver(&Arc::new(message), &self.backlog);
+            of_tenant.last_delivered.send_replace(number);
+            while self.backlog.bytes() > self.queued.bytes() + NODE_BYTES_MAX
+                && self.close_slowest().is_some()
+            {}
+            if work > Work(Work::STEP.0 / 16) {
+                // A unit of work takes about a nanosecond, so others get most of the thread.
+                tokio::time::sleep(Duration::from_nanos(std::mem::take(&mut work).0)).await;
+            }
+        }
+    }
+
+    fn close_slowest(&self) -> Option<()> {
+        let mailboxes = self.mailboxes.lock();
+        let slowest = mailboxes.values().max_by_key(|it| it.bytes()).filter(|it| it.bytes() > 0);
+        slowest
+            .map(|it| it.close("it is the slowest one, and the node has too many unread messages"))
+    }
+
+    fn enqueue(&self, tenant: &TenantId, message: ChannelMessage, is_event: bool) {
+        let Some(of_tenant) = self.of(tenant) else { return };
+        let number = self.last_message.fetch_add(1, Ordering::SeqCst) + 1;
+        let message = QueuedMessage::new(message, number, is_event, &self.backlog);
+        let share = [&of_tenant.queued, &self.queued].map(|it| it.add(message.bytes()));
+        of_tenant.last_queued.store(number, Ordering::SeqCst);
+        // While the node is short of room, only a tenant whose task keeps up gets any.
+        let parts = if self.queued.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
+        let fits = of_tenant.queued.bytes() <= QUEUE_BYTES_MAX / parts;
+        if !fits || of_tenant.queue.send((message, share)).is_err() {
+            self.tenants.lock().remove(tenant);
+            for mailbox in self.mailboxes.lock().values().filter(|it| it.tenant == *tenant) {
+                mailbox.close("its tenant publishes faster than the node can deliver");
+            }
+        }
+    }
+}
+
+impl EventSink for Channels {
+    fn event(&self, _: Event) {}
+
+    fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {
+        let (event, name) = match notice {
+            _ if db == RunKeys::SCRIPTS_DB || self.of(tenant).is_none() => return,
+            KeyNotice::Published(message) => return self.enqueue(tenant, message, false),
+            KeyNotice::Deleted(name) => (Bytes::from("del"), name),
+            KeyNotice::Expired(name) => (Bytes::from("expired"), name),
+        };
+        for (kind, about, text) in [("keyspace", &name, &event), ("keyevent", &event, &name)] {
+            let channel = [format!("__{kind}@{db}__:").as_bytes(), about].concat().into();
+            let message = ChannelMessage { channel, text: text.clone(), is_sharded: false };
+            self.enqueue(tenant, message, true);
+        }
+    }
+
+    fn jumped(&self) {
+        self.mailboxes.lock().values().for_each(|it| it.close("this node has skipped entries"));
+    }
+}
+
+impl Subscriber {
+    pub(crate) fn topics(&self, kind: TopicKind) -> &BTreeSet<Bytes> {
+        &self.topics[kind as usize]
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.topics.iter().all(BTreeSet::is_empty)
+    }
+
+    /// The number that Redis reports after a change to subscriptions of this kind.
+    pub(crate) fn count(&self, kind: TopicKind) -> usize {
+        let [channels, patterns, shards] = self.topics.each_ref().map(BTreeSet::len);
+        if kind == TopicKind::Shard { shards } else { channels + patterns }
+    }
+
+    /// It receives the messages of all entries that this node applies from now on.
+    pub(crate) fn subscribe(&mut self, kind: TopicKind, name: &[u8]) -> Result<(), RedisError> {
+        if self.topics(kind).contains(name) {
+            return Ok(());
+        }
+        let mut subscriptions = self.of_tenant.subscriptions.lock();
+        subscriptions.check(kind, name)?;
+        self.memory.add(SUBSCRIPTION_BYTES + name.len())?;
+        let name = Bytes::copy_from_slice(name);
+        let after = self.channels.last_message.load(Ordering::SeqCst);
+        subscriptions.add(kind, name.clone(), &self.mailbox, after);
+        self.topics[kind as usize].insert(name);
+        Ok(())
+    }
+
+    /// Waits until its mailbox has the messages of all entries that this node has applied.
+    pub(crate) async fn flush(&self) {
+        let last = self.of_tenant.last_queued.load(Ordering::SeqCst);
+        let mut delivered = self.of_tenant.last_delivered.subscribe();
+        tokio::select! {
+            biased;
+            _ = self.mailbox.closed() => {}
+            _ = delivered.wait_for(|number| *number >= last) => {}
+        }
+    }
+
+    pub(crate) fn unsubscribe(&mut self, kind: TopicKind, name: &[u8]) {
+        if self.topics[kind as usize].remove(name) {
+            self.of_tenant.subscriptions.lock().remove(kind, name, &self.mailbox);
+            self.memory.release(SUBSCRIPTION_BYTES + name.len());
+        }
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        self.channels.mailboxes.lock().remove(&self.mailbox.number);
+        let mut subscriptions = self.of_tenant.subscriptions.lock();
+        for kind in TopicKind::ALL {
+            self.topics(kind).iter().for_each(|it| subscriptions.remove(kind, it, &self.mailbox));
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The messages that wait for one connection. Many mailboxes share one copy of a message.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use jeton_core::command::ChannelMessage;
+use jeton_core::ids::TenantId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Bytes of the messages that a subscriber has not read.
+const SUBSCRIBER_BYTES_MAX: usize = 16 << 20;
+/// An empty mailbox keeps room for this many messages.
+const USUAL_MESSAGES: usize = 16;
+
+/// Counts the bytes of waiting messages.
+#[derive(Default)]
+pub(super) struct Backlog(Arc<AtomicUsize>);
+
+/// Bytes that count in a backlog until this is dropped.
+pub(super) struct BacklogShare(Arc<AtomicUsize>, usize);
+
+impl Backlog {
+    pub(super) fn bytes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add(&self, bytes: usize) -> BacklogShare {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+        BacklogShare(Arc::clone(&self.0), bytes)
+    }
+}
+
+impl Drop for BacklogShare {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+/// A message on its way to subscribers.
+pub(crate) struct QueuedMessage {
+    pub(crate) content: ChannelMessage,
+    pub(super) number: u64,
+    /// Whether it is a keyspace event.
+    pub(super) is_event: bool,
+    share: BacklogShare,
+}
+
+impl QueuedMessage {
+    pub(super) fn new(
+        mut content: ChannelMessage,
+        number: u64,
+        is_event: bool,
+        node: &Backlog,
+    ) -> Self {
+        // At the leader, they would keep the whole buffer of their request in memory.
+        for part in [&mut content.channel, &mut content.text] {
+            *part = Bytes::copy_from_slice(part);
+        }
+        let share = node.add(size_of::<Self>() + content.channel.len() + content.text.len());
+        Self { content, number, is_event, share }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.share.1
+    }
+}
+
+/// A message for one subscriber, and the pattern by which it gets it.
+pub(crate) struct Delivery {
+    pub(crate) message: Arc<QueuedMessage>,
+    pub(crate) pattern: Option<Bytes>,
+    _shares: [BacklogShare; 2],
+}
+
+/// The messages that wait for one connection.
+pub(crate) struct Mailbox {
+    pub(crate) tenant: TenantId,
+    pub(super) number: u64,
+    /// An error says why its connection must be closed.
+    waiting: Mutex<Result<VecDeque<Delivery>, &'static str>>,
+    backlog: Backlog,
+    has_changed: Notify,
+}
+
+impl Mailbox {
+    pub(super) fn new(tenant: TenantId, number: u64) -> Self {
+        let (backlog, has_changed) = Default::default();
+        Self { tenant, number, waiting: Mutex::new(Ok(VecDeque::new())), backlog, has_changed }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        if self.waiting.lock().is_ok() { self.backlog.bytes() } else { 0 }
+    }
+
+    pub(super) fn push(
+        &self,
+        message: &Arc<QueuedMessage>,
+        pattern: Option<&Bytes>,
+        node: &Backlog,
+    ) {
+        if self.backlog.bytes() > SUBSCRIBER_BYTES_MAX {
+            self.close("it reads too slowly (SUBSCRIBER_BYTES_MAX)");
+        }
+        if let Ok(waiting) = &mut *self.waiting.lock() {
+            let _shares = [self.backlog.add(message.bytes()), node.add(size_of::<Delivery>())];
+            let (message, pattern) = (Arc::clone(message), pattern.cloned());
+            waiting.push_back(Delivery { message, pattern, _shares });
+            self.has_changed.notify_one();
+        }
+    }
+
+    pub(super) fn close(&self, why: &'static str) {
+        *self.waiting.lock() = Err(why);
+        self.has_changed.notify_one();
+    }
+
+    /// The number of waiting messages, or why the connection must be closed.
+    pub(crate) fn count(&self) -> Result<usize, &'static str> {
+        self.waiting.lock().as_ref().map(VecDeque::len).map_err(|why| *why)
+    }
+
+    pub(crate) fn pop(&self) -> Option<Delivery> {
+        let mut waiting = self.waiting.lock();
+        let waiting = waiting.as_mut().ok()?;
+        if waiting.len() == 1 {
+            waiting.shrink_to(USUAL_MESSAGES);
+        }
+        waiting.pop_front()
+    }
+
+    /// Waits until it has messages, or is closed.
+    pub(crate) async fn news(&self) {
+        while self.count() == Ok(0) {
+            self.has_changed.notified().await;
+        }
+    }
+
+    /// Waits until it is closed, and returns why.
+    pub(crate) async fn closed(&self) -> &'static str {
+        loop {
+            match self.count() {
+                Ok(_) => self.has_changed.notified().await,
+                Err(why) => return why,
+            }
+        }
+    }
+}

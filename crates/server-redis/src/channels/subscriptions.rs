@@ -1,0 +1,132 @@
+//! Which of a tenant's subscribers get a message.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_core::budget::{Budget, Work};
+use jeton_core::command::{ChannelMessage, RedisError};
+use jeton_core::redis::pattern;
+
+use super::mailbox::{Backlog, Mailbox, QueuedMessage};
+
+/// Different patterns of one tenant on one node. Each message is compared with all of them.
+const PATTERNS_MAX: usize = 1_000;
+const PATTERN_BYTES_MAX: usize = 1_024;
+/// What each pattern may spend on a message, whatever the others have spent.
+const PATTERN_WORK: Work = Work::pattern(3 * PATTERN_BYTES_MAX);
+/// What `PUBLISH` spends on patterns to count its receivers. The delivery has more.
+const COUNTING_WORK: Work = Work::ORDINARY;
+
+/// What a subscription names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TopicKind {
+    Channel,
+    Pattern,
+    /// A channel of `SPUBLISH`.
+    Shard,
+}
+
+impl TopicKind {
+    pub(crate) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+
+    pub(crate) fn of(message: &ChannelMessage) -> Self {
+        if message.is_sharded { Self::Shard } else { Self::Channel }
+    }
+
+    /// What stands before `subscribe`, `unsubscribe` and `message`.
+    pub(crate) fn prefix(self) -> &'static str {
+        ["", "p", "s"][self as usize]
+    }
+}
+
+/// Mailboxes by their numbers, each with the number of the last message before it subscribed.
+type Listeners = BTreeMap<u64, (Arc<Mailbox>, u64)>;
+
+/// The subscriptions of one tenant, by their kind and name.
+#[derive(Default)]
+pub(crate) struct Subscriptions([BTreeMap<Bytes, Listeners>; 3]);
+
+/// Most patterns are a text and a `*`, which needs no search.
+fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
+    let is_plain = |(own, other): &(&u8, &u8)| own == other && !b"*?[\\".contains(own);
+    let common = pattern.iter().zip(channel).take_while(is_plain).count();
+    budget.spend(Work::read(2 * common));
+    pattern[common..] == *b"*" || pattern::matches(&pattern[common..], &channel[common..], budget)
+}
+
+impl Subscriptions {
+    pub(crate) fn names(&self, kind: TopicKind) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.0[kind as usize].keys()
+    }
+
+    pub(crate) fn count(&self, kind: TopicKind, name: &[u8]) -> usize {
+        self.0[kind as usize].get(name).map_or(0, BTreeMap::len)
+    }
+
+    pub(super) fn check(&self, kind: TopicKind, name: &[u8]) -> Result<(), RedisError> {
+        let is_full = self.names(kind).len() >= PATTERNS_MAX && self.count(kind, name) == 0;
+        if kind == TopicKind::Pattern && (is_full || name.len() > PATTERN_BYTES_MAX) {
+            let words = format!(
+                "ERR a tenant has at most {PATTERNS_MAX} different patterns on a node, each of at \
+                 most {PATTERN_BYTES_MAX} bytes: use SUBSCRIBE"
+            );
+            return Err(RedisError::over_limit("PATTERNS_MAX", &words));
+        }
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, kind: TopicKind, name: Bytes, mailbox: &Arc<Mailbox>, after: u64) {
+        let listeners = self.0[kind as usize].entry(name).or_default();
+        listeners.insert(mailbox.number, (Arc::clone(mailbox), after));
+    }
+
+    pub(super) fn remove(&mut self, kind: TopicKind, name: &[u8], mailbox: &Mailbox) {
+        let topics = &mut self.0[kind as usize];
+        if let Some(listeners) = topics.get_mut(name)
+            && listeners.remove(&mailbox.number).is_some()
+            && listeners.is_empty()
+        {
+            topics.remove(name);
+        }
+    }
+
+    fn patterns(&self, message: &ChannelMessage) -> impl Iterator<Item = (&Bytes, &Listeners)> {
+        self.0[TopicKind::Pattern as usize].iter().take_while(|_| !message.is_sharded)
+    }
+
+    pub(super) fn receivers(&self, message: &ChannelMessage) -> usize {
+        let budget = Budget::new(COUNTING_WORK);
+        let patterns = self.patterns(message).take_while(|_| !budget.is_spent());
+        let matching = patterns.filter(|(pattern, _)| matches(pattern, &message.channel, &budget));
+        self.count(TopicKind::of(message), &message.channel)
+            + matching.map(|(_, listeners)| listeners.len()).sum::<usize>()
+    }
+
+    /// Puts a message into the mailboxes of its subscribers, and returns how much work that was.
+    pub(super) fn deliver(&self, message: &Arc<QueuedMessage>, node: &Backlog) -> Work {
+        let (content, mut work) = (&message.content, Work::NONE);
+        let mut send = |listeners: &Listeners, pattern| {
+            let earlier = listeners.values().filter(|(_, after)| *after < message.number);
+            earlier.for_each(|(mailbox, _)| mailbox.push(message, pattern, node));
+            work += Work::built(listeners.len());
+        };
+        if let Some(listeners) = self.0[TopicKind::of(content) as usize].get(&content.channel) {
+            send(listeners, None);
+        }
+        let (mut left, mut spent) = (self.names(TopicKind::Pattern).len() as u64, Work::NONE);
+        for (pattern, listeners) in self.patterns(content) {
+            // Each pattern gets its part, so a costly one can't take the others' budget.
+            let budget = Budget::new(Work((Work::STEP - spent).0 / left).max(PATTERN_WORK));
+            // Events are always on here, and a subscriber of `*` would not expect them.
+            let is_wanted = !message.is_event || pattern.starts_with(b"__key");
+            if is_wanted && matches(pattern, &content.channel, &budget) {
+                send(listeners, Some(pattern));
+            } else if budget.is_spent() {
+                listeners.values().for_each(|it| it.0.close("its pattern takes too much work"));
+            }
+            (left, spent) = (left - 1, spent + budget.spent());
+        }
+        work + spent
+    }
+}

@@ -1,0 +1,162 @@
+//! `INFO` and `CONFIG`: what libraries and exporters ask about the server.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::budget::{Budget, Work};
+use jeton_core::command::RedisError;
+use jeton_core::ids::TenantId;
+use jeton_core::limits::KEY_DATABASES;
+use jeton_core::redis::{self, pattern};
+use jeton_core::release;
+use jeton_core::reply::RedisAnswer;
+use jeton_core::tables::ReadTables as _;
+use jeton_server_base::resources::memory;
+use tokio::time::Instant;
+
+use super::handshake::{map, text};
+use super::{CommandResult, Session};
+use crate::channels::TopicKind;
+use crate::command_table::{REDIS_VERSION, lower};
+
+const EVENTS: &str = "notify-keyspace-events";
+/// Settings that clients ask for.
+const SETTINGS: [(&str, &str); 7] = [
+    ("appendonly", "yes"),
+    ("databases", "16"),
+    ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
+    (EVENTS, "gxeKE"),
+    ("save", ""),
+    ("timeout", "0"),
+];
+const SECTIONS: [&str; 8] =
+    ["Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "Cluster", "Keyspace"];
+/// The work for counting the keys of a database: about 1,000 small ones. More are estimated.
+const SAMPLE_WORK: Work = Work::rows(1_500);
+const SAMPLE_ROWS: usize = 16;
+/// A plain `INFO` repeats a costly count for this long: all connections of an app may ask at once.
+const COUNT_LASTS: Duration = Duration::from_secs(5);
+
+/// `CONFIG`.
+pub(super) fn config(what: &str, args: &[Bytes]) -> CommandResult {
+    match (what, args) {
+        ("get", patterns) => {
+            let patterns: Vec<_> = patterns.iter().map(|it| lower(it).into_bytes()).collect();
+            // Anybody may ask, and nothing paces this.
+            let budget = Budget::new(Work::pattern(100_000));
+            let fits = |name: &str| {
+                patterns.iter().any(|it| pattern::matches(it, name.as_bytes(), &budget))
+            };
+            let found = SETTINGS.into_iter().filter(|(name, _)| fits(name));
+            let found = map(found.map(|(name, value)| (name, text(value))));
+            if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(found) }
+        }
+        ("resetstat", _) => Ok(RedisAnswer::Ok),
+        ("set", [name, flags]) if lower(name) == EVENTS => {
+            let words = "ERR CONFIG SET failed: Jeton sends only the keyspace events del and \
+                         expired, and always does: use the flags K, E, g, x and e";
+            let are_sent = flags.iter().all(|flag| b"gxeKE".contains(flag));
+            if are_sent { Ok(RedisAnswer::Ok) } else { Err(RedisError::new(words)) }
+        }
+        _ => Err(RedisError::new(
+            "ERR CONFIG SET isn't supported by Jeton: its own settings are in its file",
+        )),
+    }
+}
+
+impl Session {
+    /// `INFO`. It needs no leader, because libraries send it when they connect.
+    pub(super) async fn info(&self, tenant: &TenantId, wanted: &[Bytes]) -> CommandResult {
+        let has = |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        let all = wanted.is_empty() || ["all", "default", "everything"].into_iter().any(has);
+        let mut sections = Vec::new();
+        for name in SECTIONS.into_iter().filter(|name| all || has(name)) {
+            let fields = match name {
+                "Keyspace" if wanted.is_empty() => self.recent_keyspace(tenant).await,
+                "Keyspace" => self.keyspace(tenant).await?,
+                _ => self.fields(tenant, name)?,
+            };
+            sections.push(format!("# {name}\n{fields}"));
+        }
+        Ok(text(sections.join("\n").replace('\n', "\r\n")))
+    }
+
+    fn fields(&self, tenant: &TenantId, section: &str) -> Result<String, RedisError> {
+        let services = self.server.services()?;
+        let topics = |kind| {
+            self.server
+                .channels
+                .of(tenant)
+                .map_or(0, |it| it.subscriptions.lock().names(kind).len())
+        };
+        Ok(match section {
+            "Server" => format!(
+                "redis_version:{REDIS_VERSION}\nredis_mode:standalone\narch_bits:64\n\
+                 uptime_in_seconds:{}\njeton_version:{}\n",
+                services.node.status().up.as_secs(),
+                release::name()
+            ),
+            "Clients" => {
+                format!("connected_clients:{}\nblocked_clients:0\n", services.connections())
+            }
+            "Memory" => {
+                let used = memory::resident().map(|bytes| format!("used_memory:{bytes}\n"));
+                used.unwrap_or_default() + "maxmemory:0\nmaxmemory_policy:noeviction\n"
+            }
+            "Persistence" => "loading:0\naof_enabled:1\n".to_owned(),
+            "Stats" => format!(
+                "total_commands_processed:{}\nevicted_keys:0\npubsub_channels:{}\n\
+                 pubsub_patterns:{}\n",
+                services.metrics.redis.total(),
+                topics(TopicKind::Channel),
+                topics(TopicKind::Pattern)
+            ),
+            "Replication" => "role:master\nconnected_slaves:0\n".to_owned(),
+            _ => "cluster_enabled:0\n".to_owned(),
+        })
+    }
+
+    async fn recent_keyspace(&self, tenant: &TenantId) -> String {
+        let last = self.server.keyspaces.lock().get(tenant).cloned();
+        match last.filter(|(at, _)| at.elapsed() < COUNT_LASTS) {
+            Some((_, fields)) => fields,
+            None => self.keyspace(tenant).await.unwrap_or_default(),
+        }
+    }
+
+    /// Keys are stored in the order of their digests, so the first ones are a fair sample.
+    async fn keyspace(&self, tenant: &TenantId) -> Result<String, RedisError> {
+        let (reader, mut fields) = (self.local_reader(tenant, "redis info")?, String::new());
+        let mut work = Work::NONE;
+        for db in 0..KEY_DATABASES {
+            let counted = reader.read_rows(|rows, now| {
+                let (mut keys, mut ending, mut cursor) = (0, 0, 0);
+                loop {
+                    let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS)?;
+                    (keys, ending, cursor) =
+                        (keys + page.keys.len(), ending + page.ending, page.next);
+                    let spent = rows.budget().map_or(Work::NONE, Budget::spent);
+                    if cursor == 0 || spent > SAMPLE_WORK {
+                        work += spent;
+                        return Ok([keys, ending].map(|it| (it as f64 / page.progress()) as u64));
+                    }
+                }
+            });
+            if let [keys @ (1..), ending] = counted.await? {
+                // Exporters need the last field. Redis reports 0 while it doesn't know it, too.
+                let _ = writeln!(fields, "db{db}:keys={keys},expires={ending},avg_ttl=0");
+            }
+        }
+        match work > SAMPLE_WORK {
+            true => self
+                .server
+                .keyspaces
+                .lock()
+                .insert(tenant.clone(), (Instant::now(), fields.clone())),
+            false => self.server.keyspaces.lock().remove(tenant),
+        };
+        Ok(fields)
+    }
+}

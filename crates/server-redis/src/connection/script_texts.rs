@@ -1,0 +1,142 @@
+//! `SCRIPT`, and the texts that `EVALSHA` names.
+//!
+//! Loaded scripts are the fields of a hash in a database that no client can select. So they are
+//! replicated and stored like any key. The texts of `EVAL` are only in the cache of their node.
+
+use bytes::Bytes;
+use jeton_core::command::{AnyCommand, HashCommand, RedisCommand, RedisError, RunKeys};
+use jeton_core::ids::TenantId;
+use jeton_core::level::Level;
+use jeton_core::limits::KEY_VALUE_BYTES_MAX;
+use jeton_core::redis;
+use jeton_core::reply::RedisAnswer;
+use jeton_server_base::admission::Permit;
+
+use super::{CommandResult, Session};
+use crate::command_table::lower;
+use crate::lua::{Script, sha1};
+use crate::proposal::level;
+use crate::scripts::{Item, shebang};
+
+/// The name of that hash.
+const LOADED: Bytes = Bytes::from_static(b"scripts");
+/// A program that generates scripts must not fill the disks. Its further ones are only cached.
+const LOADED_MAX: i64 = 1_000;
+
+fn get(digest: &str) -> RedisCommand {
+    HashCommand::Get { name: LOADED, field: digest.to_owned().into() }.into()
+}
+
+fn has(digest: &str) -> RedisCommand {
+    HashCommand::Has { name: LOADED, field: digest.to_owned().into() }.into()
+}
+
+fn text_in(mut answers: Vec<RedisAnswer>) -> Option<Bytes> {
+    if let RedisAnswer::Text(text) = answers.pop()? { Some(text) } else { None }
+}
+
+impl Session {
+    /// The text with this digest, if this node knows it without asking another one.
+    pub(super) fn known_text(&self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
+        let cached = self.server.scripts.cache.lock().get(tenant, digest);
+        cached.or_else(|| {
+            let found = self.server.services().ok()?.node.ask(|rows, meta| {
+                redis::answer(rows, meta.clock, tenant, RunKeys::SCRIPTS_DB, &[get(digest)], true)
+            });
+            text_in(found.ok()?.ok()?)
+        })
+    }
+
+    /// The text with this digest, even if another node has only just loaded it.
+    pub(super) async fn find_text(
+        &self,
+        tenant: &TenantId,
+        digest: &str,
+    ) -> Result<Option<Bytes>, RedisError> {
+        if let Some(text) = self.known_text(tenant, digest) {
+            return Ok(Some(text));
+        }
+        let permit = self.admit_alone(tenant, false).await?;
+        self.on_loaded(&permit, tenant, vec![get(digest)], false).await.map(text_in)
+    }
+
+    /// Runs commands on the loaded scripts. There are no answers while the level is too low.
+    async fn on_loaded(
+        &self,
+        permit: &Permit,
+        tenant: &TenantId,
+        steps: Vec<RedisCommand>,
+        writes: bool,
+    ) -> Result<Vec<RedisAnswer>, RedisError> {
+        if level(&self.server.services()?.node) < Level::OF_BUDGETS {
+            return Ok(Vec::new());
+        }
+        let run = RunKeys { db: RunKeys::SCRIPTS_DB, steps, whole: true, ..RunKeys::default() };
+        Ok(self.run_keys(permit, tenant, run, writes).await?.unwrap_or_default())
+    }
+
+    /// `SCRIPT`.
+    pub(super) async fn script_texts(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
+        let [what, args @ ..] = args else { return Err(RedisError::arity("script")) };
+        let (permit, cache) = (self.admit_alone(tenant, false).await?, &self.server.scripts.cache);
+        match (&*lower(what), args) {
+            ("load", [text]) => self.load(&permit, tenant, text).await,
+            ("exists", digests) => {
+                let steps = digests.iter().map(|digest| has(&lower(digest))).collect();
+                let mut loaded = self.on_loaded(&permit, tenant, steps, false).await?.into_iter();
+                let exists = |digest: &Bytes| {
+                    let is_cached = cache.lock().get(tenant, &lower(digest)).is_some();
+                    (loaded.next() == Some(true.into()) || is_cached).into()
+                };
+                Ok(RedisAnswer::List(digests.iter().map(exists).collect()))
+            }
+            ("flush", _) => {
+                let delete = AnyCommand::Delete { names: vec![LOADED] }.into();
+                self.on_loaded(&permit, tenant, vec![delete], true).await?;
+                cache.lock().flush(tenant);
+                // This node may have passed the answer on before it has applied the entry.
+                self.on_loaded(&permit, tenant, Vec::new(), false).await.map(|_| RedisAnswer::Ok)
+            }
+            ("kill", _) => Err(RedisError::new("NOTBUSY No scripts in execution right now.")),
+            _ => Err(RedisError::new("ERR unknown subcommand of SCRIPT")),
+        }
+    }
+
+    async fn load(&self, permit: &Permit, tenant: &TenantId, text: &Bytes) -> CommandResult {
+        let digest = sha1(text);
+        let questions = vec![has(&digest), HashCommand::Count { name: LOADED }.into()];
+        let has_room = match self.on_loaded(permit, tenant, questions, false).await?[..] {
+            [RedisAnswer::Int(1), _] => return Ok(RedisAnswer::Text(digest.into())),
+            [_, RedisAnswer::Int(..LOADED_MAX)] => text.len() <= KEY_VALUE_BYTES_MAX,
+            _ => false,
+        };
+        self.check_syntax(permit, tenant, text).await?;
+        let (field, value) = (digest.clone().into(), text.clone());
+        let add = vec![HashCommand::SetNew { name: LOADED, field, value }.into()];
+        let is_stored = has_room
+            && match self.on_loaded(permit, tenant, add, true).await {
+                // With a full disk, scripts can still read and delete.
+                Err(error) if error.to_string().starts_with("OOM") => false,
+                stored => !stored?.is_empty(),
+            };
+        if !is_stored {
+            self.server.scripts.cache.lock().put(tenant, &digest.as_str().into(), text);
+        }
+        Ok(RedisAnswer::Text(digest.into()))
+    }
+
+    /// Compiling needs a script's thread and budget. So the script runs, but returns at once.
+    async fn check_syntax(
+        &self,
+        permit: &Permit,
+        tenant: &TenantId,
+        text: &Bytes,
+    ) -> Result<(), RedisError> {
+        let text = [&b"do return end; "[..], &shebang::parse(text)?.0].concat().into();
+        let script = Item::Script(Script { text, only_reads: true, ..Script::default() });
+        match self.run_scripts(permit, tenant, vec![script], Vec::new()).await?.as_deref() {
+            Some([RedisAnswer::Error(error)]) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+}

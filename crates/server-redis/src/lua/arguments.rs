@@ -1,0 +1,92 @@
+//! Reads the arguments of a library's function, and charges for them.
+
+use std::rc::Rc;
+
+use mlua::{Lua, LuaString, MultiValue, Table, Value};
+
+use super::budget::ScriptBudget;
+use super::errors::{at_caller, bad_argument};
+use super::values::VALUE_STEPS;
+
+/// Values that a function may return. Lua's stack has room for 8,000.
+const RESULTS_MAX: usize = 7_000;
+
+/// The arguments that were not read yet.
+pub(super) struct Arguments<'a> {
+    pub(super) lua: &'a Lua,
+    pub(super) budget: &'a ScriptBudget,
+    rest: MultiValue,
+    read: usize,
+}
+
+impl<'a> Arguments<'a> {
+    pub(super) fn new(lua: &'a Lua, budget: &'a ScriptBudget, rest: MultiValue) -> Self {
+        Self { lua, budget, rest, read: 0 }
+    }
+
+    pub(super) fn left(&self) -> usize {
+        self.rest.len()
+    }
+
+    pub(super) fn value(&mut self) -> mlua::Result<Value> {
+        self.read += 1;
+        self.budget.spend(VALUE_STEPS).map(|()| self.rest.pop_front().unwrap_or_default())
+    }
+
+    /// The error for the last argument.
+    pub(super) fn wrong(&self, why: &str) -> mlua::Error {
+        bad_argument(self.lua, self.read.max(1), why)
+    }
+
+    pub(super) fn number(&mut self) -> mlua::Result<f64> {
+        let value = self.value()?;
+        self.budget.spend(value.as_string().map_or(0, |text| text.as_bytes().len()))?;
+        self.lua.coerce_number(value)?.ok_or_else(|| self.wrong("number expected"))
+    }
+
+    /// A number of at least `least`, which is also its default.
+    pub(super) fn count(&mut self, least: usize) -> mlua::Result<usize> {
+        if self.rest.front().is_none_or(Value::is_nil) {
+            return self.value().map(|_| least);
+        }
+        let number = Some(self.number()?).filter(|number| *number >= least as f64);
+        number.map(|number| number as usize).ok_or_else(|| self.wrong("out of range"))
+    }
+
+    pub(super) fn text(&mut self) -> mlua::Result<LuaString> {
+        self.lua.coerce_string(self.value()?)?.ok_or_else(|| self.wrong("string expected"))
+    }
+
+    /// Adds a value to those that the function returns.
+    pub(super) fn add_result(&self, results: &mut MultiValue, value: Value) -> mlua::Result<()> {
+        if results.len() + self.rest.len() >= RESULTS_MAX {
+            return Err(at_caller(self.lua, "too many results"));
+        }
+        results.push_back(value);
+        Ok(())
+    }
+
+    /// A text of Lua with these bytes.
+    pub(super) fn new_text(&self, bytes: &[u8]) -> mlua::Result<Value> {
+        self.budget.copy(bytes.len())?;
+        self.lua.create_string(bytes).map(Value::String)
+    }
+}
+
+/// A function of a library.
+pub(super) type LibraryFunction = fn(&mut Arguments<'_>) -> mlua::Result<MultiValue>;
+
+/// A table with these functions.
+pub(super) fn library_of(
+    lua: &Lua,
+    budget: &Rc<ScriptBudget>,
+    functions: &[(&str, LibraryFunction)],
+) -> mlua::Result<Table> {
+    let library = lua.create_table()?;
+    for &(name, function) in functions {
+        let budget = Rc::clone(budget);
+        let call = move |lua: &Lua, values| function(&mut Arguments::new(lua, &budget, values));
+        library.set(name, lua.create_function(call)?)?;
+    }
+    Ok(library)
+}

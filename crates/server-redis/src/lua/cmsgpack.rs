@@ -1,0 +1,176 @@
+//! `cmsgpack`, the library with which scripts read and write MessagePack.
+
+use mlua::{IntoLuaMulti as _, MultiValue, Table, Value};
+
+use super::arguments::{Arguments, LibraryFunction};
+use super::budget::ScriptBudget;
+use super::errors::at_caller;
+use super::values::VALUE_STEPS;
+
+pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] = &[
+    ("pack", pack),
+    ("unpack", |call| unpack(call, |_| Ok((0, 0)))),
+    ("unpack_one", |call| unpack(call, |call| Ok((1, call.count(0)?)))),
+    ("unpack_limit", |call| unpack(call, |call| Ok((call.count(0)?, call.count(0)?)))),
+];
+/// As in Redis, a table that is nested deeper is written as nil.
+const WRITTEN_DEPTH_MAX: usize = 16;
+const READ_DEPTH_MAX: usize = 64;
+
+fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    if call.left() == 0 {
+        return Err(call.wrong("MessagePack pack needs input."));
+    }
+    let mut packer = Packer { bytes: Vec::new(), budget: call.budget };
+    while call.left() > 0 {
+        packer.value(&call.value()?, 0)?;
+    }
+    call.new_text(&packer.bytes)?.into_lua_multi(call.lua)
+}
+
+/// Charges as it writes: a table can contain another one many times.
+struct Packer<'a> {
+    bytes: Vec<u8>,
+    budget: &'a ScriptBudget,
+}
+
+impl Packer<'_> {
+    /// Writes a marker, and the lowest bytes of a number.
+    fn put(&mut self, marker: u8, number: u64, bytes: usize) -> mlua::Result<()> {
+        self.budget.append(&mut self.bytes, &[marker])?;
+        self.budget.append(&mut self.bytes, &number.to_be_bytes()[8 - bytes..])
+    }
+
+    /// Writes a length: within the `short` marker if it is below `below`, or else behind `long`.
+    fn length(&mut self, len: usize, (short, below): (u8, usize), long: u8) -> mlua::Result<()> {
+        match len {
+            _ if len < below => self.put(short | len as u8, 0, 0),
+            ..=0xffff => self.put(long, len as u64, 2),
+            _ => self.put(long + 1, len as u64, 4),
+        }
+    }
+
+    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        self.budget.spend(VALUE_STEPS)?;
+        match value {
+            Value::Boolean(yes) => self.put(0xc2 + u8::from(*yes), 0, 0),
+            Value::Integer(number) => self.number(*number as f64),
+            Value::Number(number) => self.number(*number),
+            Value::String(text) => {
+                match text.as_bytes().len() {
+                    len @ 32..=0xff => self.put(0xd9, len as u64, 1)?,
+                    len => self.length(len, (0xa0, 32), 0xda)?,
+                }
+                self.budget.append(&mut self.bytes, &text.as_bytes())
+            }
+            Value::Table(table) if depth < WRITTEN_DEPTH_MAX => self.table(table, depth + 1),
+            _ => self.put(0xc0, 0, 0),
+        }
+    }
+
+    fn number(&mut self, number: f64) -> mlua::Result<()> {
+        let whole = i64::try_from(number as i128).ok().filter(|_| number.fract() == 0.0);
+        let (marker, whole, bits) = match whole {
+            Some(whole @ -32..=127) => return self.put(whole as u8, 0, 0),
+            Some(whole @ 0..) => (0xcc, whole, 64 - whole.leading_zeros()),
+            Some(whole) => (0xd0, whole, 65 - whole.leading_ones()),
+            None if f64::from(number as f32) == number => {
+                return self.put(0xca, (number as f32).to_bits().into(), 4);
+            }
+            None => return self.put(0xcb, number.to_bits(), 8),
+        };
+        let bytes = bits.div_ceil(8).next_power_of_two();
+        self.put(marker + bytes.ilog2() as u8, whole.cast_unsigned(), bytes as usize)
+    }
+
+    /// A table is an array if its keys are the numbers from 1 on.
+    fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+        let (mut count, mut highest) = (0, 0);
+        for pair in table.pairs::<Value, Value>() {
+            self.budget.spend(VALUE_STEPS)?;
+            let index = pair?.0.as_usize().filter(|index| *index > 0);
+            (count, highest) = (count + 1, highest.max(index.unwrap_or(usize::MAX)));
+        }
+        if count == highest {
+            self.length(count, (0x90, 16), 0xdc)?;
+            return (1..=count).try_for_each(|at| self.value(&table.raw_get(at)?, depth));
+        }
+        self.length(count, (0x80, 16), 0xde)?;
+        table.pairs::<Value, Value>().try_for_each(|pair| {
+            <[_; 2]>::from(pair?).iter().try_for_each(|part| self.value(part, depth))
+        })
+    }
+}
+
+/// `part` reads how many values are wanted, and from which offset. Twice 0 means all of them.
+fn unpack(
+    call: &mut Arguments<'_>,
+    part: fn(&mut Arguments<'_>) -> mlua::Result<(usize, usize)>,
+) -> mlua::Result<MultiValue> {
+    let (data, (count, offset)) = (call.text()?, part(call)?);
+    let (data, is_all) = (data.as_bytes(), (count, offset) == (0, 0));
+    let rest = data.get(offset..).ok_or_else(|| call.wrong("the offset is behind the input"))?;
+    let (mut unpacker, mut results) = (Unpacker { rest, call }, MultiValue::new());
+    while !unpacker.rest.is_empty() && (is_all || results.len() < count) {
+        call.add_result(&mut results, unpacker.value(0)?)?;
+    }
+    match unpacker.rest.len() {
+        _ if is_all => {}
+        0 => results.push_front(Value::Integer(-1)),
+        left => results.push_front(Value::Number((data.len() - left) as f64)),
+    }
+    Ok(results)
+}
+
+struct Unpacker<'a> {
+    rest: &'a [u8],
+    call: &'a Arguments<'a>,
+}
+
+impl<'a> Unpacker<'a> {
+    fn take(&mut self, bytes: u64) -> mlua::Result<&'a [u8]> {
+        let taken = self.rest.split_off(..bytes as usize);
+        taken.ok_or_else(|| at_caller(self.call.lua, "Missing bytes in input."))
+    }
+
+    fn number(&mut self, bytes: u64) -> mlua::Result<u64> {
+        Ok(self.take(bytes)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+
+    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+        self.call.budget.spend(VALUE_STEPS)?;
+        let marker = self.number(1)?;
+        let number = match marker {
+            0x80..=0x9f => marker & 15,
+            0xa0..=0xbf => marker & 31,
+            0xca..=0xd3 => self.number(1 << (marker & 3))?,
+            0xd9..=0xdb => self.number(1 << (marker - 0xd9))?,
+            0xdc..=0xdf => self.number(2 << (marker & 1))?,
+            _ => 0,
+        };
+        Ok(match marker {
+            ..=0x7f | 0xe0.. => Value::Number((marker as i8).into()),
+            0xc0 => Value::Nil,
+            0xc2 | 0xc3 => Value::Boolean(marker == 0xc3),
+            0xca => Value::Number(f32::from_bits(number as u32).into()),
+            0xcb => Value::Number(f64::from_bits(number)),
+            0xcc..=0xcf => Value::Number(number as f64),
+            0xd0..=0xd3 => {
+                let unused = 64 - (8 << (marker & 3));
+                Value::Number((number.cast_signed() << unused >> unused) as f64)
+            }
+            0xa0..=0xbf | 0xd9..=0xdb => self.call.new_text(self.take(number)?)?,
+            0x80..=0x9f | 0xdc..=0xdf if depth < READ_DEPTH_MAX => {
+                let (table, is_map) =
+                    (self.call.lua.create_table()?, !(0x90..0xde).contains(&marker));
+                for at in 1..=number {
+                    let key =
+                        if is_map { self.value(depth + 1)? } else { Value::Number(at as f64) };
+                    table.raw_set(key, self.value(depth + 1)?)?;
+                }
+                Value::Table(table)
+            }
+            _ => return Err(at_caller(self.call.lua, "Bad data format in input.")),
+        })
+    }
+}

@@ -1,0 +1,162 @@
+//! `struct`, the library with which scripts pack numbers and texts into bytes. Sizes and the order
+//! of bytes are those of Redis on x86-64, whatever machine a node runs on.
+
+use mlua::{IntoLuaMulti as _, MultiValue, Value};
+
+use super::arguments::{Arguments, LibraryFunction};
+use super::errors::{at_caller, bad_argument};
+use super::values::VALUE_STEPS;
+
+pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] =
+    &[("pack", pack), ("unpack", unpack), ("size", size)];
+const INTEGER_BYTES_MAX: usize = 32;
+
+/// The rest of a format, and the settings that it has made so far.
+struct Layout<'a> {
+    rest: &'a [u8],
+    is_big_endian: bool,
+    alignment: usize,
+}
+
+/// One value in a format.
+struct LayoutItem {
+    letter: u8,
+    /// 0: it depends on the value.
+    bytes: usize,
+    /// Unused bytes before it.
+    padding: usize,
+}
+
+impl<'a> Layout<'a> {
+    fn new(format: &'a [u8], call: &Arguments<'_>) -> mlua::Result<Self> {
+        call.budget.spend(format.len() * VALUE_STEPS)?;
+        Ok(Self { rest: format, is_big_endian: false, alignment: 1 })
+    }
+
+    fn number_or(&mut self, default: usize) -> Option<usize> {
+        let count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let digits = str::from_utf8(self.rest.split_off(..count)?).ok()?;
+        if count == 0 { Some(default) } else { digits.parse::<i32>().ok().map(|it| it as usize) }
+    }
+
+    /// The next item, if `offset` bytes are before it.
+    fn next(&mut self, offset: usize, call: &Arguments<'_>) -> mlua::Result<Option<LayoutItem>> {
+        while let Some(&letter) = self.rest.split_off_first() {
+            let words = || format!("invalid format option '{}'", letter.escape_ascii());
+            let wrong = || bad_argument(call.lua, 1, &words());
+            let bytes = match letter {
+                b' ' => continue,
+                b'<' | b'>' => {
+                    self.is_big_endian = letter == b'>';
+                    continue;
+                }
+                b'!' => {
+                    let alignment = self.number_or(8).filter(|it| it.is_power_of_two());
+                    self.alignment = alignment.ok_or_else(wrong)?;
+                    continue;
+                }
+                b's' => Some(0),
+                b'b' | b'B' | b'x' => Some(1),
+                b'h' | b'H' => Some(2),
+                b'f' => Some(4),
+                b'l' | b'L' | b'T' | b'd' => Some(8),
+                b'i' | b'I' => self.number_or(4).filter(|it| (1..=INTEGER_BYTES_MAX).contains(it)),
+                b'c' => self.number_or(1),
+                _ => None,
+            };
+            let bytes = bytes.ok_or_else(wrong)?;
+            let unit = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
+            let padding = (unit - (offset & (unit - 1))) & (unit - 1);
+            return Ok(Some(LayoutItem { letter, bytes, padding }));
+        }
+        Ok(None)
+    }
+
+    /// Converts between this layout's order of bytes, and that with the lowest byte first.
+    fn ordered(&self, mut bytes: Vec<u8>) -> Vec<u8> {
+        if self.is_big_endian {
+            bytes.reverse();
+        }
+        bytes
+    }
+}
+
+fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let (format, mut packed) = (call.text()?.as_bytes().to_vec(), Vec::new());
+    let mut layout = Layout::new(&format, call)?;
+    while let Some(LayoutItem { letter, bytes, padding }) = layout.next(packed.len(), call)? {
+        call.budget.append(&mut packed, &[0; INTEGER_BYTES_MAX][..padding])?;
+        let part = match letter {
+            b'x' => vec![0],
+            b's' => [&call.text()?.as_bytes()[..], &[0]].concat(),
+            b'c' if bytes == 0 => call.text()?.as_bytes().to_vec(),
+            b'c' => {
+                let start = call.text()?.as_bytes().get(..bytes).map(<[u8]>::to_vec);
+                start.ok_or_else(|| call.wrong("string too short"))?
+            }
+            _ => {
+                let bits = match (letter, call.number()?) {
+                    (b'f', number) => (number as f32).to_bits().into(),
+                    (b'd', number) => number.to_bits(),
+                    (_, number) => number as i128 as u64,
+                };
+                let lowest_first = bits.to_le_bytes().into_iter().chain(std::iter::repeat(0));
+                layout.ordered(lowest_first.take(bytes).collect())
+            }
+        };
+        call.budget.append(&mut packed, &part)?;
+    }
+    call.new_text(&packed)?.into_lua_multi(call.lua)
+}
+
+fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let (format, data, mut at) = (call.text()?, call.text()?, call.count(1)? - 1);
+    let (format, data, mut results) = (format.as_bytes(), data.as_bytes(), MultiValue::new());
+    let mut layout = Layout::new(&format, call)?;
+    let too_short = || bad_argument(call.lua, 2, "data string too short");
+    while let Some(LayoutItem { letter, bytes, padding }) = layout.next(at, call)? {
+        let rest = data.get(at.saturating_add(padding)..).ok_or_else(too_short)?;
+        let bytes = match (letter, bytes) {
+            (b's', _) => memchr::memchr(0, rest).map_or(usize::MAX, |end| end + 1),
+            (b'c', 0) => match call.lua.coerce_number(results.pop_back().unwrap_or_default())? {
+                Some(size @ 0.0..) => size as usize,
+                _ => return Err(at_caller(call.lua, "format 'c0' needs a previous size")),
+            },
+            _ => bytes,
+        };
+        let part = rest.get(..bytes).ok_or_else(too_short)?;
+        at += padding + bytes;
+        let value = match letter {
+            b'x' => continue,
+            b's' => call.new_text(&part[..bytes - 1])?,
+            b'c' => call.new_text(part)?,
+            _ => Value::Number(number(letter, &layout.ordered(part.to_vec()))),
+        };
+        call.add_result(&mut results, value)?;
+    }
+    results.push_back(Value::Number(at as f64 + 1.0));
+    Ok(results)
+}
+
+fn number(letter: u8, lowest_first: &[u8]) -> f64 {
+    let bits = lowest_first.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+    let unused = 64 - 8 * lowest_first.len().min(8);
+    match letter {
+        b'f' => f32::from_bits(bits as u32).into(),
+        b'd' => f64::from_bits(bits),
+        b'a'..=b'z' => (bits.cast_signed() << unused >> unused) as f64,
+        _ => bits as f64,
+    }
+}
+
+fn size(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let (format, mut size) = (call.text()?.as_bytes().to_vec(), 0);
+    let mut layout = Layout::new(&format, call)?;
+    while let Some(item) = layout.next(size, call)? {
+        if item.bytes == 0 {
+            return Err(call.wrong("the options 's' and 'c0' have no fixed size"));
+        }
+        size += item.padding + item.bytes;
+    }
+    size.into_lua_multi(call.lua)
+}

@@ -1,0 +1,57 @@
+//! Pub/sub and keyspace events.
+
+use super::Redis;
+use crate::rig::{Rig, config};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut config = config(dir.path());
+    config.sweep_every_ms = 50;
+    let rig = Rig::start_with(dir, config).await;
+    rig.create_tenant().await;
+    let (mut app, mut listener) = (Redis::log_in(&rig).await, Redis::log_in(&rig).await);
+    let mut stranger = Redis::connect(&rig).await;
+    stranger.talk(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
+    app.talk(&[("PUBLISH news early", "0"), ("CONFIG SET notify-keyspace-events Egx", "OK")]).await;
+    let events = ("PSUBSCRIBE __keyevent@*", "[psubscribe __keyevent@* 2]");
+    listener
+        .talk(&[("SUBSCRIBE news", "[subscribe news 1]"), events, ("GET a", "-ERR Can't")])
+        .await;
+    let release = "redis.call('DEL', 'lock') return redis.call('PUBLISH', 'news', 'free')";
+    app.talk(&[("SET lock me", "OK"), ("PUBLISH news taken", "1")]).await;
+    assert_eq!(app.ask(&["EVAL", release, "0"]).await, "1");
+    app.talk(&[("SET brief 1 PX 1", "OK"), ("PUBSUB NUMSUB news", "[news 1]")]).await;
+    for expected in [
+        "[message news taken]",
+        "[pmessage __keyevent@* __keyevent@0__:del lock]",
+        "[message news free]",
+        "[pmessage __keyevent@* __keyevent@0__:expired brief]",
+    ] {
+        assert_eq!(listener.answer().await, expected);
+    }
+    let leaves =
+        [("PING a", "[pong a]"), ("UNSUBSCRIBE", "[unsubscribe news 0]"), ("PING", "PONG")];
+    stranger.talk(&leaves).await;
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscriber_that_does_not_read_is_disconnected_and_the_other_misses_nothing() {
+    let rig = Rig::start().await;
+    let mut app = Redis::log_in(&rig).await;
+    let mut subscribers = [Redis::log_in(&rig).await, Redis::log_in(&rig).await];
+    for subscriber in &mut subscribers {
+        subscriber.talk(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
+    }
+    for number in 0.. {
+        let text = format!("{number}{}", "x".repeat(400_000));
+        let receivers = app.ask(&["PUBLISH", "news", &text]).await;
+        assert!(subscribers[0].answer().await == format!("[message news {text}]"), "{number}");
+        if receivers == "1" {
+            break;
+        }
+        assert!(number < 200, "it is still subscribed");
+    }
+    rig.stop().await;
+}
