@@ -79,6 +79,9 @@ pub const PINNED_END: u8 = 0x40;
 /// entries of indexes, and the like. A store need not keep them in memory.
 pub const COLD_KINDS: [u8; 8] = [0x41, 0x42, 0x44, 0x46, 0x48, 0x4f, 0x57, 0x5e];
 
+/// The first byte of keys in the expiry index, which has an entry for each row that can expire.
+pub const EXPIRY_KIND: u8 = 0x42;
+
 /// The first key of a range, and the key behind its last one.
 pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
 

@@ -20,11 +20,12 @@ use crate::ids::{
     RequestId, SecretDigest, SessionId, StreamId, SubjectId, TenantId, UnixMs,
 };
 use crate::rows::kinds::every_kind;
-use crate::tables::{COLD_KINDS, LOGIN_KINDS, PINNED_END};
+use crate::tables::{COLD_KINDS, EXPIRY_KIND, LOGIN_KINDS, PINNED_END};
 
 pub(crate) use crate::rows::kinds::kind;
 
 const _: () = assert!(kind::REDIS_FLUSH < PINNED_END && kind::FAMILY >= PINNED_END);
+const _: () = assert!(kind::EXPIRY == EXPIRY_KIND);
 const _: () = assert!(matches!(LOGIN_KINDS, [kind::FAMILY, kind::SESSION, kind::RECORD]));
 const _: () = assert!(matches!(
     COLD_KINDS,

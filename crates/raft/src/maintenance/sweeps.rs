@@ -26,8 +26,8 @@ const STEP_ROWS_MIN: u32 = 16;
 const QUIET: Duration = Duration::from_millis(20);
 /// Even then, they shrink if they take longer than this: their rows may come from the disk.
 const STEP_TIME_MAX: Duration = Duration::from_millis(40);
-/// A sweep that doesn't come to an end doubles its smallest step this often.
-const STEP_DOUBLES_EVERY: Duration = Duration::from_secs(45);
+/// This often, a sweep doubles its smallest step, or halves it if the expiry index has shrunk.
+const STEP_REVIEW_EVERY: Duration = Duration::from_secs(45);
 
 /// As leader, proposes a digest whenever something has changed.
 pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
@@ -61,9 +61,10 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             put_off += 1;
         } else {
             put_off = 0;
-            let mut size = StepSize::new(writes.counts()[1]);
+            let growth = || replica.state().view().expiry_growth();
+            let mut size = StepSize::new(writes.counts()[1], growth());
             let next = || match replica.distances().of_calls() < FAR {
-                true => step(replica, writes, size.next(writes.counts()[1])),
+                true => step(replica, writes, size.next(writes.counts()[1], growth)),
                 // Even the largest step is short beside a round trip.
                 false => step(replica, writes, (limits::SWEEP_ROWS_MAX, false)),
             };
@@ -80,7 +81,9 @@ fn is_due(replica: &Replica) -> bool {
 
 /// Keeps the steps of a sweep small while clients write, and lets them grow while none does.
 struct StepSize {
-    began: Instant,
+    /// When `least` was chosen, and how much the expiry index had grown by then.
+    reviewed: (Instant, i64),
+    least: u32,
     last_step: Instant,
     /// When a client had last written.
     written: Option<Instant>,
@@ -90,15 +93,23 @@ struct StepSize {
 }
 
 impl StepSize {
-    fn new(commands: u64) -> Self {
-        let began = Instant::now();
-        Self { began, last_step: began, written: None, rows: STEP_ROWS_MIN, commands }
+    fn new(commands: u64, growth: i64) -> Self {
+        let (now, rows) = (Instant::now(), STEP_ROWS_MIN);
+        Self { reviewed: (now, growth), least: rows, last_step: now, written: None, rows, commands }
+    }
+
+    fn review(&mut self, growth: i64) {
+        let least = if growth < self.reviewed.1 { self.least / 2 } else { self.least * 2 };
+        self.least = least.clamp(STEP_ROWS_MIN, limits::SWEEP_ROWS_MAX);
+        self.reviewed = (Instant::now(), growth);
     }
 
     /// The rows of the next step, and whether clients write.
-    fn next(&mut self, commands: u64) -> (u32, bool) {
-        let doubled = self.began.elapsed().as_secs() / STEP_DOUBLES_EVERY.as_secs();
-        let least = u64::from(STEP_ROWS_MIN) << doubled.min(16);
+    fn next(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
+        if self.reviewed.0.elapsed() >= STEP_REVIEW_EVERY {
+            self.review(growth());
+        }
+        let least = u64::from(self.least);
         let (now, others) = (Instant::now(), commands.saturating_sub(self.commands));
         let took = now - std::mem::replace(&mut self.last_step, now);
         self.written =
@@ -148,12 +159,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn steps_follow_the_load_and_grow_without_one() {
-        let mut size = StepSize::new(0);
-        let mut next = |others| size.next(size.commands + others).0;
+        let mut size = StepSize::new(0, 0);
+        let mut next = |others| size.next(size.commands + others, || 0).0;
         assert_eq!([0, 0, 0, 1, 0, 20, 5_000].map(&mut next), [32, 64, 128, 17, 16, 36, 1_000]);
         sleep(STEP_TIME_MAX * 2).await;
         assert_eq!([0, 0].map(&mut next), [500, 1_000]);
-        sleep(STEP_DOUBLES_EVERY * 6).await;
-        assert_eq!(next(1), 1_000, "one command may create many rows");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn steps_grow_only_until_the_sweep_removes_more_than_clients_create() {
+        let (mut size, mut rows) = (StepSize::new(0, 0), Vec::new());
+        for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {
+            sleep(STEP_REVIEW_EVERY).await;
+            rows.push(size.next(size.commands + 1, || growth).0);
+        }
+        assert_eq!(rows, [17, 17, 33, 65, 129, 257, 513, 1_000, 1_000, 501, 251]);
     }
 }

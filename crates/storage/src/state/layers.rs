@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::tables::PINNED_END;
+use jeton_core::tables::{EXPIRY_KIND, PINNED_END};
 use parking_lot::Mutex;
 
 use super::error::RowsError;
@@ -45,6 +45,7 @@ pub(super) struct Layers {
     tally: Tally,
     pinned: BTreeMap<Bytes, Bytes>,
     pinned_bytes: usize,
+    expiry_growth: i64,
     /// Marker of the last merged entry; `None` before the first.
     marker: Option<Marker>,
     gaps: Mutex<Gaps>,
@@ -75,6 +76,7 @@ impl Layers {
             tally,
             pinned_bytes: pinned.iter().map(|(key, value)| pinned_bytes(key, value)).sum(),
             pinned,
+            expiry_growth: 0,
             marker,
             gaps: Mutex::default(),
             touched: Mutex::default(),
@@ -120,6 +122,10 @@ impl Layers {
         self.pinned_bytes
     }
 
+    pub(super) fn expiry_growth(&self) -> i64 {
+        self.expiry_growth
+    }
+
     /// Memory of both overlays.
     pub(super) fn bytes(&self) -> usize {
         self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
@@ -138,6 +144,9 @@ impl Layers {
             self.active.push((key, value), replaced.map(|old| old.number));
             self.tally.add(key, value, replaced);
             self.touched.get_mut().add(key, value);
+            if key.first() == Some(&EXPIRY_KIND) {
+                self.expiry_growth += if value.is_some() { 1 } else { -1 };
+            }
             if value.is_some() {
                 self.gaps.get_mut().filled(key);
             }

@@ -24,6 +24,12 @@ impl View<'_> {
         self.layers.marker()
     }
 
+    /// About how many entries the expiry index has gained since the state was opened or replaced.
+    #[must_use]
+    pub fn expiry_growth(&self) -> i64 {
+        self.layers.expiry_growth()
+    }
+
     /// Returns the keys that were written from the last call up to this view. For one reader only,
     /// which always passes the same function.
     #[must_use]
