@@ -72,7 +72,7 @@ impl Compaction {
     }
 
     /// Watches the storage, builds bases when they are due, and purges the log.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, lags: impl Fn() -> bool) {
         let mut full = FullPeriod::default();
         let mut log_full = self.space.watch_log_full();
         self.space.measure();
@@ -86,7 +86,7 @@ impl Compaction {
             if matches!(self.replica.health(), Health::Removed(_)) {
                 return;
             }
-            if let Err(error) = self.tidy_storage().await {
+            if let Err(error) = self.tidy_storage(lags()).await {
                 let error = error_chain(&error);
                 tracing::error!(
                     %error,
@@ -132,12 +132,12 @@ impl Compaction {
             > self.replica.state().base().map(|base| base.marker.index)
     }
 
-    async fn tidy_storage(&self) -> io::Result<()> {
+    async fn tidy_storage(&self, lags: bool) -> io::Result<()> {
         // Checkpoints run on a thread of the storage, which keeps the error that stops them.
         self.replica.state().check().map_err(io::Error::other)?;
         self.purge().await?;
         self.tend_base().await?;
-        if !self.is_time_for_base() {
+        if !self.is_time_for_base(lags) {
             return Ok(());
         }
         let built = self.rebase().await;
@@ -150,8 +150,9 @@ impl Compaction {
     }
 
     /// A new base is worth writing once the log since the last one, or the memory, outweighs it.
-    /// It is written earlier if the log needs the room. A large one waits for this member's turn.
-    fn is_time_for_base(&self) -> bool {
+    /// It is written earlier if the log needs the room. A large one waits for this member's turn,
+    /// and until the member has caught up.
+    fn is_time_for_base(&self, lags: bool) -> bool {
         let (config, log, state) =
             (self.replica.config(), self.replica.log(), self.replica.state());
         let (base, bytes) = state.base().map_or((0, 0), |base| (base.marker.index, base.bytes));
@@ -163,8 +164,11 @@ impl Compaction {
             self.turn.give_back();
             return false;
         }
+        if lags {
+            self.turn.give_back();
+        }
         bytes < TURN_BYTES_MIN
-            || self.turn.ask()
+            || !lags && self.turn.ask()
             || log.full()
             || state.disk_full()
             || state.base_due_percent().max(log_percent as usize) >= OVERDUE_PERCENT

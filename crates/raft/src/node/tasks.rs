@@ -31,7 +31,7 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 26] = [
     |it| it.introductions.run().boxed(),
     |it| it.membership.run_resuming().boxed(),
     |it| clock_jumps::run(&it.replica, &it.writes).boxed(),
-    |it| it.compaction.run().boxed(),
+    |it| it.compaction.run(|| it.reads.lags()).boxed(),
     |it| it.monitor.run_stalls().boxed(),
     |it| it.monitor.run_cluster_search().boxed(),
     |it| it.reads.run_proofs().boxed(),
