@@ -117,6 +117,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "jeton/v1/subject.proto",
         "jeton/admin/v1/access.proto",
         "jeton/admin/v1/admin.proto",
+        "jeton/admin/v1/browse.proto",
         "jeton/admin/v1/oauth.proto",
         "jeton/admin/v1/signals.proto",
         "google/rpc/details.proto",

@@ -1,6 +1,8 @@
-"""Runs a command in a terminal, and writes what it showed as an animated SVG.
+"""Runs commands in a terminal, and writes what they showed as an animated SVG.
 
-    recording.py OUT.svg COMMAND...
+    recording.py OUT.svg 'COMMAND'...
+
+A command that asks a question gets the answer yes.
 
 Each line of text is one element that is visible for a while. A viewer without animations, or one
 whose user has turned them off, shows the last screen.
@@ -9,7 +11,9 @@ whose user has turned them off, shows the last screen.
 import contextlib
 import os
 import pty
+import shlex
 import sys
+import termios
 import time
 from dataclasses import dataclass
 from html import escape
@@ -38,19 +42,20 @@ class Line:
     until_s: float | None = None
 
 
-def record(command: list[str]) -> list[Line]:
+def record(commands: list[str]) -> list[Line]:
     screen = pyte.Screen(COLUMNS, ROWS)
     terminal = pyte.ByteStream(screen)
     child, output = pty.fork()
     if child == 0:
-        os.execvp(command[0], command)
+        termios.tcsetwinsize(0, (ROWS, COLUMNS))
+        steps = (f"echo {shlex.quote('$ ' + it)}; sleep 1; {it}" for it in commands)
+        os.execvp("sh", ["sh", "-ec", "; sleep 3; echo; ".join(steps)])
     lines: list[Line] = []
     shown: dict[int, Line] = {}
     begun = time.monotonic()
-    chunk = f"$ {' '.join(command)}\r\n".encode()
     # Linux ends a terminal's output with an error.
     with contextlib.suppress(OSError):
-        while chunk:
+        while chunk := os.read(output, 1 << 16):
             terminal.feed(chunk)
             now = time.monotonic() - begun
             for row, text in enumerate(map(str.rstrip, screen.display)):
@@ -61,7 +66,9 @@ def record(command: list[str]) -> list[Line]:
                 shown[row] = Line(row, text, now)
                 lines.append(shown[row])
             time.sleep(0.4)
-            chunk = os.read(output, 1 << 16)
+            if chunk.endswith(b"[y/N] "):
+                time.sleep(3)
+                os.write(output, b"y\n")
     if os.waitpid(child, 0)[1]:
         sys.exit("\n".join(["the command failed:", *screen.display]))
     return [line for line in lines if line.text]
@@ -91,4 +98,4 @@ def draw(lines: list[Line], title: str) -> str:
 
 if __name__ == "__main__":
     out, *words = sys.argv[1:]
-    Path(out).write_text(draw(record(words), f"A recording of {' '.join(words)}"))
+    Path(out).write_text(draw(record(words), f"A recording of {', '.join(words)}"))

@@ -8,6 +8,8 @@ pub mod issuer;
 pub mod key_options;
 pub mod oauth_client;
 pub mod pki;
+pub mod profile;
 mod released_streams;
+pub mod status;
 pub mod stream;
 pub mod tenant;

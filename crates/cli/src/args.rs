@@ -1,16 +1,19 @@
-//! The definition of the whole command line, and the text of `--help`.
+//! The definition of the whole command line.
 
 #[cfg(test)]
 mod argv_tests;
 #[cfg(test)]
 mod completion_tests;
+pub mod help;
 #[cfg(test)]
 mod reference_tests;
 
 use clap::{Parser, Subcommand};
 use jeton_core::release;
 
-use crate::admin::{access, audit, cluster, health, issuer, oauth_client, pki, stream, tenant};
+use crate::admin::{
+    access, audit, cluster, health, issuer, oauth_client, pki, profile, status, stream, tenant,
+};
 use crate::completions;
 use crate::data::{
     check, family, import_redis, lock, record, revocation, revoke, session, subject, suspend,
@@ -19,32 +22,22 @@ use crate::data::{
 use crate::input::flags::{InTenant, OfCluster};
 use crate::lab::{bench, chaos, demo};
 use crate::node::{backup, config, dev, inspect, recover, server};
-use crate::output::{Format, exit};
-
-const EXAMPLES: &str = "\
-Examples:
-  jeton dev                                   one node, data in a temporary directory
-  jeton demo                                  three nodes under load; one is killed
-  sudo jeton chaos                            five minutes of all faults, and a verdict
-  jeton tenant create acme
-  jeton token create --tenant acme --subject alice --client web
-  jeton token rotate --tenant acme --client web jrt_…
-  jeton revoke --tenant acme --subject alice
-  jeton lock run nightly -- ./reindex.sh
-  jeton cluster status -o json";
+use crate::output::Format;
 
 /// A replicated store for OAuth refresh tokens. It rotates each token once, detects stolen tokens,
 /// and revokes tokens on all nodes.
 #[derive(Debug, Parser)]
 #[command(name = "jeton", version = release::name(), propagate_version = true)]
 #[command(subcommand_required = true)]
-#[command(arg_required_else_help = true, after_help = EXAMPLES)]
-#[command(after_long_help = format!("{EXAMPLES}\n\n{}", exit::HELP))]
+#[command(arg_required_else_help = true)]
 pub struct Cli {
     /// The output format: a table for people, or one JSON object on one line.
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
-    #[arg(env = "JETON_OUTPUT")]
+    #[arg(env = "JETON_OUTPUT", display_order = 900)]
     pub output: Format,
+    /// Don't ask before something that can't be undone. Without a terminal, no command asks.
+    #[arg(long, global = true, display_order = 900)]
+    pub yes: bool,
     /// The command.
     #[command(subcommand)]
     pub command: Command,
@@ -55,18 +48,24 @@ pub struct Cli {
 pub enum Command {
     /// Run a node.
     Server(Box<server::ServerArgs>),
-    /// Run one node for development, with temporary data and a tenant "default".
+    /// Run one node or several for development.
+    ///
+    /// The data is temporary, and a tenant "default" is ready.
     Dev(dev::DevArgs),
-    /// Start three real nodes, put them under load, kill the leader, and check that nothing was
-    /// lost.
+    /// Watch three nodes survive the loss of their leader.
     Demo(demo::DemoArgs),
-    /// Attack a cluster of real nodes for five minutes: kills, partitions, power cuts and more, and
-    /// check that every promise is kept.
+    /// Attack real nodes with faults, and check every promise.
     Chaos(chaos::ChaosArgs),
+    /// Show whether the cluster is healthy, and what it does.
+    Status(status::StatusArgs),
+    /// Save how to reach a cluster under a name.
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
     /// Show the cluster's status and change its members.
     Cluster(OfCluster<cluster::ClusterCommand>),
-    /// Check whether one node serves; the exit code is 0 if it does. For health checks of
-    /// containers.
+    /// Check whether one node serves, as containers do.
+    ///
+    /// The exit code is 0 if it does.
     Health(health::HealthArgs),
     /// Manage tenants, their settings and keys.
     Tenant(OfCluster<tenant::TenantCommand>),
@@ -74,52 +73,62 @@ pub enum Command {
     Access(OfCluster<access::AccessCommand>),
     /// Export or erase the personal data of a user.
     Subject(OfCluster<subject::SubjectCommand>),
-    /// Manage clients of POST /oauth2/revoke and /oauth2/introspect, and their secrets.
+    /// Manage the clients of the OAuth endpoints.
+    ///
+    /// These are POST /oauth2/revoke and /oauth2/introspect.
     OauthClient(OfCluster<oauth_client::OauthClientCommand>),
-    /// Manage issuers, which sign a tenant's status lists, events and logout tokens.
+    /// Manage the keys that sign a tenant's events and lists.
     Issuer(OfCluster<issuer::IssuerCommand>),
-    /// Manage receivers of a tenant's revocation events (OpenID Shared Signals, Back-Channel
-    /// Logout).
+    /// Manage the receivers of logouts and security events.
+    ///
+    /// Receivers use OpenID Shared Signals or Back-Channel Logout.
     Stream(InTenant<stream::StreamCommand>),
-    /// Search the nodes' audit logs, and check that nobody has changed them.
+    /// Search and verify the nodes' audit logs.
     Audit(OfCluster<audit::AuditCommand>),
-    /// Create certificates, if you have no certificate authority of your own.
+    /// Create certificates for nodes and callers.
     Pki(pki::PkiArgs),
     /// Create, rotate, check and revoke refresh tokens.
     Token(InTenant<token::TokenCommand>),
-    /// Show a family of refresh tokens.
+    /// List and show logins: families of refresh tokens.
     Family(InTenant<family::FamilyCommand>),
-    /// Manage one-time and keyed records: codes, device codes, consents, proofs that are used once.
+    /// Manage codes, consents and other keyed records.
     Record(InTenant<record::RecordCommand>),
-    /// Import sessions and other keys from a running Redis. For refresh tokens, see `token import`.
-    Import(InTenant<import_redis::ImportCommand>),
-    /// Revoke everything that matches, in one step.
+    /// Move sessions and other keys in from a running Redis.
+    #[command(alias = "import")]
+    Redis(InTenant<import_redis::ImportCommand>),
+    /// Log out a user, an app, or everything that matches.
     Revoke(revoke::RevokeArgs),
-    /// Show the state of a revocation.
-    Revocation(revocation::RevocationArgs),
+    /// List recent revocations, thefts and suspensions.
+    Revocation(InTenant<revocation::RevocationCommand>),
     /// Explain why a user was logged out.
     Why(why::WhyArgs),
-    /// Check by its claims whether an access token may still be used.
+    /// Check whether an access token may still be used.
     Check(check::CheckArgs),
     /// Create, renew and end single sign-on sessions.
     Session(InTenant<session::SessionCommand>),
-    /// Suspend a subject, client, family or the whole tenant.
+    /// Block a user, client, login or tenant for now.
     Suspend(suspend::SuspendArgs),
-    /// End a suspension. Everything that was not revoked or expired meanwhile is active again.
+    /// End a suspension.
+    ///
+    /// Everything that was not revoked or expired meanwhile is active again.
     Resume(suspend::ResumeArgs),
-    /// Require a subject to log in again. Revokes what was made from earlier authentications.
+    /// Require a user to log in again.
+    ///
+    /// This revokes what was made from earlier authentications.
     Reauthenticate(suspend::ReauthenticateArgs),
-    /// Use locks that expire by themselves, for example while a command runs.
+    /// Use locks that expire by themselves.
     Lock(InTenant<lock::LockCommand>),
-    /// Print revocations as they happen, one per line, even while nodes fail.
+    /// Print revocations as they happen.
     Watch(watch::WatchArgs),
-    /// Create and verify backups, and restore a new cluster from one.
+    /// Create, verify and restore backups.
     Backup(OfCluster<backup::BackupCommand>),
-    /// Create a new cluster from one surviving data directory, if a majority is lost for ever.
+    /// Make a new cluster from one surviving data directory.
     Recover(recover::RecoverArgs),
-    /// Show what is in the data directory of a stopped node. Changes nothing there.
+    /// Look into the data directory of a stopped node.
+    ///
+    /// The command changes nothing there.
     Inspect(inspect::InspectArgs),
-    /// Measure the performance of a cluster of real processes on this machine.
+    /// Measure speed on this machine, or of your cluster.
     Bench(bench::BenchArgs),
     /// Print, check and explain the configuration of a node.
     Config(config::ConfigArgs),
@@ -127,11 +136,31 @@ pub enum Command {
     Completions(completions::CompletionsArgs),
 }
 
+impl Command {
+    /// What a spinner calls the work. `None`: it runs until it is stopped, shows its own progress,
+    /// or may wait for input.
+    pub fn doing(&self) -> Option<&'static str> {
+        match self {
+            Self::Backup(_) => Some("working on the backup"),
+            Self::Recover(_) | Self::Inspect(_) => Some("reading the data directory"),
+            Self::Audit(_) => Some("reading the logs"),
+            Self::Bench(_) | Self::Chaos(_) => Some("running"),
+            Self::Cluster(_)
+            | Self::Tenant(_)
+            | Self::Subject(_)
+            | Self::Revoke(_)
+            | Self::Family(_) => Some("waiting for the cluster"),
+            _ => None,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
 
     use super::*;
+    use crate::output::exit;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(line.split_whitespace())

@@ -6,15 +6,8 @@ use clap_complete::Shell;
 use crate::output;
 use crate::output::exit::Exit;
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton completions bash > ~/.local/share/bash-completion/completions/jeton
-  jeton completions zsh > \"${fpath[1]}/_jeton\"
-  jeton completions fish > ~/.config/fish/completions/jeton.fish";
-
 /// The arguments of `jeton completions`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub struct CompletionsArgs {
     /// The shell.
     #[arg(value_enum, value_name = "SHELL")]

@@ -7,4 +7,6 @@ pub mod environment;
 pub mod flags;
 pub mod optional;
 pub mod parse;
+pub mod precedence;
+pub mod profiles;
 pub mod secret_args;

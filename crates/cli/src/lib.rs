@@ -34,6 +34,9 @@ mod completions;
 // The definition of the whole command line.
 mod args;
 
+// The question before what can't be undone.
+mod confirmation;
+
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
@@ -41,7 +44,7 @@ use jeton_core::release;
 
 use args::{Cli, Command};
 use input::argv::Arguments;
-use input::environment;
+use input::{environment, precedence};
 use output::errors::{self, name_unknown_tenant, print_error, print_parse_error};
 use output::exit::{CheckStatus, Exit};
 use output::{Format, say};
@@ -58,7 +61,7 @@ pub fn main() -> ExitCode {
     jeton_server::waiting::print_with(say);
     let mut root = Cli::command();
     root.build();
-    let words = Arguments::read(&root, std::env::args_os());
+    let mut words = Arguments::read(&root, std::env::args_os());
     let format = words.format.clone().or_else(|| std::env::var("JETON_OUTPUT").ok());
     let format = match format.as_deref() {
         Some("json") => Format::Json,
@@ -69,10 +72,11 @@ pub fn main() -> ExitCode {
         true => Exit::Monitoring(CheckStatus::Unknown).into(),
         false => exit,
     };
-    if let Err(error) = environment::check(&root, &words) {
+    let prepared = precedence::apply(&root, &mut words);
+    if let Err(error) = prepared.and_then(|()| environment::check(&root, &words)) {
         return mistaken(print_error(&error, format));
     }
-    let matches = words.parser(Cli::command()).try_get_matches_from(&words.words);
+    let matches = words.parser(args::help::command()).try_get_matches_from(&words.words);
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
@@ -95,9 +99,27 @@ pub fn main() -> ExitCode {
             return Exit::Failed.into();
         }
     };
-    match runtime.block_on(run(cli, warnings)) {
+    match runtime.block_on(confirm_and_run(cli, &matches, warnings)) {
         Ok(exit) => exit.into(),
         Err(error) => print_error(&name_unknown_tenant(error, &matches), format),
+    }
+}
+
+async fn confirm_and_run(
+    cli: Cli,
+    matches: &clap::ArgMatches,
+    warnings: Vec<String>,
+) -> anyhow::Result<Exit> {
+    if !confirmation::is_granted(&cli, matches).await? {
+        say("Nothing was changed.");
+        return Ok(Exit::Refused);
+    }
+    // A spinner would overwrite what the user types.
+    let reads_input = std::env::args_os().any(|word| word == "-");
+    let (doing, work) = (cli.command.doing(), Box::pin(run(cli, warnings)));
+    match doing.filter(|_| !reads_input) {
+        Some(doing) => runtime::progress::spinning(doing, work).await,
+        None => work.await,
     }
 }
 
@@ -109,6 +131,8 @@ async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
         Command::Demo(args) => lab::demo::run(args, format).await,
         Command::Chaos(args) => lab::chaos::run(args, format).await,
         Command::Cluster(args) => admin::cluster::run(args, format).await,
+        Command::Status(args) => admin::status::run(args, format).await,
+        Command::Profile(command) => admin::profile::run(command, format),
         Command::Health(args) => admin::health::run(args, format).await,
         Command::Tenant(args) => admin::tenant::run(args, format).await,
         Command::Access(args) => admin::access::run(args, format).await,
@@ -120,7 +144,7 @@ async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
         Command::Pki(args) => admin::pki::run(&args, format),
         Command::Token(args) => data::token::run(args, format).await,
         Command::Family(args) => data::family::run(args, format).await,
-        Command::Import(args) => data::import_redis::run(args, format).await,
+        Command::Redis(args) => data::import_redis::run(args, format).await,
         Command::Record(args) => data::record::run(args, format).await,
         Command::Revoke(args) => data::revoke::run(args, format).await,
         Command::Revocation(args) => data::revocation::run(args, format).await,

@@ -7,8 +7,11 @@ pub mod duration;
 pub mod errors;
 pub mod escape;
 pub mod exit;
+pub mod numbers;
 mod printout;
 pub mod refusal;
+mod table;
+pub mod terminal;
 pub mod time;
 
 use std::io::{self, IsTerminal as _, Write as _};
@@ -18,6 +21,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
 pub use printout::{Json, Printout, or_dash};
+use terminal::{BAD, DOUBTFUL, Screen, without_progress};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -37,13 +41,18 @@ impl Format {
 
     /// Prints one of many results. Returns whether the output still has a reader.
     pub fn print_next(self, printout: &Printout) -> anyhow::Result<bool> {
-        write(&self.text(printout)?)
+        write(&self.text_on(printout, Screen::of(io::stdout()))?)
     }
 
-    /// Formats a result.
+    /// Formats a result for a file.
     pub fn text(self, printout: &Printout) -> anyhow::Result<String> {
+        self.text_on(printout, Screen::default())
+    }
+
+    /// Formats a result for a screen.
+    pub fn text_on(self, printout: &Printout, screen: Screen) -> anyhow::Result<String> {
         Ok(match self {
-            Self::Table => printout.render(),
+            Self::Table => printout.render(screen),
             Self::Json => escape::json(&serde_json::to_string(printout)?).into_owned() + "\n",
         })
     }
@@ -52,7 +61,7 @@ impl Format {
 /// Writes to standard output. Returns whether it still has a reader.
 pub fn write(text: &str) -> anyhow::Result<bool> {
     let mut out = io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+    match without_progress(|| out.write_all(text.as_bytes()).and_then(|()| out.flush())) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
         Err(error) => Err(error.into()),
@@ -74,7 +83,15 @@ pub async fn reader_gone() {
 
 /// Writes a line to standard error. It is no error if the terminal has gone.
 pub fn say(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", escape::lines(line));
+    // JSON stays on one line.
+    let screen = if line.starts_with('{') { Screen::default() } else { Screen::of(io::stderr()) };
+    let mut text = screen.fit(&escape::lines(line));
+    for (label, style) in [("error:", BAD.bold()), ("warning:", DOUBTFUL.bold())] {
+        if let Some(rest) = text.strip_prefix(label) {
+            text = screen.paint(style, label) + rest;
+        }
+    }
+    let _ = without_progress(|| writeln!(io::stderr().lock(), "{text}"));
 }
 
 /// Writes a progress message, but only if standard error is a terminal.

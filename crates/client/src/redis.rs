@@ -1,6 +1,6 @@
 //! A connection of the Redis protocol, to a node or to a Redis.
 //!
-//! `jeton import redis` copies keys with it. Apps use their language's library for Redis instead.
+//! `jeton redis import` copies keys with it. Apps use their language's library for Redis instead.
 
 use std::io;
 

@@ -61,7 +61,7 @@ pub use check::{Violation, attributes};
 pub use grace::Grace;
 use level::Level;
 pub use lock::{Acquire, LeaseName, Publish, Release, Renew, Withdraw};
-pub use personal_data::EraseSubject;
+pub use personal_data::{DeleteTenant, EraseSubject};
 pub use record::{
     AttemptLimits, CollectExpired, Consume, DeleteRecord, DeleteRecords, LookUpRecord, OnExpiry,
     Precondition, PutRecord, PutWhen, RecordKey, RecordKindSettings, RecordName, RecordRoots,
@@ -259,6 +259,8 @@ pub enum Operation {
     SendSignal(Box<Signal>),
     /// Runs commands of the Redis protocol on keys.
     RunKeys(Box<RunKeys>),
+    /// Ends a tenant for ever, and removes some of its rows.
+    DeleteTenant(DeleteTenant),
 }
 
 impl Operation {

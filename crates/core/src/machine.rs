@@ -13,7 +13,7 @@ use crate::error::Outcome;
 use crate::family::{create, revoke, rotate, touch, update};
 use crate::ids::{LogIndex, Position, UnixMs};
 use crate::lock::{acquire, expire, hold};
-use crate::maintenance::{clock_correction, personal_data, sweep};
+use crate::maintenance::{clock_correction, personal_data, sweep, tenant_deletion};
 use crate::reply::{Done, Refusal, Replies, Reply};
 use crate::request::{self, RecallOutcome, admission};
 use crate::revocation::{self, denial, feed, grant, suspension};
@@ -204,6 +204,7 @@ fn apply_command<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> Rows
         Operation::NoteAudit(command) => audit::note(ctx, command),
         Operation::SetOauthClient(command) => oauth_client::set(ctx, command),
         Operation::EraseSubject(command) => personal_data::erase(ctx, command),
+        Operation::DeleteTenant(command) => tenant_deletion::delete(ctx, command),
         Operation::SetIssuer(command) => issuer::set(ctx, command),
         Operation::SetStream(command) => stream::set(ctx, command),
         Operation::AcknowledgeEvents(command) => stream::note(ctx, command),
@@ -339,6 +340,7 @@ fn perform<T: Tables>(
         | Operation::NoteAudit(_)
         | Operation::SetOauthClient(_)
         | Operation::EraseSubject(_)
+        | Operation::DeleteTenant(_)
         | Operation::SetIssuer(_)
         | Operation::SetStream(_)
         | Operation::AcknowledgeEvents(_)

@@ -7,3 +7,4 @@ pub(crate) mod dispatch;
 pub mod inspect;
 pub mod personal_data;
 pub(crate) mod sweep;
+pub(crate) mod tenant_deletion;

@@ -4,6 +4,7 @@
 //! `now` is the later of the machine's clock and the stamp of a confirmed read index. So a read may
 //! report an expiry earlier than apply does, by at most the clocks' bound, but never later.
 
+pub mod browse;
 pub mod login_counter;
 mod match_walk;
 
@@ -43,7 +44,7 @@ pub use crate::revocation::view::{
     DueSweep, MatchScope, next_revocation_sweep, revocation, sweep_due_since,
 };
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
-pub use crate::tenant::tenant_keys;
+pub use crate::tenant::{tenant_keys, was_deleted};
 pub use crate::token::mac::TenantKeys;
 pub use match_walk::MatchWalk;
 
@@ -395,7 +396,19 @@ pub fn tenants<T: ReadTables>(
 /// [`TablesError`] if the store below failed.
 pub fn has_logins<T: ReadTables>(tables: &T) -> Result<bool, TablesError> {
     use keys::kind::{FAMILY, RECORD, REDIS_KEY, SESSION};
-    for (from, to) in [FAMILY, SESSION, RECORD, REDIS_KEY].map(keys::all) {
+    has_any(tables, &[FAMILY, SESSION, RECORD, REDIS_KEY])
+}
+
+/// Returns whether a tenant was ever created.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn was_used<T: ReadTables>(tables: &T) -> Result<bool, TablesError> {
+    has_any(tables, &[keys::kind::TENANT, keys::kind::DELETED_TENANT])
+}
+
+fn has_any(tables: &impl ReadTables, kinds: &[u8]) -> Result<bool, TablesError> {
+    for (from, to) in kinds.iter().copied().map(keys::all) {
         if !tables.scan(&from, &to, 1)?.is_empty() {
             return Ok(true);
         }

@@ -43,6 +43,7 @@ mod write;
 pub(crate) use apply::run;
 pub use draft::{Draft, KeySource};
 pub(crate) use head::KeyHead;
+pub(crate) use read::unexpired_head;
 pub use read::{KeyPage, answer, find, find_page, guard, holds, page};
 pub use row::{FoundKey, KeyEnd, KeyOwner, KeyType, KeyValue, PagesOrigin, StoredKey};
 pub(crate) use write::{VISIT_EVERY, correct_field_ends, erase, visit};

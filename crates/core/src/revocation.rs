@@ -150,6 +150,20 @@ pub(crate) fn mark(
     Ok(hits.then_some(mark))
 }
 
+/// Returns the newest revocation of a subject, unless it has spared something.
+///
+/// # Errors
+/// If the store below failed.
+pub fn last_logout(
+    tables: &impl ReadTables,
+    id: &ids::TenantId,
+    subject: &ids::SubjectId,
+) -> RowsResult<Option<(Position, UnixMs)>> {
+    let key = keys::cutoff(id, SUBJECT, ids::names(Some(subject), None, None, None));
+    let cutoff = read_row::<Cutoff>(tables, &key)?;
+    Ok(cutoff.filter(|it| it.spared.names() == Except::default()).map(|it| (it.position, it.at)))
+}
+
 /// Whether the revocation that ended a session named the session or its subject. Clients are
 /// notified of such a revocation anyway.
 pub(crate) fn names(

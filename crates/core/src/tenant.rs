@@ -7,6 +7,7 @@ mod rows;
 
 use std::ops::Deref;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row};
@@ -120,6 +121,30 @@ impl Restored {
     }
 }
 
+/// The mark that remains of a [deleted](crate::maintenance::tenant_deletion) tenant.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct DeletedTenant {
+    pub(crate) position: Position,
+    /// From which key on it may still have rows.
+    pub(crate) next: Option<Bytes>,
+}
+
+/// Whether a tenant of this name was deleted.
+///
+/// # Errors
+/// If the store below failed.
+pub fn was_deleted(tables: &impl ReadTables, id: &TenantId) -> RowsResult<bool> {
+    Ok(tables.get(&keys::deleted_tenant(id))?.is_some())
+}
+
+/// Whether a row is left over from a deleted tenant. It may only be removed.
+pub(crate) fn is_leftover<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8]) -> RowsResult<bool> {
+    match keys::tenant_of(key).filter(|_| key[0] != kind::DELETED_TENANT) {
+        Some(id) if ctx.tenant(&id)?.is_none() => was_deleted(ctx.tables, &id),
+        _ => Ok(false),
+    }
+}
+
 /// A tenant's keys, newest last.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TenantKeysRow {
@@ -217,6 +242,10 @@ pub(crate) fn create<T: Tables>(
     command.settings.check()?;
     if ctx.tenant(id)?.is_some() {
         return Err(Refusal::AlreadyExists.into());
+    }
+    if was_deleted(ctx.tables, id)? {
+        let problem = "is the name of a deleted tenant, which is never used again: choose another";
+        return Err(Refusal::invalid("tenant", problem).into());
     }
     let (from, to) = keys::all(kind::TENANT);
     if ctx.tables.scan(&from, &to, limits::TENANTS_MAX)?.len() >= limits::TENANTS_MAX {

@@ -816,6 +816,21 @@ fn other_kinds_of_rows_keep_their_bytes() {
 }
 
 #[test]
+fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
+    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let delete = Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 1 });
+    let asked = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS), delete];
+    for (at, operation) in asked.into_iter().enumerate() {
+        let (index, entry) = (LogIndex(at as u64 + 1), entry(at, operation));
+        machine.apply(&mut tables, index, &entry, &mut Ignored(Vec::new())).unwrap();
+    }
+    let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "deleted_tenant");
+    let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
+    golden("rows-deleted-tenant.txt", &lines);
+}
+
+#[test]
 fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
     let (mut machine, mut tables, mut index) = (Machine::new(), MemTables::new(), 0);
     let mut apply = |tables: &mut MemTables, after_s, operation| {

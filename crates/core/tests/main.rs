@@ -23,6 +23,7 @@ mod session_pages;
 mod status_lists;
 mod story;
 mod subject_index;
+mod tenant_deletion;
 mod transactions;
 mod transcripts;
 mod world;

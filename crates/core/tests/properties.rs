@@ -19,7 +19,7 @@ use proptest::strategy::ValueTree as _;
 use crate::login_counter::Counting;
 use crate::world::{self, Answers, Lists, Step, World, lock_steps, record_steps, steps};
 
-fn restored_goes_on(world: &World, keep: bool) {
+pub fn restored_goes_on(world: &World, keep: bool) {
     let (mut survey, mut tables) = (Survey::default(), MemTables::new());
     for (key, value) in world.tables.rows() {
         let shown: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();

@@ -152,6 +152,7 @@ transcripts! {
     a_name_is_taken: "a name is taken.txt",
     an_answer_is_repeated: "an answer is repeated.txt",
     a_subject_is_erased: "a subject is erased.txt",
+    a_tenant_is_deleted: "a tenant is deleted.txt",
     an_import_undoes_no_logout: "an import undoes no logout.txt",
     an_oauth_client_is_kept: "an oauth client is kept.txt",
     an_erased_subject_stays_suspended: "an erased subject stays suspended.txt",

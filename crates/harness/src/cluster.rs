@@ -66,6 +66,8 @@ pub struct ClusterSpec {
     pub audited: bool,
     /// The host of each node. Nodes without one are on loopback.
     pub hosts: Vec<Host>,
+    /// Where the first node listens for clients; `None`: at a free port, like the others.
+    pub first_client_address: Option<SocketAddr>,
     /// The distances between the nodes, which then get `timing = "regions"`.
     pub round_trips: Option<RoundTrips>,
 }
@@ -101,6 +103,7 @@ impl ClusterSpec {
             tls: false,
             audited: false,
             hosts: Vec::new(),
+            first_client_address: None,
             round_trips: None,
         }
     }
@@ -145,7 +148,11 @@ impl Cluster {
         };
         let mut addresses = Vec::new();
         for node in 0..spec.nodes {
-            addresses.push((address_on(&spec, node)?, address_on(&spec, node)?));
+            let given = spec.first_client_address.filter(|_| node == 0);
+            addresses.push((
+                given.map_or_else(|| address_on(&spec, node), Ok)?,
+                address_on(&spec, node)?,
+            ));
         }
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
         let expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
@@ -212,6 +219,11 @@ impl Cluster {
     /// Path of a node's audit log, if it writes one.
     pub fn audit_log(&self, node: usize) -> PathBuf {
         self.dir.join(&self.nodes[node].name).join(AUDIT_LOG)
+    }
+
+    /// The file with the certificate authority of a cluster with TLS.
+    pub fn authorities(&self) -> Option<&Path> {
+        self.pki.as_ref().map(Pki::authorities)
     }
 
     /// Number of nodes.

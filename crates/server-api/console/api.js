@@ -2,13 +2,21 @@
 // Calls this node's own JSON API with the caller's key. The key stays in this browser tab.
 
 const KEY = "jeton-key";
+/** A frozen node never answers. */
+const PATIENCE_MS = 15_000;
 
 /** @typedef {Record<string, any>} Message */
 
-/** The call needs another key. */
-export class NotAllowed extends Error {
-  /** The node refuses this caller or this page, and doesn't just ask for a key. */
-  isForbidden = false;
+/** A call that has failed. */
+export class CallError extends Error {
+  /**
+   * @param {string} message
+   * @param {number} status That of HTTP, or 0 without an answer.
+   */
+  constructor(message, status) {
+    super(message.charAt(0).toUpperCase() + message.slice(1));
+    this.status = status;
+  }
 }
 
 /** @param {string} key */
@@ -22,68 +30,41 @@ export function hasKey() {
   return sessionStorage.getItem(KEY) !== null;
 }
 
-/** @returns {Record<string, string>} */
-function headers() {
-  const key = sessionStorage.getItem(KEY);
-  return key ? { Authorization: `Bearer ${key}` } : {};
-}
-
 /**
- * @param {string} method For example "v1/SessionService/ListSessions".
+ * @param {string} method For example "v1/SessionService/EndSession".
  * @param {Message} message
  * @returns {Promise<Message>}
  */
 export async function call(method, message = {}) {
-  let response;
+  const key = sessionStorage.getItem(KEY);
+  if (key && /[^!-~]/.test(key))
+    throw new CallError("That is no API key: copy it in one piece.", 401);
+  let response, answer;
   try {
     response = await fetch(`/${method}`, {
       method: "POST",
-      headers: { "Content-Type": "application/json", ...headers() },
+      headers: {
+        "Content-Type": "application/json",
+        ...(key && { Authorization: `Bearer ${key}` }),
+      },
       body: JSON.stringify(message),
+      signal: AbortSignal.timeout(PATIENCE_MS),
     });
+    answer = await response.json();
   } catch {
-    throw new Error("This node does not answer. Try another one.");
+    throw new CallError(`${location.host} doesn't answer. Open the console of another node.`, 0);
   }
-  const answer = await response.json().catch(() => ({}));
-  if (response.status === 401 || response.status === 403) {
-    throw Object.assign(new NotAllowed(answer.detail), { isForbidden: response.status === 403 });
+  if (!response.ok) {
+    throw new CallError(answer.detail ?? `The node answered ${response.status}.`, response.status);
   }
-  if (!response.ok) throw new Error(answer.detail ?? `The node answered ${response.status}.`);
-  if (answer.refusal) throw new Error(answer.refusal.message);
+  if (answer.refusal) throw new CallError(answer.refusal.message, response.status);
   return answer;
 }
 
 /**
- * Reads a listing to its end, or to its first thousand entries.
- * @param {string} method
+ * @param {string} method One of BrowseService.
  * @param {Message} message
- * @param {(answer: Message) => Message[]} entries
- * @returns {Promise<Message[]>}
  */
-export async function list(method, message, entries) {
-  /** @type {Message[]} */
-  const all = [];
-  let pageToken = "";
-  do {
-    const answer = await call(method, { ...message, pageToken });
-    all.push(...entries(answer));
-    pageToken = (answer.page ?? answer).nextPageToken ?? "";
-  } while (pageToken && all.length < 1000);
-  return all;
-}
-
-/**
- * This node's metrics: each series with its value.
- * @returns {Promise<Map<string, number>>}
- */
-export async function metrics() {
-  const response = await fetch("/metrics", { headers: headers() });
-  const lines = response.ok ? (await response.text()).split("\n") : [];
-  const series = lines.filter((line) => line && !line.startsWith("#"));
-  return new Map(
-    series.map((line) => {
-      const at = line.lastIndexOf(" ");
-      return [line.slice(0, at), Number(line.slice(at + 1))];
-    }),
-  );
+export function browse(method, message = {}) {
+  return call(`admin/v1/BrowseService/${method}`, message);
 }

@@ -1,137 +1,194 @@
 // @ts-check
-// Signs in, and shows the page that the address names.
+// Signs in, and shows the page that the address names: #/PAGE/TENANT/…
 
-import { alarms } from "./alarms.js";
-import { call, hasKey, NotAllowed, useKey } from "./api.js";
-import { field, filled, h } from "./dom.js";
+import { browse, CallError, hasKey, useKey } from "./api.js";
+import { address, banner, field, fill, filled, h } from "./dom.js";
+import { revocations, suspensions, thefts } from "./events.js";
 import { overview } from "./overview.js";
-import { login, person, search, usualTenant } from "./people.js";
+import { people } from "./people.js";
+import { login, person } from "./person.js";
 import { revoke } from "./revoke.js";
 import { settings } from "./settings.js";
+import { name, trouble, visible, ZONE } from "./text.js";
 
-/** @typedef {{ name: string, roles: Set<string> }} Caller */
+/** @typedef {import("./dom.js").Child} Child */
+/** @typedef {{ tenant: string, mayEnd: boolean, mayEndMany: boolean }} Tenant */
+/** @typedef {{ name: string, tenants: Tenant[], mayReadSettings: boolean }} Viewer */
+/** @typedef {(tenant: Tenant, ...rest: string[]) => Promise<Child>} TenantPage */
+/** @typedef {{ path: string, title?: string, show: (...rest: string[]) => Promise<Child>, isOfTenant?: boolean }} Page */
 
-/** Roles that may see people. */
-const HELPERS = ["AUTH_SERVER", "AUDITOR", "SUPPORT"];
+const TENANT = "jeton-tenant";
 
-/**
- * Each page with the roles that may see it. Without roles: everybody.
- * @type {Record<string, { title?: string, roles?: string[], show: (caller: Caller, ...rest: string[]) => HTMLElement | Promise<HTMLElement> }>}
- */
-const pages = {
-  "": { title: "Cluster", show: () => overview() },
-  people: { title: "People", roles: HELPERS, show: () => search() },
-  person: {
-    roles: HELPERS,
-    show: (caller, tenant = "", subject = "") =>
-      person(tenant, subject, may(caller, ["AUTH_SERVER", "SUPPORT"])),
-  },
-  login: {
-    roles: HELPERS,
-    show: (_, tenant = "", subject = "", family = "") => login(tenant, subject, family),
-  },
-  alarms: {
-    title: "Alarms",
-    roles: ["AUTH_SERVER", "AUDITOR"],
-    show: (_, tenant = usualTenant()) => alarms(tenant),
-  },
-  revoke: { title: "Revoke", roles: ["AUTH_SERVER"], show: () => revoke() },
-  settings: { title: "Settings", roles: ["OPERATOR"], show: () => settings() },
-};
+/** @param {string} selector */
+const part = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
 
 /**
- * @param {Caller} caller
- * @param {string[] | undefined} roles
+ * The pages that a viewer may see. Those with a title are in the navigation.
+ * @param {Viewer} viewer
+ * @param {Tenant | undefined} tenant
+ * @returns {Page[]}
  */
-function may(caller, roles) {
-  return !roles || !caller.name || roles.some((role) => caller.roles.has(`ROLE_${role}`));
+function pages(viewer, tenant) {
+  /** @type {(path: string, page: TenantPage, title?: string) => Page | undefined} */
+  const inTenant = (path, page, title) =>
+    tenant && { path, title, isOfTenant: true, show: (...rest) => page(tenant, ...rest) };
+  return [
+    { path: "cluster", title: "Cluster", show: overview },
+    inTenant("people", people, "People"),
+    inTenant("person", person),
+    inTenant("login", login),
+    inTenant("thefts", thefts, "Thefts"),
+    inTenant("revocations", revocations, "Revocations"),
+    inTenant("suspensions", suspensions, "Suspensions"),
+    tenant?.mayEndMany && inTenant("revoke", revoke, "Mass logout"),
+    viewer.mayReadSettings && { path: "settings", title: "Settings", show: settings },
+  ].filter((page) => !!page);
 }
 
 /**
- * Whether the caller only helps people.
- * @param {Caller} caller
+ * Fills the header and the navigation.
+ * @param {Viewer} viewer
+ * @param {Tenant | undefined} tenant
+ * @param {Page | undefined} current
  */
-function helps(caller) {
-  return caller.roles.size === 1 && caller.roles.has("ROLE_SUPPORT");
+function frame(viewer, tenant, current) {
+  const section = current?.title ? current.path : "people";
+  const links = pages(viewer, tenant).map(({ path, title, isOfTenant }) => {
+    const href = isOfTenant && tenant ? address(path, tenant.tenant) : address(path);
+    const onclick = () => location.hash === href && show();
+    return (
+      title &&
+      h("a", { href, onclick, "aria-current": current && path === section && "page" }, title)
+    );
+  });
+  fill(part("nav"), links);
+  const choose = (/** @type {Event} */ { target }) => {
+    location.hash = address(
+      current?.isOfTenant ? section : "people",
+      /** @type {HTMLSelectElement} */ (target).value,
+    );
+  };
+  const options = viewer.tenants.map((it) =>
+    h("option", { value: it.tenant, selected: it === tenant }, visible(it.tenant)),
+  );
+  const leave = () => {
+    useKey("");
+    location.href = location.pathname;
+  };
+  fill(
+    part("#viewer"),
+    tenant && h("label", {}, h("span", {}, "Tenant"), h("select", { onchange: choose }, options)),
+    viewer.name && h("span.faint.who", {}, "Signed in as ", name(viewer.name)),
+    hasKey() && h("button", { onclick: leave }, "Sign out"),
+  );
 }
 
-/** @returns {Promise<Caller>} */
-async function whoAmI() {
-  const { name = "", grants = [] } = await call("admin/v1/AccessService/WhoAmI");
-  return { name, roles: new Set(grants.map((/** @type {{ role: string }} */ it) => it.role)) };
-}
-
-/** @param {string} trouble */
-function signIn(trouble) {
+/** @param {Child} problem */
+function signIn(problem) {
+  fill(part("nav"));
+  fill(part("#viewer"));
   const submit = (/** @type {Event} */ event) => {
-    useKey(filled(event)["key"] ?? "");
+    useKey(filled(event)["key"]?.trim() ?? "");
     void show();
   };
-  const key = field("API key (jkey_…)", {
-    name: "key",
-    type: "password",
-    required: true,
-    autofocus: true,
-  });
   return h(
-    "div",
-    {},
+    "form.card.sign-in",
+    { onsubmit: submit },
     h("h1", {}, "Sign in"),
-    trouble && h("p.bad", { role: "alert" }, trouble),
-    h("form.card", { onsubmit: submit }, key, h("button.main", {}, "Sign in")),
+    problem && h("p.bad", { role: "alert" }, problem),
+    field("API key", {
+      name: "key",
+      type: "password",
+      placeholder: "jkey_…",
+      required: true,
+      autofocus: true,
+    }),
+    h("button.solid", {}, "Sign in"),
     h(
       "p.faint",
       {},
-      "An operator makes one with jeton access key add. This tab keeps it until you close it.",
+      "Your operator creates a key for you. This tab keeps it until you close the tab.",
     ),
+  );
+}
+
+/** @param {unknown} error */
+function failure(error) {
+  const isOutage = error instanceof CallError && error.status >= 500;
+  const title = isOutage ? "The cluster can't answer now" : "This page can't be shown";
+  return [
+    h("h1", {}, title),
+    h(
+      "div.banner.bad",
+      { role: "alert" },
+      isOutage
+        ? [
+            "Too few nodes may be working, so logins may fail, too. Tell your operator.",
+            h("details", {}, h("summary", {}, "Details for the operator"), trouble(error)),
+          ]
+        : error instanceof URIError
+          ? "Its address is damaged."
+          : trouble(error),
+    ),
+    h(
+      "p.buttons",
+      {},
+      error instanceof CallError
+        ? h("button", { onclick: () => show() }, "Try again")
+        : h("a", { href: address() }, "Go to the first page"),
+      isOutage && h("a", { href: address("cluster") }, "See the cluster's state"),
+    ),
+  ];
+}
+
+/** @param {Viewer} viewer */
+async function open(viewer) {
+  const [asked, named, ...rest] = location.hash
+    .replace(/^#\/?/, "")
+    .split("/")
+    .map(decodeURIComponent);
+  const wanted = named || localStorage.getItem(TENANT);
+  const tenant = viewer.tenants.find((it) => it.tenant === wanted) ?? viewer.tenants[0];
+  const home = tenant && !viewer.mayReadSettings ? "people" : "cluster";
+  const path = asked === "alarms" ? "thefts" : asked || home;
+  const page = pages(viewer, tenant).find((it) => it.path === path);
+  frame(viewer, tenant, page);
+  if (named && named !== tenant?.tenant)
+    throw new Error(`There is no tenant “${named}” that you may see.`);
+  if (!page) throw new Error("There is no such page that you may see.");
+  if (tenant) localStorage.setItem(TENANT, tenant.tenant);
+  // Another tab may choose another tenant.
+  if (page.isOfTenant && tenant && !named)
+    history.replaceState(null, "", address(path, tenant.tenant));
+  return h(
+    "div",
+    {},
+    await page.show(...rest),
+    h("footer.faint", {}, `All times are in the zone ${ZONE}.`),
   );
 }
 
 /** How many pages were begun: a slow one must not replace a newer one. */
 let begun = 0;
 
-/** Shows the page in the address. */
-async function show() {
-  const turn = ++begun;
-  const main = /** @type {HTMLElement} */ (document.querySelector("main"));
-  const nav = /** @type {HTMLElement} */ (document.querySelector("nav"));
-  const shown = /** @type {HTMLElement} */ (document.querySelector(".caller"));
-  try {
-    const path = location.hash.replace(/^#\/?/, "").split("/");
-    const caller = await whoAmI();
-    const [asked = "", ...rest] = path.map(decodeURIComponent);
-    // The page may be one of an earlier caller, who had other roles.
-    const isAllowed = may(caller, pages[asked]?.roles);
-    const name = (isAllowed && asked) || (helps(caller) ? "people" : "");
-    const current = ["person", "login"].includes(name) ? "people" : name;
-    const links = Object.entries(pages).filter(
-      ([path, page]) => page.title && may(caller, page.roles) && (path || !helps(caller)),
-    );
-    nav.replaceChildren(
-      ...links.map(([path, { title }]) =>
-        h("a", { href: `#/${path}`, "aria-current": path === current && "page" }, title),
-      ),
-    );
-    const leave = () => {
-      useKey("");
-      void show();
-    };
-    shown.replaceChildren(caller.name, hasKey() ? h("button", { onclick: leave }, "Sign out") : "");
-    const page = pages[name];
-    const made = page ? await page.show(caller, ...rest) : h("p", {}, "There is no such page.");
-    if (turn === begun) main.replaceChildren(made);
-  } catch (error) {
-    if (turn !== begun) return;
-    const words = error instanceof Error ? error.message : String(error);
-    if (error instanceof NotAllowed) {
-      nav.replaceChildren();
-      shown.replaceChildren();
-      main.replaceChildren(signIn(hasKey() || error.isForbidden ? words : ""));
-    } else {
-      main.replaceChildren(h("p.bad", { role: "alert" }, words));
-    }
-  }
+async function show(news = "") {
+  const [turn, main] = [++begun, part("main")];
+  main.ariaBusy = "true";
+  // Only this call decides about the key. Any other may lack a permission.
+  const content = await browse("GetViewer").then(
+    (viewer) => (turn === begun ? open(/** @type {Viewer} */ (viewer)).catch(failure) : null),
+    (error) => (error.status === 401 ? signIn(hasKey() && trouble(error)) : failure(error)),
+  );
+  if (turn !== begun) return;
+  fill(main, news && h("div", { role: "status" }, banner("good", news)), content);
+  main.ariaBusy = "false";
+  document.title = `${main.querySelector("h1")?.textContent} · Jeton`;
+  scrollTo(0, 0);
 }
 
-window.addEventListener("hashchange", () => void show());
+addEventListener("hashchange", () => {
+  document.querySelector("dialog")?.close();
+  void show();
+});
+addEventListener("reload", (event) => void show(/** @type {CustomEvent<string>} */ (event).detail));
 void show();

@@ -1,73 +1,82 @@
 // @ts-check
 // What operators have set up: tenants, receivers of events, OAuth clients.
 
-import { call, list } from "./api.js";
-import { count, h, moment, span, table } from "./dom.js";
+import { call } from "./api.js";
+import { badge, h, heading } from "./dom.js";
+import { table } from "./table.js";
+import { count, moment, name, number, span } from "./text.js";
 
-/**
- * What a receiver has refused, and why.
- * @param {import("./api.js").Message | undefined} problem
- */
-function refused(problem) {
-  if (!problem) return "nothing";
-  const { refused: events = 0, event, reason } = problem;
-  return h("span.bad", {}, events ? `${count(events, "event")}. ` : "", `${event}: ${reason}`);
+/** @typedef {import("./api.js").Message} Message */
+
+/** @type {import("./table.js").Columns} */
+const TENANTS = {
+  Tenant: (it) => name(it.tenant),
+  "Active logins": (it) => number(it.logins?.families),
+  "Sign-on sessions": (it) => number(it.logins?.sessions),
+  "A login lasts at most": (it) => span(it.settings.familyLifetimeMaxMs),
+  "It ends if unused for": (it) => span(it.settings.idleDefaultMs),
+  Created: (it) => moment(it.createdAtUnixMs),
+};
+
+/** @type {import("./table.js").Columns} */
+const STREAMS = {
+  Receiver: (it) => name(it.description || it.id),
+  Tenant: (it) => name(it.tenant),
+  "Sent to": (it) => name(it.pushUrl ?? it.logoutUrl) ?? "It polls",
+  State: ({ status }) =>
+    badge(
+      status === "STREAM_STATUS_ENABLED" ? "good" : "warn",
+      status.replace("STREAM_STATUS_", "").toLowerCase(),
+    ),
+  "Behind since": (it) => moment(it.behindSinceUnixMs),
+  Refused: ({ problem }) =>
+    problem && [
+      problem.refused > 0 && count(problem.refused, "event"),
+      h("small", {}, name(problem.event), ": ", name(problem.reason)),
+    ],
+};
+
+/** @type {import("./table.js").Columns} */
+const CLIENTS = {
+  Client: (it) => name(it.id),
+  Tenant: (it) => name(it.tenant),
+  Secrets: (it) => it.secrets.length,
+};
+
+/** @returns {Promise<Message[]>} */
+async function allTenants(pageToken = "") {
+  const { tenants, nextPageToken } = await call("admin/v1/TenantService/ListTenants", {
+    pageToken,
+  });
+  return nextPageToken ? [...tenants, ...(await allTenants(nextPageToken))] : tenants;
 }
 
-/** @returns {Promise<HTMLElement>} */
 export async function settings() {
-  const [tenants, clients] = await Promise.all([
-    list("admin/v1/TenantService/ListTenants", {}, (answer) => answer.tenants),
+  const [tenants, { clients }] = await Promise.all([
+    allTenants(),
     call("admin/v1/OauthClientService/ListOauthClients"),
   ]);
   const streams = await Promise.all(
     tenants.map(({ tenant }) => call("admin/v1/SignalService/ListStreams", { tenant })),
   );
-  const number = (/** @type {string | undefined} */ all) =>
-    all === undefined ? "–" : Number(all).toLocaleString();
-  const days = (/** @type {string} */ ms) => span(Number(ms) / 1000);
-  return h(
-    "div",
-    {},
-    h("h1", {}, "Settings"),
-    h("p.faint", {}, "To change them, use the commands jeton tenant, stream and oauth-client."),
+  return [
+    heading(
+      "Settings",
+      "This page shows all tenants. You change their settings on the command line.",
+    ),
     h("h2", {}, "Tenants"),
+    table(TENANTS, tenants, "Create the first one with “jeton tenant create”."),
+    h("h2", {}, "Receivers of logouts and security events"),
     table(
-      ["Tenant", "Logins", "Sessions", "Logins last at most", "Unused ones", "Created"],
-      tenants.map((it) => [
-        it.tenant,
-        number(it.logins?.families),
-        number(it.logins?.sessions),
-        days(it.settings.familyLifetimeMaxMs),
-        days(it.settings.idleDefaultMs),
-        moment(it.createdAtUnixMs),
-      ]),
-      "There are none.",
+      STREAMS,
+      streams.flatMap((it) => it.streams),
+      "Add the first one with “jeton stream set”.",
     ),
-    h("h2", {}, "Receivers of revocation events"),
+    h("h2", {}, "Clients of the OAuth endpoints"),
     table(
-      ["Tenant", "Receiver", "Sent to", "Status", "Behind", "Refused"],
-      streams
-        .flatMap((answer) => answer.streams ?? [])
-        .map((it) => [
-          it.tenant,
-          it.description || it.id,
-          it.pushUrl ?? it.logoutUrl ?? "polls by itself",
-          it.status.replace("STREAM_STATUS_", "").toLowerCase(),
-          it.behindSinceUnixMs ? h("span.bad", {}, "since ", moment(it.behindSinceUnixMs)) : "no",
-          refused(it.problem),
-        ]),
-      "There are none.",
+      CLIENTS,
+      clients,
+      "Add one with “jeton oauth-client set”. Clients in a node's own settings are not listed.",
     ),
-    h("h2", {}, "OAuth clients"),
-    table(
-      ["Tenant", "Client", "Secrets"],
-      (clients.clients ?? []).map((/** @type {import("./api.js").Message} */ it) => [
-        it.tenant,
-        it.id,
-        it.secrets.length,
-      ]),
-      "There are none, except for those in the nodes' own settings.",
-    ),
-  );
+  ];
 }

@@ -4,6 +4,7 @@
 
 pub mod admin;
 pub mod before_start;
+pub mod browse;
 pub(crate) mod frames;
 pub mod in_process;
 pub mod login_history;

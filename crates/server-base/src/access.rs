@@ -45,7 +45,7 @@ pub(crate) use directory::{CallerIdentity, Proof};
 use directory::{Directory, LeaderAnswer};
 pub use oauth_client::{AuthenticatedClient, ClientRight};
 use permissions::Permission;
-pub(crate) use permissions::REVOKE_WITHOUT_SUBJECT;
+pub use permissions::REVOKE_WITHOUT_SUBJECT;
 
 use crate::access::login_throttle::LoginThrottle;
 use crate::audit::{self, Actor, Audit, AuditEvent};

@@ -18,6 +18,7 @@ mod page;
 mod redis;
 mod status;
 mod tally;
+pub mod traffic;
 mod watching;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -117,6 +118,7 @@ pub struct Metrics {
     /// Events that receivers refused, by reason.
     pub signals_refused: Tally,
     pub redis: RedisCommands,
+    pub traffic: traffic::Traffic,
     pub logins: Arc<LoginCounts>,
     /// Events that are missing in the history of logins.
     pub login_events_lost: Arc<AtomicU64>,

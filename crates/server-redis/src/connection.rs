@@ -403,9 +403,10 @@ impl Session {
             }
             // Old URLs have passwords, and perhaps users, that mean nothing here.
             let known = read_state(&node, |rows, _| {
-                let of = |id: &TenantId| jeton_core::read::tenant(rows, id);
-                let known = named.as_ref().map(of).transpose()?.flatten();
-                Ok(known.map(|known| known.tenant))
+                let Some(id) = named else { return Ok(None) };
+                // The apps of a deleted tenant must not go on in the default one.
+                let was_deleted = jeton_core::read::was_deleted(rows, &id)?;
+                Ok((was_deleted || jeton_core::read::tenant(rows, &id)?.is_some()).then_some(id))
             });
             let known = known.map_err(error_of)?;
             let tenant = known.unwrap_or_else(default_tenant);

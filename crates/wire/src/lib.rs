@@ -44,6 +44,7 @@ mod response;
 
 // The messages of each service.
 pub mod admin;
+pub mod causes;
 pub mod identity;
 pub mod lock;
 pub mod login;

@@ -224,7 +224,7 @@ SECTIONS: dict[str, Callable[[Session], str]] = {
     "typescript": lambda session: session.printout("packages/typescript/scripts/measure"),
     "python": lambda session: session.printout("scripts/bench/python-client"),
     "redis": lambda session: session.printout("scripts/bench/redis"),
-    "console": lambda session: session.printout("scripts/bench/console 100000"),
+    "console": lambda session: session.printout("scripts/bench/console"),
     "rotation": rotation,
     "other_operations": other_operations,
     "steady": steady,

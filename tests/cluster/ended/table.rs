@@ -252,6 +252,7 @@ fn role(kind: RowKind) -> Role {
         Row::record_cut => Role::KeepsEnded(&[DeleteByIndex]),
         Row::redis_ended => Role::KeepsEnded(&[RevokeSubject, Erase]),
         Row::unknown_tokens => Role::KeepsEnded(&[RevokeToken]),
+        Row::deleted_tenant => Role::KeepsEnded(&[RevokeTenant]),
         Row::redis_flush => Role::KeepsEnded(&[Flush]),
         Row::level
         | Row::tenant_keys

@@ -5,7 +5,7 @@ import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
-import { createServer } from "node:net";
+import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
@@ -15,33 +15,38 @@ import { chromium } from "playwright-core";
 const TIMEOUT_MS = 30_000;
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core"), "utf8");
 const folder = mkdtempSync(join(tmpdir(), "jeton-console-"));
-let node;
+let nodes = [];
 process.on("exit", () => {
-  node?.kill("SIGKILL");
+  for (const node of nodes) node.kill("SIGKILL");
   rmSync(folder, { recursive: true, force: true, maxRetries: 10 });
 });
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 
+const taken = new Set();
+
+/** A port that the system gives to no outgoing connection. */
 async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  server.close();
-  await once(server, "close");
-  return port;
+  const port = 10_000 + Math.floor(Math.random() * 20_000);
+  if (taken.has(port)) return freePort();
+  taken.add(port);
+  const server = createServer().listen(port, "127.0.0.1");
+  return once(server, "listening").then(() => once(server.close(), "close").then(() => port), freePort);
 }
 
 const address = `127.0.0.1:${await freePort()}`;
-const peer = `127.0.0.1:${await freePort()}`;
+const addresses = [address, `127.0.0.1:${await freePort()}`, `127.0.0.1:${await freePort()}`];
+const peers = [await freePort(), await freePort(), await freePort()].map((port) => `127.0.0.1:${port}`);
 
 async function start(...more) {
-  const own = ["--data-dir", join(folder, "data"), "--client-listen", address, "--peer-listen", peer];
-  const flags = [...own, "--log-filter", "warn", "--console", "true", ...more];
-  node = spawn(process.env.JETON, ["server", ...flags], { stdio: ["ignore", "inherit", "inherit"] });
+  const all = ["--log-filter=off", "--console=true", "--bootstrap-expect=3", `--join=${peers}`, "--redis-subjects=user", ...more];
+  nodes = addresses.map((own, nth) => {
+    const flags = [`--data-dir=${join(folder, `data-${nth}`)}`, `--client-listen=${own}`, `--peer-listen=${peers[nth]}`];
+    return spawn(process.env.JETON, ["server", ...flags, ...all], { stdio: ["ignore", "inherit", "inherit"] });
+  });
   const deadline = Date.now() + TIMEOUT_MS;
-  const ready = () => fetch(`http://${address}/readyz`).then((answer) => answer.ok, () => false);
-  while (!(await ready())) {
-    assert(node.exitCode === null && Date.now() < deadline, "the node does not serve");
+  const ready = (own) => fetch(`http://${own}/readyz`).then((answer) => answer.ok, () => false);
+  while ((await Promise.all(addresses.map(ready))).includes(false)) {
+    assert(Date.now() < deadline, "the nodes do not serve");
     await pause(50);
   }
 }
@@ -53,27 +58,39 @@ function jeton(...words) {
 
 // The first keys, from before callers need one.
 await start();
-jeton("tenant", "create", "acme");
-jeton("access", "grant", "support", "auth-server", "--tenant", "acme");
+for (const tenant of ["acme", "empty"]) jeton("tenant", "create", tenant);
+jeton("access", "grant", "helpdesk", "support", "--tenant", "acme");
+jeton("access", "grant", "server", "auth-server");
 jeton("access", "grant", "root", "operator");
-const [support, root] = ["support", "root"].map((name) => {
+const [helpdesk, server, root] = ["helpdesk", "server", "root"].map((name) => {
   jeton("access", "key", "add", name, "--to", join(folder, name));
   return readFileSync(join(folder, name), "utf8").trim();
 });
-const stopped = once(node, "exit");
-node.kill("SIGTERM");
-await stopped;
-await start("--access-control", "true");
+await Promise.all(nodes.map((node) => node.kill("SIGTERM") && once(node, "exit")));
+await start("--access-control=true");
 
-const as = ["--tenant", "acme", "--api-key-file", join(folder, "support")];
-jeton("session", "create", ...as, "--subject", "alice <b>", "--device", "laptop", "s-1");
-const login = ["--subject", "alice <b>", "--client", "web", "--device", "laptop", "--session", "s-1", "--ip", "203.0.113.7"];
-const token = JSON.parse(jeton("token", "create", ...as, ...login, "-o", "json")).token;
-jeton("session", "create", ...as, "--subject", "alice <b>", "--device", "tablet", "s-2");
-const again = ["--subject", "alice <b>", "--client", "phone", "--grace", "0s", "--attribute", "release=4.1"];
-const spent = JSON.parse(jeton("token", "create", ...as, ...again, "-o", "json")).token;
-jeton("token", "rotate", ...as, "--client", "phone", spent);
-assert.throws(() => jeton("token", "rotate", ...as, "--client", "phone", spent), "that may be a thief");
+/** Calls the second node, while the first one serves the console. */
+async function call(method, message) {
+  const headers = { "Content-Type": "application/json", Authorization: `Bearer ${server}` };
+  const body = JSON.stringify({ tenant: "acme", ...message });
+  const answer = await fetch(`http://${addresses[1]}/v1/${method}`, { method: "POST", headers, body });
+  assert(answer.ok, await answer.clone().text());
+  return answer.json();
+}
+const logIn = async (login) => (await call("TokenService/CreateFamily", { mint: true, graceMs: "0", ...login })).token;
+const isActive = async (text) => "active" in (await call("TokenService/Validate", { token: { text } }));
+
+const [subject, ip] = ["alice <b>", "198.51.100.23"];
+for (const device of ["laptop", "tablet"]) await call("SessionService/CreateSession", { subject, device, session: `s-${device}` });
+const web = await logIn({ subject, ip, client: "web", device: "laptop\u202e", session: "s-laptop" });
+const spent = await logIn({ subject, ip, client: "mobile", device: "phone", attributes: { release: "4.1" } });
+for (const from of [ip, "203.0.113.7"]) await call("TokenService/Rotate", { client: "mobile", token: { text: spent }, origin: { ip: from } });
+const [bobs] = [await logIn({ subject: "bob", client: "web" }), await logIn({ subject: "carol", client: "web" })];
+await call("RevocationService/Suspend", { what: { subject: "carol" }, reason: "suspected fraud" });
+jeton("record", "put", "web_session", "w", "--lifetime=1d", "--subject", subject, "--tenant=acme", "--api-key-file", join(folder, "server"));
+const redis = connect(Number(address.split(":")[1]), "127.0.0.1");
+redis.write(`AUTH acme ${server}\r\nSET sess:cookie '${JSON.stringify({ user: subject })}' EX 3600\r\nQUIT\r\n`);
+assert.equal((await redis.toArray()).join(""), "+OK\r\n".repeat(3));
 
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
 const page = await browser.newPage({ baseURL: `http://${address}` });
@@ -86,19 +103,31 @@ page.on("request", (request) => {
 
 /** Checks a page for people who see little, in both colours; keeps pictures of it if they are wanted. */
 async function look(name) {
+  await page.locator("main[aria-busy=false]").waitFor();
+  await page.evaluate(`void (globalThis.axe || (() => { ${axe} })())`);
   for (const colorScheme of ["light", "dark"]) {
     await page.emulateMedia({ colorScheme });
     const tags = ["wcag2a", "wcag2aa", "wcag21aa"];
-    await page.evaluate(axe);
     const { violations } = await page.evaluate((values) => globalThis.axe.run({ runOnly: { type: "tag", values } }), tags);
     const found = violations.map(({ id, nodes }) => `${id}: ${nodes.map((it) => it.html).join(" ")}`);
     assert.deepEqual(found, [], `${name}, ${colorScheme}`);
-    for (const [screen, width] of process.env.SCREENSHOTS ? [["screen", 1200], ["phone", 390]] : []) {
+    for (const [screen, width] of [["phone", 390], ["screen", 1280]]) {
       await page.setViewportSize({ width, height: 800 });
-      const path = join(process.env.SCREENSHOTS, `${name}-${colorScheme}-${screen}.png`);
-      await page.screenshot({ path, fullPage: true });
+      assert.equal(await page.evaluate("document.documentElement.scrollWidth"), width, `${name} overflows`);
+      const path = join(process.env.SCREENSHOTS ?? "", `${name}-${colorScheme}-${screen}.png`);
+      if (process.env.SCREENSHOTS) await page.screenshot({ path, fullPage: true });
     }
   }
+}
+
+const button = (name, within = page) => within.getByRole("button", { name, exact: true });
+const link = (name) => page.getByRole("link", { name, exact: true });
+const row = (name) => page.getByRole("row", { name });
+const sees = (text) => page.getByText(text).first().waitFor();
+
+async function visit(name, title = name) {
+  await link(name).first().click();
+  await page.getByRole("heading", { name: title, level: 1 }).waitFor();
 }
 
 async function signIn(key) {
@@ -110,54 +139,117 @@ await page.goto("/console");
 await look("sign-in");
 await signIn("jkey_wrong");
 await page.getByRole("alert").waitFor();
-await signIn(support);
-await page.getByText("No problems.").waitFor();
-assert.equal(await page.getByRole("link", { name: "Settings" }).count(), 0, "support sees no settings");
-await look("cluster");
 
-await page.getByRole("link", { name: "People" }).click();
+// Support finds who was robbed, sees from where, and logs that person out.
+await signIn(helpdesk);
+await page.getByLabel("Find a person").fill("Ali");
+await page.getByRole("status").getByRole("link", { name: subject }).waitFor();
+assert.deepEqual(await page.getByRole("option").allTextContents(), ["acme"]);
+assert.equal(await link("Settings").or(link("Mass logout")).count(), 0);
 await look("people");
-await page.getByLabel("Tenant").fill("acme");
-await page.getByLabel("Person").fill("alice <b>");
-await page.keyboard.press("Enter");
-await page.getByRole("heading", { name: "alice <b>" }).waitFor();
+await visit("Thefts");
+await row(/^mobile 4.1 1 0 1 /).waitFor();
+await look("thefts");
+await visit(subject);
+await sees("was used from 203.0.113.7");
+await row(/^web in session s-laptop Active laptop\[U\+202E\] 198.51.100.23/).waitFor();
+await row(/^database 0 Active/).waitFor();
+assert.doesNotMatch(await page.content(), /cookie/);
 await look("person");
-await page.locator(".item", { hasText: "laptop" }).getByRole("button", { name: "End all others…" }).click();
-await page.getByRole("button", { name: "Log out everywhere else" }).click();
-await page.locator(".ended", { hasText: "tablet" }).waitFor();
-jeton("token", "create", ...as, "--subject", "alice <b>", "--client", "phone");
-await page.locator(".item", { hasText: "last seen" }).getByRole("button", { name: "End", exact: true }).click();
-await page.getByLabel("Reason").fill("lost <i>laptop");
-await page.getByRole("button", { name: "End it" }).click();
-await page.getByText("the session ended").first().waitFor();
-await look("ended");
-assert.throws(() => jeton("token", "validate", ...as, token), "its token is refused");
-
-await page.getByRole("link", { name: "web" }).click();
-await page.getByRole("heading", { name: "Login at web" }).waitFor();
-await page.getByText("lost <i>laptop").waitFor();
-await page.getByRole("listitem").filter({ hasText: /^Signed in .* from 203.0.113.7 on laptop/ }).waitFor();
+await visit("mobile", "Login at mobile");
+assert.match(await page.getByRole("list").innerText(), /Signed in.*Refreshed.*presented again/s);
 await look("login");
-await page.getByRole("link", { name: "Revoke" }).click();
-await page.getByLabel("App").fill("phone");
-await page.getByRole("button", { name: "Count" }).click();
-await page.getByRole("dialog").getByText("1 login and 0 sessions match.").waitFor();
-await look("revoke");
-await page.getByRole("button", { name: "Revoke", exact: true }).click();
-await page.getByText("All nodes have applied it.").waitFor();
-await look("revoked");
-await page.getByRole("link", { name: "Alarms" }).click();
-await page.getByRole("row", { name: /^phone 4.1 1 / }).waitFor();
-await look("alarms");
+await visit(subject);
+await button("Keep only this…", row(/^s-laptop/)).click();
+await button("Log out everywhere else").click();
+await row(/^s-tablet.*Revoked.*except for one session/).waitFor();
+assert(await isActive(web));
+await button("Log out everywhere…").click();
+await page.getByLabel("Reason").fill("lost <i>phone");
+await button("Log out everywhere").click();
+await row(/^web .*Revoked.*lost <i>phone/).waitFor();
+await row(/^database 0 Revoked/).waitFor();
+assert.deepEqual([await isActive(web), await isActive(bobs)], [false, true]);
+await sees("The person was then logged out everywhere");
+await look("logged-out");
 
-await page.getByRole("button", { name: "Sign out" }).click();
+await visit("Suspensions");
+await look("suspensions");
+await visit("carol");
+await look("suspended");
+await button("End…").click();
+await button("End this login").click();
+await row(/^web Revoked/).waitFor();
+await page.goto("/console#/person/acme/Alicia");
+await sees("These ids begin alike");
+await look("unknown");
+await page.goto("/console#/people/empty");
+await sees("There is no tenant “empty” that you may see.");
+
+// No Enter confirms a mass logout.
+await button("Sign out").click();
+await signIn(server);
+await visit("Mass logout");
+await look("mass-logout");
+await page.getByLabel("Person").fill("bob ");
+await page.keyboard.press("Enter");
+await Promise.all([sees("bob␣"), sees(/^0 logins$/)]);
+await button("Cancel").click();
+await page.getByLabel("Person").clear();
+await page.getByLabel("App", { exact: true }).fill("web");
+await page.keyboard.press("Enter");
+await sees(/^1 login$/);
+assert(await button("End all matching logins").isDisabled());
+await page.getByLabel("to confirm").fill("acme");
+await page.keyboard.press("Enter");
+await look("confirm");
+assert(await isActive(bobs));
+await button("End all matching logins").click();
+await sees("That ended 1 login.");
+assert(!(await isActive(bobs)));
+await visit("Revocations");
+await row(/All users were logged out of this app/).waitFor();
+await look("revocations");
+await page.getByRole("combobox").selectOption("empty");
+await sees("Nothing was revoked");
+for (const name of process.env.SCREENSHOTS ? ["People", "Thefts", "Revocations", "Suspensions"] : []) {
+  await visit(name);
+  await look(`empty-${name.toLowerCase()}`);
+}
+
+await button("Sign out").click();
 await signIn(root);
-await page.getByRole("link", { name: "Settings" }).click();
-await page.getByRole("cell", { name: "acme" }).first().waitFor();
+await sees(/The cluster (is healthy|serves)/);
+await look("cluster");
+const traffic = async (own) => {
+  const request = { method: "POST", headers: { "Content-Type": "application/json", Authorization: `Bearer ${root}` }, body: "{}" };
+  const { samples } = await (await fetch(`http://${own}/admin/v1/BrowseService/GetOverview`, request)).json();
+  return samples.reduce((sum, sample) => sum + Number(sample.calls), 0);
+};
+for (const deadline = Date.now() + TIMEOUT_MS; (await traffic(addresses[2])) < 12; await pause(500)) {
+  assert(Date.now() < deadline, "a node without callers shows the calls at the others");
+}
+await visit("Settings");
+await row(/^acme/).waitFor();
 await look("settings");
-assert.equal(await page.getByRole("link", { name: "People" }).count(), 0, "operators see no people");
+assert.equal(await link("People").count(), 0, "operators see no people");
+
+// The nodes fail, one after the other.
+await button("Sign out").click();
+await signIn(helpdesk);
+await visit("Cluster");
+nodes[2].kill("SIGKILL");
+await sees("The cluster serves, but needs attention.");
+await row(/unreachable/i).waitFor();
+await look("degraded");
+nodes[1].kill("SIGKILL");
+await sees("Logins, refreshes and logouts fail");
+await row(/not serving/i).waitFor();
+await look("outage");
+await visit("People", "The cluster can't answer now");
+await look("outage-people");
 
 await browser.close();
 assert.deepEqual(troubles, []);
-console.log("a person signed in, ended a session, and read why a login had ended");
+console.log("support found a theft and logged its user out, and the console showed an outage");
 process.exit(0);

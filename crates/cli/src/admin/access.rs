@@ -13,14 +13,7 @@ use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, say};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton access grant web auth-server --tenant acme --certificate web.example.com
-  jeton access key add web --to web.key              for a caller without a certificate
-  jeton access key add web --others-end-in 1d        a newer one, while the old one is replaced
-  jeton access grant prometheus --certificate monitor.example.com   reads status, metrics
-  jeton access who                                   your identity and its roles
-
+const NOTES: &str = "\
 Roles:
   auth-server       tokens, sessions, records and locks of a tenant
   resource-server   check access tokens, and watch revocations
@@ -33,7 +26,7 @@ Nodes check roles if their setting access_control is true.";
 
 /// Works with identities.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum AccessCommand {
     /// List all identities.
     List,
@@ -67,7 +60,8 @@ pub enum AccessCommand {
         tenant: Option<String>,
     },
     /// Remove an identity with its roles, certificates and keys, and disable its own streams.
-    Remove {
+    #[command(alias = "remove")]
+    Delete {
         /// The identity's name.
         #[arg(value_name = "NAME")]
         name: String,
@@ -94,7 +88,8 @@ pub enum KeyCommand {
         options: KeyOptions,
     },
     /// Revoke a key at once.
-    End {
+    #[command(alias = "end")]
+    Remove {
         /// The identity's name.
         #[arg(value_name = "NAME")]
         name: String,
@@ -123,7 +118,7 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
         }
         AccessCommand::Who => {
             let caller = admin.who_am_i(timeout).await?;
-            let everybody = || "access control is off: every caller may do everything".to_owned();
+            let everybody = || "anonymous, and may do everything: access control is off".to_owned();
             let printout = Printout::default()
                 .json("name", caller.name.clone())
                 .row("you are", caller.name.unwrap_or_else(everybody))
@@ -161,7 +156,7 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
             let (set, streams) = admin.set_identity_with_streams(&identity, None, timeout).await?;
             format.print(&printout(set).and(released_streams::printout(streams)))?;
         }
-        AccessCommand::Remove { name } => {
+        AccessCommand::Delete { name } => {
             let identity = get_identity(&admin, &name, timeout).await?;
             let streams = admin.remove_identity_with_streams(&identity, timeout).await?;
             let removed = Printout::result("REMOVED").fact("name", name);
@@ -199,7 +194,7 @@ async fn key(
                 ));
             }
         }
-        KeyCommand::End { name, number } => {
+        KeyCommand::Remove { name, number } => {
             let mut identity = get_identity(admin, &name, timeout).await?;
             if identity.keys.iter().all(|key| key.number != number) {
                 return Err(Usage::error(format!("{name} has no key {number}")));

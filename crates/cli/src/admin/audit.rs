@@ -26,19 +26,13 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 /// How often the command polls meanwhile.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton audit verify                          the logs of all members
-  jeton audit verify /var/log/jeton/audit.jsonl*
-  jeton audit search --who ops --since 2027-01-15T08:00:00Z
-  jeton audit search --action SetTenant --tenant acme -o json
-
+const NOTES: &str = "\
 Without files, the logs of all members are read. For a removed node, name its files.
 What the lines mean: docs/reference/audit.md.";
 
 /// Works with audit logs.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum AuditCommand {
     /// Check whether audit logs are unchanged, and print which lines were changed, inserted or
     /// removed. The cluster checks them against its own records, which also cover removed nodes.

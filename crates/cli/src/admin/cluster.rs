@@ -3,7 +3,7 @@
 mod bundle;
 mod check;
 mod manual;
-mod status;
+pub(super) mod status;
 
 use std::path::PathBuf;
 
@@ -15,25 +15,15 @@ use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout};
 pub use check::is_check_command;
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton cluster status
-  jeton cluster status -o json | jq .leader_id
-  jeton cluster check --endpoint 10.0.0.1:7401,10.0.0.2:7401,10.0.0.3:7401
-  jeton cluster bundle --to problem            for a report to the maintainers
-  jeton cluster add 10.0.0.4:7402 --voter     a running, empty node; promoted when caught up
-  jeton cluster transfer-leader 2
-  jeton cluster remove 4                      for good: its id is never used again
-
+const NOTES: &str = "\
 The endpoint can be any node: the command finds the leader, which changes the members.
 
 To form a new cluster, start every node with the same --bootstrap-expect and --join. Or start them
-with --bootstrap-expect 0, and send this to exactly one of them:
-  jeton cluster init --members 10.0.0.1:7402,10.0.0.2:7402,10.0.0.3:7402";
+with --bootstrap-expect 0, and send jeton cluster init to exactly one of them.";
 
 /// Works with the cluster.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum ClusterCommand {
     /// Form a new cluster from running, empty nodes with --bootstrap-expect 0. Send this to one
     /// node; it returns when the cluster runs. Can be repeated: with the same members it continues,

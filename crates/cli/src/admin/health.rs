@@ -104,6 +104,7 @@ mod tests {
         jeton_pki::write(&file, &issued.certificate, true, "").unwrap();
         let asked = |mode: &str| {
             let mut connection = Connection {
+                profile: None,
                 endpoints: vec![default_endpoint()],
                 timeout: day,
                 tls: false,

@@ -11,19 +11,8 @@ use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Json, Printout, duration, time};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton issuer set --tenant acme https://id.example
-  jeton issuer set --tenant acme https://id.example --endpoints https://signals.example
-  jeton issuer set --tenant acme https://id.example --key id.pem --key-id 2027
-                                                      with an existing key
-  jeton issuer new-key --tenant acme                  it signs in an hour
-  jeton issuer new-key --tenant acme --algorithm ES256
-  jeton issuer list";
-
 /// Works with issuers.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
 pub enum IssuerCommand {
     /// List the issuers of all tenants.
     List,
@@ -33,7 +22,7 @@ pub enum IssuerCommand {
         #[arg(value_name = "URL")]
         url: String,
         /// The tenant.
-        #[arg(long, value_name = "TENANT")]
+        #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
         tenant: String,
         /// The URL under which others reach the HTTP port of the nodes, if it differs.
         #[arg(long = "endpoints", value_name = "URL")]
@@ -43,9 +32,10 @@ pub enum IssuerCommand {
         key: KeyArgs,
     },
     /// Replace the signing key. The old one is published for another day.
-    NewKey {
+    #[command(alias = "new-key")]
+    RotateKey {
         /// The tenant.
-        #[arg(long, value_name = "TENANT")]
+        #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
         tenant: String,
         /// The new key.
         #[command(flatten)]
@@ -55,9 +45,10 @@ pub enum IssuerCommand {
         publish_ahead: Duration,
     },
     /// Remove a tenant's issuer and its keys, so that nobody signs for the tenant any more.
-    Remove {
+    #[command(alias = "remove")]
+    Delete {
         /// The tenant.
-        #[arg(long, value_name = "TENANT")]
+        #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
         tenant: String,
     },
 }
@@ -92,12 +83,12 @@ pub async fn run(args: OfCluster<IssuerCommand>, format: Format) -> anyhow::Resu
             let change = with_key(change, key)?;
             format.print(&printout(admin.set_issuer(&tenant, &change, timeout).await?))?;
         }
-        IssuerCommand::NewKey { tenant, key, publish_ahead } => {
+        IssuerCommand::RotateKey { tenant, key, publish_ahead } => {
             let change = IssuerChange::new().new_key(Some(publish_ahead));
             let change = with_key(change, key)?;
             format.print(&printout(admin.set_issuer(&tenant, &change, timeout).await?))?;
         }
-        IssuerCommand::Remove { tenant } => {
+        IssuerCommand::Delete { tenant } => {
             admin.remove_issuer(&tenant, timeout).await?;
             format.print(&Printout::result("REMOVED").fact("tenant", tenant))?;
         }

@@ -15,20 +15,12 @@ use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, say};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton oauth-client set web --tenant acme --revoke own --introspect own
-  jeton oauth-client secret add web --tenant acme --to web.secret
-  jeton oauth-client secret add web --tenant acme --others-end-in 1d    replace the old one
-  jeton oauth-client set app --tenant acme --public
-  jeton oauth-client set api --tenant acme --audience https://api --access-token-kind at
-  jeton oauth-client list
-
+const NOTES: &str = "\
 `list` doesn't show the clients in a node's setting gateway_clients: only that node knows them.";
 
 /// Works with OAuth clients.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum OauthClientCommand {
     /// List all clients that the cluster stores.
     List,
@@ -59,7 +51,8 @@ pub enum OauthClientCommand {
         access_token_kind: Option<String>,
     },
     /// Remove a client.
-    Remove {
+    #[command(alias = "remove")]
+    Delete {
         /// The client.
         #[command(flatten)]
         named: ClientArgs,
@@ -89,7 +82,8 @@ pub enum SecretCommand {
         sha256: Option<KeyHash>,
     },
     /// Revoke a secret at once.
-    End {
+    #[command(alias = "end")]
+    Remove {
         /// The client.
         #[command(flatten)]
         named: ClientArgs,
@@ -106,7 +100,7 @@ pub struct ClientArgs {
     #[arg(value_name = "CLIENT", value_parser = trimmed)]
     id: String,
     /// The tenant whose tokens the client may use.
-    #[arg(long, value_name = "TENANT")]
+    #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
     tenant: String,
 }
 
@@ -175,7 +169,7 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<
                 ));
             }
         }
-        OauthClientCommand::Remove { named } => {
+        OauthClientCommand::Delete { named } => {
             let client = get_client(&admin, &named, timeout).await?;
             let streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
             let removed = Printout::result("REMOVED").fact("client", named.id);
@@ -206,7 +200,7 @@ async fn secret(
             let shown = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
             format.print(&key_options::add_new_key(owner, &set.secrets, "secret", shown, file))
         }
-        SecretCommand::End { named, number } => {
+        SecretCommand::Remove { named, number } => {
             let mut client = get_client(admin, &named, timeout).await?;
             if client.secrets.iter().all(|secret| secret.number != number) {
                 return Err(Usage::error(format!("{} has no secret {number}", named.id)));

@@ -9,14 +9,7 @@ use jeton_pki::{AUTHORITY, AUTHORITY_KEY, Authority, Purpose};
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, duration};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton pki authority pki                             pki/ca.pem and pki/ca-key.pem
-  jeton pki node node1.example.com 10.0.0.1 --to node1
-  jeton pki client web.example.com --to web
-  jeton pki node --renew --to node1                   for the same names, with a new key
-  jeton pki revoke web/cert.pem                       for example after a theft
-
+const NOTES: &str = "\
 Each directory gets cert.pem, key.pem and ca.pem. Keep ca-key.pem off the nodes: with it,
 anyone can impersonate them.";
 
@@ -27,7 +20,7 @@ const KEY: &str = "key.pem";
 
 /// The arguments of `jeton pki`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct PkiArgs {
     /// The command.
     #[command(subcommand)]

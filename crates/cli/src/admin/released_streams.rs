@@ -18,7 +18,7 @@ pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {
             .json("disabled", disabled)
     };
     Printout::default().parts("streams", streams.into_iter().map(one)).note(
-        "\nThese streams have no owner now. Delete one with `jeton stream remove`, or hand it over \
+        "\nThese streams have no owner now. Delete one with `jeton stream delete`, or hand it over \
          with `jeton stream set STREAM --owner NAME --status enabled`.",
     )
 }

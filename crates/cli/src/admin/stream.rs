@@ -9,22 +9,13 @@ use crate::input::flags::InTenant;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, duration, or_dash, time};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton stream list --tenant acme
-  jeton stream retry siem --tenant acme           after its receiver was corrected
-  jeton stream set web --tenant acme --logout https://web.example/logout
-  jeton stream set siem --tenant acme --push https://siem.example/events --events session-revoked
-  jeton stream send credential-change --tenant acme --subject alice \\
-      --details '{\"credential_type\":\"password\",\"change_type\":\"update\"}'
-  jeton stream remove siem --tenant acme
-
+const NOTES: &str = "\
 Receivers of OpenID Shared Signals create their streams themselves. The nodes call only hosts in
 their setting receiver_hosts.";
 
 /// Works with streams.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum StreamCommand {
     /// List the streams, and how far each receiver is.
     List,
@@ -69,7 +60,8 @@ pub enum StreamCommand {
         id: String,
     },
     /// Remove a stream.
-    Remove {
+    #[command(alias = "remove")]
+    Delete {
         /// The stream's name.
         #[arg(value_name = "STREAM")]
         id: String,
@@ -183,7 +175,7 @@ pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Resul
             }
             format.print(&printout(admin.retry_stream(&tenant, &id, timeout).await?))?;
         }
-        StreamCommand::Remove { id } => {
+        StreamCommand::Delete { id } => {
             admin.remove_stream(&tenant, &id, timeout).await?;
             format.print(&Printout::result("REMOVED").fact("stream", id).fact("tenant", tenant))?;
         }

@@ -16,16 +16,8 @@ const PAGE_ROWS: u32 = 500;
 /// Clients that people see with their logins: those with the most.
 const CLIENTS_SHOWN: usize = 10;
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton tenant create acme --grace 10s
-  jeton tenant set acme --rotations-per-s 0      no limit on rotations of one family
-  jeton tenant rotate-key acme
-  jeton tenant list -o json";
-
 /// Works with tenants.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
 pub enum TenantCommand {
     /// Create a tenant with its first key.
     Create {
@@ -37,7 +29,8 @@ pub enum TenantCommand {
         settings: SettingsFlags,
     },
     /// Show one tenant, without its keys.
-    Get {
+    #[command(alias = "get")]
+    Show {
         /// The tenant's name.
         #[arg(value_name = "TENANT")]
         tenant: String,
@@ -55,6 +48,12 @@ pub enum TenantCommand {
         /// The settings to change.
         #[command(flatten)]
         settings: SettingsFlags,
+    },
+    /// Delete a tenant with all of its data. Its name can never be used again.
+    Delete {
+        /// The tenant's name.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
     },
     /// Create a new key for new tokens. Tokens under old keys stay valid.
     RotateKey {
@@ -134,13 +133,17 @@ pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Resu
         TenantCommand::Create { tenant, settings } => {
             printout(admin.create_tenant(&tenant, settings.change(), timeout).await?)
         }
-        TenantCommand::Get { tenant } => printout(admin.get_tenant(&tenant, timeout).await?),
+        TenantCommand::Show { tenant } => printout(admin.get_tenant(&tenant, timeout).await?),
         TenantCommand::Set { tenant, if_version, settings } => {
             let change = settings.change();
             if change == SettingsChange::new() {
                 return Err(Usage::error("nothing to change: name at least one setting"));
             }
             printout(admin.set_tenant(&tenant, if_version, change, timeout).await?)
+        }
+        TenantCommand::Delete { tenant } => {
+            let rows = admin.delete_tenant(&tenant, timeout).await?;
+            Printout::result("DELETED").fact("tenant", tenant).json("rows", rows)
         }
         TenantCommand::RotateKey { tenant } => {
             let kid = admin.rotate_tenant_key(&tenant, timeout).await?;
@@ -188,15 +191,15 @@ fn printout(view: TenantView) -> Printout {
         .labelled("kid", "key", view.kid.0)
         .json("compromised_kids", compromised)
         .duration("grace_default_ms", "grace", settings.grace_default.0)
-        .duration("family_lifetime_max_ms", "lifetime, most", settings.family_lifetime_max.0)
+        .duration("family_lifetime_max_ms", "longest login", settings.family_lifetime_max.0)
         .duration("idle_default_ms", "idle lifetime", settings.idle_default.0)
-        .duration("access_ttl_max_ms", "access token, most", settings.access_ttl_max.0)
+        .duration("access_ttl_max_ms", "longest access token", settings.access_ttl_max.0)
         .json("rotation_burst", settings.rotation_burst)
         .json("rotations_per_s", settings.rotations_per_s)
         .row("rotations of a family", limit)
         .labelled("shadow", "shadow mode", settings.shadow)
         .labelled("families_max_soft", "families, soft quota", settings.families_max_soft)
-        .labelled("ancestors_max", "opaque ancestors", settings.ancestors_max)
+        .labelled("ancestors_max", "old opaque tokens kept", settings.ancestors_max)
         .json("created_at_unix_ms", view.created_at.0)
         .part("logins", view.logins.map(logins))
 }

@@ -34,7 +34,7 @@ fn an_id_that_begins_with_a_dash_is_taken_wherever_an_id_is() {
             let (_, cli) = read(&words);
             let cli = cli.unwrap_or_else(|error| panic!("{words:?}: {error}"));
             let Parsed::Session(args) = cli.command else { panic!("{words:?}") };
-            let SessionCommand::Get { session } = args.command else { panic!("{words:?}") };
+            let SessionCommand::Show { session } = args.command else { panic!("{words:?}") };
             assert_eq!(session, id, "{words:?}");
             let json = words.iter().any(|word| word.ends_with("json") && *word != id);
             assert_eq!(cli.output == Format::Json, json, "{words:?}");

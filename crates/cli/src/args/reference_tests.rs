@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command};
 
-use super::Cli;
+use super::help;
 
 const GENERATED: &str =
     "<!-- Generated from the help by crates/cli/src/args/reference_tests.rs. Don't edit. -->";
@@ -97,7 +97,12 @@ fn index(root: &Command) -> String {
         let about = command.get_about().map(prose).unwrap_or_default();
         format!("| [`{0}`]({0}.md) | {about} |\n", command.get_name())
     };
-    let commands: String = subcommands(root).map(row).collect();
+    let group = |(title, names): &(&str, &str)| {
+        let rows: String =
+            names.split(' ').filter_map(|it| root.find_subcommand(it)).map(row).collect();
+        format!("## {title}\n\n| command | what it does |\n|---|---|\n{rows}\n")
+    };
+    let commands: String = help::GROUPS.iter().map(group).collect();
     let of_all: String = root.get_arguments().map(item).collect();
     let connected = root.find_subcommand("revoke").expect("a command that calls a cluster");
     let connection = connected.get_arguments().filter(|arg| is_of_connection(arg));
@@ -105,8 +110,8 @@ fn index(root: &Command) -> String {
     format!(
         "# Command line\n\n\
          The program `jeton` runs a node, and calls a cluster for you. These pages have the same \
-         text as `jeton COMMAND --help`.\n\n\
-         | command | what it does |\n|---|---|\n{commands}\n\
+         text as `jeton COMMAND --help`. [Use the command line](../command-line.md) explains what \
+         all commands have in common.\n\n{commands}\
          ## Flags of all commands\n\n{of_all}\n\
          ## Connect to a cluster\n\nEvery command that calls a cluster takes these flags.\n\n\
          {connection}\n\
@@ -117,7 +122,7 @@ fn index(root: &Command) -> String {
 
 #[test]
 fn the_manual_has_the_help_of_every_command() {
-    let mut root = Cli::command();
+    let mut root = help::command();
     root.build();
     let pages = subcommands(&root).map(|sub| (sub.get_name(), section(&root, sub, 1)));
     let pages: BTreeMap<_, _> = pages

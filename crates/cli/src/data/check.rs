@@ -12,18 +12,13 @@ use crate::output::exit::Exit;
 use crate::output::refusal::cause;
 use crate::output::{Format, Printout, duration, time};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton check --tenant acme --jti 7f3a --client web
-  jeton check --tenant acme --subject alice --client web --position 8192
-  jeton check --tenant acme --family 00112233445566778899aabbccddeeff
-  jeton check --tenant acme --subject alice --client web --issued-at 1800000000
-
+const NOTES: &str = "\
 Exit code 0 if it is active, 1 if it is denied. Signature and expiry are not checked.";
 
 /// The arguments of `jeton check`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
+#[command(override_usage = "jeton check [OPTIONS] <--jti <JTI>|--subject <ID>|…>")]
 pub struct CheckArgs {
     /// How to reach the cluster.
     #[command(flatten)]

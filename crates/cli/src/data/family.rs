@@ -10,20 +10,26 @@ use jeton_client::{
 };
 use serde_json::Value;
 
+use crate::data::token::list;
 use crate::input::connect;
 use crate::input::flags::InTenant;
 use crate::input::optional::with;
 use crate::input::parse::{family_id, pair};
 use crate::input::secret_args::KeyArg;
 use crate::output::exit::Exit;
-use crate::output::refusal::refused;
+use crate::output::refusal::{refused, state};
 use crate::output::{Format, Printout, duration, or_dash};
 
 /// Works with a family.
 #[derive(Debug, Subcommand)]
 pub enum FamilyCommand {
+    /// List the logins of a user, client, device, session or grant.
+    List(list::ListArgs),
+    /// Count such logins.
+    Count(list::FilterArgs),
     /// Show a family, whether it is active, revoked or expired.
-    Get {
+    #[command(alias = "get")]
+    Show {
         /// The family's id: 32 hexadecimal digits, as printed when it was created.
         #[arg(value_name = "FAMILY", value_parser = family_id)]
         family: FamilyId,
@@ -170,11 +176,17 @@ impl CreateArgs {
 
 /// Runs the command.
 pub async fn run(args: InTenant<FamilyCommand>, format: Format) -> anyhow::Result<Exit> {
-    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
-    let FamilyCommand::Get { family } = args.command;
+    let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let timeout = args.connection.timeout;
-    let read = tenant.get_family(family, Consistency::Linearizable, timeout).await?;
-    format.print(&printout(read.value))?;
+    format.print(&match &args.command {
+        FamilyCommand::List(asked) => list::list(asked, tenant, timeout).await?,
+        FamilyCommand::Count(asked) => list::count(asked, tenant, timeout).await?,
+        FamilyCommand::Show { family } => {
+            let read =
+                tenant().await?.get_family(*family, Consistency::Linearizable, timeout).await?;
+            printout(read.value)
+        }
+    })?;
     Ok(Exit::Ok)
 }
 
@@ -191,19 +203,19 @@ pub fn printout(view: FamilyView) -> Printout {
         .fact("session", view.session.map(|session| session.to_string()))
         .fact("grant", view.grant.map(|grant| grant.to_string()))
         .fact("parent", view.parent.map(|parent| parent.to_string()))
-        .fact("state", if view.dead.is_some() { "DEAD" } else { "ACTIVE" })
+        .and(state(view.dead.as_ref()))
         .json("opaque", view.opaque)
         .row("tokens", if view.opaque { "opaque" } else { "native" })
         .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
-        .notes(why.map(|why| format!("Dead: {why}.")))
+        .notes(why.map(|why| format!("Not active: {why}.")))
         .fact("generation", view.generation.0)
         .json("version", view.version)
         .labelled("created_position", "created at position", view.created.to_string())
-        .json("created_at_unix_ms", view.created_at.0)
+        .time("created_at_unix_ms", "signed in", view.created_at.0)
         .json("origin_position", view.origin.to_string())
-        .json("rotated_at_unix_ms", view.rotated_at.0)
+        .time("rotated_at_unix_ms", "newest token issued", view.rotated_at.0)
         .json("expires_at_unix_ms", view.expires_at.0)
-        .json("idle_expires_at_unix_ms", view.idle_expires_at.0)
+        .time("idle_expires_at_unix_ms", "ends if unused", view.idle_expires_at.0)
         .json("grace_ms", view.grace.0)
         .row("grace", format!("{grace}{until_used}"))
         .json("grace_until_used", view.grace_until_used)

@@ -1,4 +1,4 @@
-//! `jeton import redis`: copies the keys of a running Redis, and follows its changes while apps
+//! `jeton redis import`: copies the keys of a running Redis, and follows its changes while apps
 //! move from there to the cluster.
 //!
 //! ```text
@@ -60,12 +60,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
 
 const STOPPED: &str = "the import has stopped, and Jeton keeps its copies for a new run";
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton import redis redis://10.0.0.9:6379/0 --tenant acme --dry-run
-  jeton import redis redis://10.0.0.9:6379/0 --tenant acme
-  REDIS_URL=rediss://:secret@redis.example.com:6380 jeton import redis --once
-
+const NOTES: &str = "\
 1. Start it. It copies all keys, and then what changes in Redis, until you stop it.
 2. Change the REDIS_URL of your apps, one after the other. Nobody has to log in again.
 3. Press Ctrl-C when no app uses Redis any more. It copies the last changes, and compares counts.
@@ -78,12 +73,13 @@ until they change in Redis. A second run continues the first, unless the databas
 #[derive(Debug, Subcommand)]
 pub enum ImportCommand {
     /// Copy sessions and other keys from a running Redis, and follow its changes while apps move.
-    Redis(RedisArgs),
+    #[command(alias = "redis")]
+    Import(RedisArgs),
 }
 
-/// The arguments of `jeton import redis`.
+/// The arguments of `jeton redis import`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct RedisArgs {
     /// The Redis, as apps name it: redis://[[user]:password@]host[:port][/database]. Other users of
     /// this machine can read arguments: set the variable instead if it contains a password.
@@ -123,7 +119,7 @@ impl RedisArgs {
 
 /// Runs the command.
 pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result<Exit> {
-    let InTenant { connection, tenant, command: ImportCommand::Redis(redis) } = args;
+    let InTenant { connection, tenant, command: ImportCommand::Import(redis) } = args;
     let address = Address::parse(&redis.url).map_err(|why| {
         Usage::error(format!("the URL of Redis {why}: write redis://host:6379/0"))
     })?;

@@ -1,6 +1,7 @@
 //! `jeton lock`: locks that expire by themselves, for scripts and operators.
 
 pub mod guard;
+mod list;
 mod process_tree;
 
 use std::ffi::OsString;
@@ -21,25 +22,17 @@ use crate::input::flags::InTenant;
 use crate::input::optional::with;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
-use crate::output::{Format, Printout, duration, say};
+use crate::output::{Format, Printout, duration, or_dash, say};
 use crate::runtime::unix_signals::UnixSignals;
 use guard::{GuardedCommand, code_of, time_to_end};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton lock run nightly -- ./reindex.sh             only one of all hosts runs it
-  jeton lock run nightly --wait 5m -- ./reindex.sh   … after the other host has finished
-  jeton lock acquire deploy --holder $USER --ttl 10m
-  jeton lock renew deploy --holder $USER --fence 4096
-  jeton lock release deploy --holder $USER --fence 4096
-  jeton lock status deploy
-
+const NOTES: &str = "\
 A lock is a lease: it ends when it is not renewed for its ttl. Every grant has a larger fence than
 all before it: the resource that the lock protects should refuse smaller ones.";
 
 /// Works with locks.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum LockCommand {
     /// Acquire a lock for the duration of its ttl. It is not renewed automatically.
     Acquire(AcquireArgs),
@@ -48,11 +41,14 @@ pub enum LockCommand {
     /// Release a lock.
     Release(HeldArgs),
     /// Show a lock's holder, and how many callers wait for it.
-    Status {
+    #[command(alias = "status")]
+    Show {
         /// The lock.
         #[arg(value_name = "LOCK")]
         lock: String,
     },
+    /// List the locks that are held or waited for.
+    List,
     /// Run a command while holding a lock. The command gets the fence in JETON_FENCE, and its exit
     /// code is returned. If the lease is lost, the command gets SIGTERM, and later SIGKILL. The
     /// command and everything that it has started always end together with this program.
@@ -65,7 +61,7 @@ pub struct AcquireArgs {
     /// The lock's name: 1 to 256 bytes.
     #[arg(value_name = "LOCK")]
     pub lock: String,
-    /// The holder's name, which `lock status` shows. Default: random.
+    /// The holder's name, which `lock show` shows. Default: random.
     #[arg(long, value_name = "NAME")]
     pub holder: Option<String>,
     /// How long the lease lasts if it isn't renewed: 100ms to 1h.
@@ -110,6 +106,9 @@ pub async fn run(args: InTenant<LockCommand>, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     match &args.command {
+        LockCommand::List => {
+            format.print(&list::list(&args.connection, &args.tenant).await?).map(|()| Exit::Ok)
+        }
         LockCommand::Acquire(asked) => {
             let tenant = tenant().await?;
             match acquire(&tenant, asked, timeout).await? {
@@ -141,7 +140,7 @@ pub async fn run(args: InTenant<LockCommand>, format: Format) -> Result<Exit> {
                 false => refuse(Refusal::Lost, format),
             }
         }
-        LockCommand::Status { lock } => {
+        LockCommand::Show { lock } => {
             let consistency = Consistency::Linearizable;
             let seen = tenant().await?.get_lock(lock, consistency, timeout).await?;
             format.print(&status_printout(seen.value))?;
@@ -240,6 +239,7 @@ fn status_printout(LockView { held, waiters }: LockView) -> Printout {
         // A string, since not every JSON reader can represent the number.
         .fact("fence", held.map(|held| held.fence.to_string()))
         .duration("ttl_ms", "ttl", held.map(|held| held.ttl.0))
-        .duration("remaining_ms", "left", held.map(|held| held.remaining.0))
+        .json("remaining_ms", held.map(|held| held.remaining.0))
+        .row("left", or_dash(held.map(|held| duration::show_rounded(held.remaining.0))))
         .labelled("waiters", "waiting", waiters)
 }

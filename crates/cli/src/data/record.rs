@@ -27,31 +27,21 @@ mod transact;
 
 use report::text_of;
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton record put code SplxlOBeZQ --value grant --lifetime 1m --if client=web
-  jeton record consume code SplxlOBeZQ --if client=web
-  jeton record put consent alice/web --value scopes --index alice
-  jeton record update consent alice/web --value 'more scopes'
-  jeton record find consent alice
-  jeton record delete --all-of alice consent
-  jeton record seen-once dpop --issuer web --id 7f3c --expires-at 1893456000
-  jeton record transact exchange.json
-  jeton record kind set device --misses 5 --misses-per-tenant 100 --window 10m
-
+const NOTES: &str = "\
 Keys go to the cluster as digests: the first 16 bytes of their SHA-256. Write `hex:` and 32
 hexadecimal digits for a digest that was made elsewhere, with a pepper for example.";
 
 /// Works with records.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum RecordCommand {
     /// Create or replace a record.
     Put(Box<PutArgs>),
     /// Change the named parts of a record. Everything else stays as it is.
     Update(UpdateArgs),
     /// Show a record.
-    Get(GetArgs),
+    #[command(alias = "get")]
+    Show(GetArgs),
     /// List the records that have an index key.
     Find(FindArgs),
     /// Look up a record in a kind that counts misses.
@@ -61,6 +51,8 @@ pub enum RecordCommand {
     /// Consume a record and print its value. Only one caller ever gets it.
     Consume(ConsumeArgs),
     /// Check whether a proof is presented for the first time.
+    #[command(override_usage = "jeton record seen-once [OPTIONS] <KIND>\n         --issuer <ID> \
+                                --id <ID> --expires-at <TIME>")]
     SeenOnce(SeenArgs),
     /// Delete records that were kept after they expired.
     CollectExpired {
@@ -90,7 +82,7 @@ pub struct OneArgs {
     pub key: KeyArg,
 }
 
-/// The arguments of `jeton record get`.
+/// The arguments of `jeton record show`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
     /// The record.
@@ -122,7 +114,7 @@ pub struct UpdateArgs {
     /// Change the record only if it is still at this version.
     #[arg(long, value_name = "VERSION")]
     pub if_version: Option<u64>,
-    /// Change the record only if it was created at this position, as `record get` shows it.
+    /// Change the record only if it was created at this position, as `record show` shows it.
     /// Protects a later record under the same key.
     #[arg(long, value_name = "POSITION")]
     pub if_created: Option<u64>,
@@ -147,7 +139,7 @@ pub struct PutArgs {
     /// Replace the record only if it is still at this version.
     #[arg(long, value_name = "VERSION")]
     pub if_version: Option<u64>,
-    /// Replace the record only if it was created at this position, as `record get` shows it.
+    /// Replace the record only if it was created at this position, as `record show` shows it.
     /// Protects a later record under the same key.
     #[arg(long, value_name = "POSITION", conflicts_with = "create_only")]
     pub if_created: Option<u64>,
@@ -233,7 +225,7 @@ pub struct DeleteArgs {
     /// Delete the record only if it is still at this version.
     #[arg(long, value_name = "VERSION")]
     pub if_version: Option<u64>,
-    /// Delete the record only if it was created at this position, as `record get` shows it.
+    /// Delete the record only if it was created at this position, as `record show` shows it.
     /// Protects a later record under the same key.
     #[arg(long, value_name = "POSITION", conflicts_with = "if_version")]
     pub if_created: Option<u64>,
@@ -306,7 +298,7 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
         RecordCommand::Update(update) => {
             format.print(&put_printout(tenant.update_record(change(&update)?, timeout).await?))?;
         }
-        RecordCommand::Get(GetArgs { one: OneArgs { kind, key }, index }) => {
+        RecordCommand::Show(GetArgs { one: OneArgs { kind, key }, index }) => {
             let (key, how) = (key.digest()?, Consistency::Linearizable);
             let read = match index {
                 false => tenant.get_record(&kind, key, how, timeout).await?,

@@ -1,50 +1,41 @@
-//! `jeton revocation show`: shows a revocation and the progress of its sweep.
+//! `jeton revocation`: lists revocations, and shows one with the progress of its sweep.
 
-use clap::{Args, Subcommand};
+mod list;
+
+use clap::Subcommand;
 use jeton_client::{Consistency, Position, RevocationProgress, SweepProgress};
 
 use crate::data::revoke::exceptions_printout;
 use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
+use crate::input::flags::InTenant;
 use crate::output::exit::Exit;
+use crate::output::numbers::counted;
 use crate::output::{Format, Printout};
 
-/// The arguments of `jeton revocation`.
-#[derive(Debug, Args)]
-pub struct RevocationArgs {
-    /// The subcommand.
-    #[command(subcommand)]
-    pub command: RevocationCommand,
-}
-
-/// Works with a revocation.
+/// Works with revocations.
 #[derive(Debug, Subcommand)]
 pub enum RevocationCommand {
+    /// List the revocations of the last 24 hours or more, the newest first.
+    List(list::ListArgs),
     /// Show what was revoked, and the progress of the sweep that marks it.
-    Show(ShowArgs),
-}
-
-/// The arguments of `jeton revocation show`.
-#[derive(Debug, Args)]
-pub struct ShowArgs {
-    /// How to reach the cluster.
-    #[command(flatten)]
-    pub connection: Connection,
-    /// The tenant.
-    #[command(flatten)]
-    pub tenant: TenantFlag,
-    /// The position that `jeton revoke` printed.
-    #[arg(value_name = "POSITION")]
-    pub revocation: u64,
+    Show {
+        /// The position that `jeton revoke` printed.
+        #[arg(value_name = "POSITION")]
+        revocation: u64,
+    },
 }
 
 /// Runs the command.
-pub async fn run(args: RevocationArgs, format: Format) -> anyhow::Result<Exit> {
-    let RevocationCommand::Show(args) = args.command;
-    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
-    let (revocation, timeout) = (Position(args.revocation), args.connection.timeout);
-    let read = tenant.revocation(revocation, Consistency::Linearizable, timeout).await?;
-    format.print(&printout(read.value))?;
+pub async fn run(args: InTenant<RevocationCommand>, format: Format) -> anyhow::Result<Exit> {
+    let InTenant { connection, tenant, command } = args;
+    format.print(&match command {
+        RevocationCommand::List(asked) => list::list(&asked, &connection, &tenant).await?,
+        RevocationCommand::Show { revocation } => {
+            let tenant = connect::tenant(&connection, &tenant).await?;
+            let (revocation, newest) = (Position(revocation), Consistency::Linearizable);
+            printout(tenant.revocation(revocation, newest, connection.timeout).await?.value)
+        }
+    })?;
     Ok(Exit::Ok)
 }
 
@@ -92,7 +83,7 @@ fn sweep(sweep: SweepProgress) -> Printout {
     };
     let progress = Printout::default()
         .row("looked at", format!("{looked} rows{about}"))
-        .row("marked", format!("{families} families, {sessions} sessions"))
+        .row("marked", format!("{}, {}", counted(families, "login"), counted(sessions, "session")))
         .json("rows_looked_at", looked)
         .json("rows_estimate", rows_estimate)
         .json("families_marked", families)

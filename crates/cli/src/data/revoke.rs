@@ -11,30 +11,21 @@ use crate::input::flags::{Connection, TenantFlag};
 use crate::input::optional::with;
 use crate::input::parse::family_id;
 use crate::output::exit::{Exit, Usage};
+use crate::output::numbers::counted;
 use crate::output::{Format, Printout, duration, time};
 
 /// The flag accepts every unit, so an earlier expiry is no mistake, as the client would assume.
 const LONG_EXPIRED: UnixMs = UnixMs(1_000_000_000_000);
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton revoke --tenant acme --subject alice              log alice out everywhere
-  jeton revoke --tenant acme --subject alice --device tv  … on that device
-  jeton revoke --tenant acme --client web --reason leak   everything of a client
-  jeton revoke --tenant acme --tenant-wide                everything of the tenant
-  jeton revoke --tenant acme --ip 10.0.0.0/8 --dry-run    only count what matches
-  jeton revoke --tenant acme --region eu --created-before 1800000000 --wait-all
-  jeton revoke --tenant acme --subject alice --except-session 7d1f
-  jeton revoke --tenant acme --grant consent-17           everything that belongs to a grant
-  jeton revoke --tenant acme --jti 7f3a --client web      one access token
-
+const NOTES: &str = "\
 All criteria must match. Every node refuses what was made before the printed position.
 --region, --ip, --attribute and --created-before revoke the families and sessions that match there,
 and what is bound to those sessions. A sweep marks them later: see jeton revocation show.";
 
 /// The arguments of `jeton revoke`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
+#[command(override_usage = "jeton revoke [OPTIONS] <--subject <ID>|--client <ID>|…>")]
 pub struct RevokeArgs {
     /// How to reach the cluster.
     #[command(flatten)]
@@ -124,7 +115,7 @@ fn attribute(text: &str) -> Result<(String, String), String> {
 }
 
 /// Rejects criteria that would revoke less than they seem to.
-fn check(what: &RevokeCriteria) -> anyhow::Result<()> {
+pub fn check(what: &RevokeCriteria) -> anyhow::Result<()> {
     if what.created_before.is_some_and(|before| before < LONG_EXPIRED) {
         let words = "--created-before is decades ago: give a time like 2030-01-31T12:00:00Z";
         return Err(Usage::error(words));
@@ -162,7 +153,13 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             // If so, a sweep will mark everything that matched.
             .json("predicate", predicate)
             .and(found.map(matched).unwrap_or_default())
-            .and(exceptions_printout(&except));
+            .and(exceptions_printout(&except))
+            .notes(found.filter(is_nothing).map(|_| {
+                format!(
+                    "Nothing matched. Check the spelling, and the tenant: it is {}.",
+                    tenant.id()
+                )
+            }));
         (printout, revocation, DEAD)
     };
     if args.wait_all {
@@ -173,7 +170,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-fn cut(args: &RevokeArgs) -> Cut {
+/// The revocation that the arguments describe.
+pub fn cut(args: &RevokeArgs) -> Cut {
     let what = &args.what;
     let mut cut = with!(
         what.grant.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_grant),
@@ -219,17 +217,30 @@ fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
     (Printout::result(result).fact("position", position.to_string()), position, note)
 }
 
+fn is_nothing(count: &FullMatchCount) -> bool {
+    count.exact
+        && count.others_exact
+        && count.families + count.sessions + count.records + count.redis_keys == 0
+}
+
+/// Says how much matches.
+pub fn in_words(count: &FullMatchCount) -> String {
+    let (about, least) = if count.exact { ("", "") } else { ("about ", "at least ") };
+    let bound = if count.others_exact { "" } else { "at least " };
+    format!(
+        "{about}{}, {least}{}, {bound}{} and {bound}{}",
+        counted(count.families, "login"),
+        counted(count.sessions, "session"),
+        counted(count.records, "record"),
+        counted(count.redis_keys, "Redis key"),
+    )
+}
+
 /// Formats how much matches.
 fn matched(count: FullMatchCount) -> Printout {
     let FullMatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
-    let logins = match exact {
-        true => format!("{families} families, {sessions} sessions"),
-        false => format!("about {families} families, at least {sessions} sessions"),
-    };
-    let bound = if others_exact { "" } else { "at least " };
-    let in_words = format!("{logins}, {bound}{records} records, {bound}{redis_keys} Redis keys");
     let counts = Printout::default()
-        .row("matched", in_words)
+        .row("matched", in_words(&count))
         .json("families", families)
         .json("sessions", sessions)
         .json("exact", exact)

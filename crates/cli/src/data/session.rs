@@ -15,20 +15,11 @@ use crate::input::flags::InTenant;
 use crate::input::optional::with;
 use crate::input::parse::pair;
 use crate::output::exit::Exit;
-use crate::output::refusal::refused;
+use crate::output::refusal::{refused, state};
 use crate::output::{Format, Printout, duration, or_dash};
-
-const EXAMPLES: &str = "\
-Examples:
-  jeton session create --tenant acme --subject alice 08a5019c-17e1
-  jeton token create --tenant acme --subject alice --client web --session 08a5019c-17e1
-  jeton session touch --tenant acme 08a5019c-17e1
-  jeton session list --tenant acme alice
-  jeton session end --tenant acme 08a5019c-17e1 --reason logout";
 
 /// Works with sessions.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
 pub enum SessionCommand {
     /// Create a session.
     Create(CreateArgs),
@@ -44,7 +35,8 @@ pub enum SessionCommand {
         reason: Option<String>,
     },
     /// Show a session, whether it is active or has ended.
-    Get {
+    #[command(alias = "get")]
+    Show {
         /// The session's `sid`.
         #[arg(value_name = "SID")]
         session: String,
@@ -181,7 +173,7 @@ pub async fn run(args: InTenant<SessionCommand>, format: Format) -> Result<Exit>
             let done = tenant.end_session(&session, reason.as_deref(), timeout).await?;
             format.print(&ended(&tenant, &session, done, timeout).await?)?;
         }
-        SessionCommand::Get { session } => {
+        SessionCommand::Show { session } => {
             let read = tenant.get_session(&session, Consistency::Linearizable, timeout).await?;
             format.print(&printout(read.value))?;
         }
@@ -266,9 +258,9 @@ fn printout(view: SessionView) -> Printout {
         .fact("session", view.session.to_string())
         .fact("subject", view.subject.to_string())
         .fact("device", view.device.map(|device| device.to_string()))
-        .fact("state", if view.dead.is_some() { "DEAD" } else { "ACTIVE" })
+        .and(state(view.dead.as_ref()))
         .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
-        .notes(why.map(|why| format!("Dead: {why}.")))
+        .notes(why.map(|why| format!("Not active: {why}.")))
         .fact("version", view.version)
         .fact("clients", view.clients)
         .json("created_position", view.created.to_string())

@@ -12,18 +12,13 @@ use crate::input::flags::OfCluster;
 use crate::output::exit::Exit;
 use crate::output::{Format, Printout, duration, say, time, write};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton subject export alice --tenant acme > alice.jsonl
-  jeton subject erase alice --tenant acme
-  jeton subject of-key sess:4f7a --tenant acme
-
+const NOTES: &str = "\
 Payloads and values are in the field payload_base64, as the authorization server sent them.
 What remains after `erase`, and for how long: docs/reference/personal-data.md.";
 
 /// Works with a user's personal data.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum SubjectCommand {
     /// Print all personal data of a user, one JSON object per line.
     Export {
@@ -47,10 +42,10 @@ pub enum SubjectCommand {
 pub struct SubjectArgs {
     /// The user's `sub`, as the authorization server uses it.
     #[arg(value_name = "SUBJECT")]
-    subject: String,
+    pub subject: String,
     /// The user's tenant.
-    #[arg(long, value_name = "TENANT")]
-    tenant: String,
+    #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
+    pub tenant: String,
 }
 
 /// Runs the command.

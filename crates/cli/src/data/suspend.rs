@@ -10,18 +10,14 @@ use crate::input::parse::family_id;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton suspend --tenant acme --subject alice --reason fraud
-  jeton resume --tenant acme --subject alice
-  jeton suspend --tenant acme --tenant-wide
-
+const NOTES: &str = "\
 During a suspension, all tokens and sessions that belong to it answer REVOKED, with the cause
 SUSPENSION. Lifetimes continue, and what is revoked meanwhile stays revoked.";
 
 /// The arguments of `jeton suspend`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
+#[command(override_usage = "jeton suspend [OPTIONS] <--subject <ID>|--client <ID>|…>")]
 pub struct SuspendArgs {
     /// How to reach the cluster.
     #[command(flatten)]
@@ -39,6 +35,7 @@ pub struct SuspendArgs {
 
 /// The arguments of `jeton resume`.
 #[derive(Debug, Args)]
+#[command(override_usage = "jeton resume [OPTIONS] <--subject <ID>|--client <ID>|…>")]
 pub struct ResumeArgs {
     /// How to reach the cluster.
     #[command(flatten)]

@@ -4,7 +4,7 @@
 
 mod import;
 mod issued;
-mod list;
+pub(super) mod list;
 pub mod opaque;
 
 use clap::{Args, Subcommand};
@@ -23,18 +23,8 @@ use crate::output::exit::Exit;
 use crate::output::refusal::refused;
 use crate::output::{Format, Printout};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton token create --subject alice --client web --grace 10s
-  jeton token create --subject alice --client web --ip 10.1.2.3 --region eu
-  jeton token rotate --client web jrt_…
-  jeton token create --subject alice --client web --code Spl… --code-if client_id=web
-  jeton token create --subject alice --client web -o json | jq -r .token | \\
-    jeton token rotate --client web -";
-
 /// Works with tokens.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
 pub enum TokenCommand {
     /// Create a family and print its first refresh token.
     Create(CreateArgs),
@@ -46,8 +36,10 @@ pub enum TokenCommand {
     /// Check whether a token is the current one of an active family. Changes nothing.
     Validate(ValidateArgs),
     /// List families, oldest first: by subject, client or device, filtered by attributes.
+    #[command(hide = true)]
     List(ListArgs),
     /// Count the families that `list` would show: exact up to 10,000.
+    #[command(hide = true)]
     Count(FilterArgs),
     /// Import refresh tokens from another store, so that nobody has to log in again.
     Import(ImportArgs),

@@ -12,18 +12,13 @@ use crate::output::exit::Exit;
 use crate::output::refusal::cause;
 use crate::output::{Format, Printout, reader_gone};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton watch --tenant acme                 a line for each revocation from now on
-  jeton watch --tenant acme --snapshot      all that is in force first
-  jeton watch --tenant acme -o json         one JSON object a line
-
+const NOTES: &str = "\
 If a node fails, it continues at another one, and repeats nothing. It ends when you stop it, when
 its output is closed, or after --events changes.";
 
 /// The arguments of `jeton watch`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct WatchArgs {
     /// How to reach the cluster.
     #[command(flatten)]
@@ -149,6 +144,6 @@ mod tests {
         assert_eq!(json["position"], "1152921504606846976");
         assert_eq!((&json["event"], &json["subject"]), (&"CUTOFF".into(), &"alice".into()));
         assert!(json.get("client").is_none());
-        assert_eq!(line.render(), "1152921504606846976  CUTOFF  subject=alice\n");
+        assert_eq!(line.render(Default::default()), "1152921504606846976  CUTOFF  subject=alice\n");
     }
 }

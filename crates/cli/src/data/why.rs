@@ -2,15 +2,17 @@
 //! nodes' history of logins: when and from where they were used.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
 use jeton_client::admin::{LoginHistory, WhoseLogins};
 use jeton_client::{
-    Consistency, Error, Families, FamilyId, FamilyView, LoginEvent, LoginEventKind, Refusal, Reuse,
-    RevocationCause, RevokedBy, Tenant,
+    Consistency, Error, Families, FamilyId, FamilyView, LoginEvent, LoginEventKind, Position,
+    Refusal, Reuse, RevocationCause, RevocationProgress, RevokedBy, Tenant,
 };
+use jeton_wire::causes;
 
 use crate::data::token::opaque::TokenArgument;
 use crate::input::connect;
@@ -20,17 +22,13 @@ use crate::output::exit::Exit;
 use crate::output::refusal::{self, refused};
 use crate::output::{Format, Printout, duration, time};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton why jrt_…                    why is this refresh token refused?
-  jeton why --subject alice          what happened to the logins of this user?
-  jeton why --session 08a5019c-17e1
-
+const NOTES: &str = "\
 Nodes keep the history of logins for login_history_days.";
 
 /// The arguments of `jeton why`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
+#[command(override_usage = "jeton why [OPTIONS] <SUBJECT|TOKEN|--family <FAMILY>|--session <SID>>")]
 pub struct WhyArgs {
     /// How to reach the cluster.
     #[command(flatten)]
@@ -47,8 +45,8 @@ pub struct WhyArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct LoginSelector {
-    /// Any token of the login, the newest or an old one, or `-` to read it from standard input.
-    #[arg(value_name = "TOKEN")]
+    /// A user, or any token of a login. With `-`, the token is read from standard input.
+    #[arg(value_name = "SUBJECT|TOKEN")]
     pub token: Option<String>,
     /// The family of its tokens: 32 hexadecimal digits.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
@@ -61,12 +59,52 @@ pub struct LoginSelector {
     pub session: Option<String>,
 }
 
+impl LoginSelector {
+    /// Decides whether the argument names a user. A long name looks like an opaque token, so it
+    /// counts as a name only if that user has logins. It is first tried as a token, since a valid
+    /// token must not leave this process.
+    async fn resolved(self, tenant: &Tenant, timeout: Duration) -> Self {
+        let is_token = |word: &str| word == "-" || word.contains(jeton_core::token::PREFIX);
+        let Some(word) = self.token.clone().filter(|word| !is_token(word)) else { return self };
+        if let Ok(TokenArgument::Opaque(token)) = TokenArgument::parse(&word)
+            && (tenant.get_family_of(&token, Consistency::Linearizable, timeout).await.is_ok()
+                || !word.contains('@') && !has_logins(tenant, &word, timeout).await)
+        {
+            return self;
+        }
+        Self { token: None, subject: Some(word), ..self }
+    }
+}
+
+async fn has_logins(tenant: &Tenant, subject: &str, timeout: Duration) -> bool {
+    all(tenant, Families::of_subject(subject), timeout).await.is_ok_and(|it| !it.is_empty())
+}
+
+/// The criteria of revocations, by their positions.
+type KnownCriteria = BTreeMap<Position, Option<RevocationProgress>>;
+
+/// Asks for the revocations that have ended these logins. The cluster forgets older ones.
+async fn criteria(tenant: &Tenant, logins: &[FamilyView], timeout: Duration) -> KnownCriteria {
+    let mut known = KnownCriteria::new();
+    for login in logins {
+        if let Some(Refusal::Revoked(by)) = &login.dead
+            && matches!(by.cause, RevocationCause::Cutoff | RevocationCause::Predicate)
+            && let Entry::Vacant(entry) = known.entry(by.position)
+        {
+            let read = tenant.revocation(by.position, Consistency::Linearizable, timeout).await;
+            entry.insert(read.ok().map(|read| read.value));
+        }
+    }
+    known
+}
+
 /// Runs the command.
 pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
-    let (known, whose) = find_logins(&tenant, args.whose, timeout).await?;
+    let selector = args.whose.resolved(&tenant, timeout).await;
+    let (known, whose) = find_logins(&tenant, selector, timeout).await?;
     let history = client.admin().login_history(tenant.id().as_str(), &whose, timeout).await;
     // Older releases have none, and a caller may lack the permission.
     let trouble = history.as_ref().err().map(|error| format!("There is no history: {error}."));
@@ -75,7 +113,11 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         Err(error) if history.events.is_empty() => return Err(error.into()),
         known => known.unwrap_or_default(),
     };
-    format.print(&explained(logins, &history, trouble))?;
+    let is_unknown = logins.is_empty() && history.events.is_empty();
+    let hint =
+        is_unknown.then(|| format!("Check the spelling, and the tenant: it is {}.", tenant.id()));
+    let criteria = criteria(&tenant, &logins, timeout).await;
+    format.print(&explained(logins, &history, &criteria, trouble).notes(hint))?;
     Ok(Exit::Ok)
 }
 
@@ -119,6 +161,7 @@ async fn find_logins(
 fn explained(
     mut logins: Vec<FamilyView>,
     history: &LoginHistory,
+    criteria: &KnownCriteria,
     trouble: Option<String>,
 ) -> Printout {
     for login in &history.logins {
@@ -140,7 +183,7 @@ fn explained(
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
             .part("dead", dead);
-        explained.push((facts, describe_login(login, &events), events));
+        explained.push((facts, describe_login(login, &events, criteria), events));
     }
     // Only the history knows these any more.
     for (family, events) in events {
@@ -157,7 +200,8 @@ fn explained(
     let missing = trouble.or(is_partial.then_some(partial));
     let nobody = explained.is_empty().then_some("The nodes know of no such login.");
     let mut printout = Printout::default();
-    for (_, story, events) in &explained {
+    for (nth, (_, story, events)) in explained.iter().enumerate() {
+        let story = if nth == 0 { story.clone() } else { format!("\n{story}") };
         printout = printout.note(story).notes(events.iter().filter_map(|event| line(event)));
     }
     let logins = explained.into_iter().map(|(facts, story, events)| {
@@ -185,29 +229,42 @@ async fn all(tenant: &Tenant, families: Families, timeout: Duration) -> Result<V
 }
 
 /// The end of a login, or its state, in words.
-fn describe_login(login: &FamilyView, events: &[&LoginEvent]) -> String {
+fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCriteria) -> String {
     let device = login.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
     let whose = format!("The login of {} at {}{device}", login.subject, login.client);
+    let last = match login.generation.0 {
+        0 => "It was never refreshed".to_owned(),
+        _ => format!("It was last refreshed at {}", time::show(login.rotated_at.0)),
+    };
     match &login.dead {
         None => format!(
-            "{whose} is active. It was last refreshed at {}, and ends at {} if it isn't refreshed \
-             before.",
-            time::show(login.rotated_at.0),
+            "{whose} is active. {last}, and ends at {} if it isn't refreshed before.",
             time::show(login.idle_expires_at.0.min(login.expires_at.0)),
         ),
         Some(Refusal::Revoked(by) | Refusal::Suspended(by)) => {
             let given = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
-            let (why, advice) = cause(by, events);
             let at = time::show(by.at.0);
+            if by.cause == RevocationCause::Suspension {
+                return format!(
+                    "{whose} has been suspended since {at}.{given} jeton resume ends that."
+                );
+            }
+            let (why, advice) =
+                cause(by, events, criteria.get(&by.position).and_then(Option::as_ref));
+            let why = match (by.cause, login.parent) {
+                (RevocationCause::Family, Some(_)) if by.position.0 > 0 => {
+                    "this login, or the one that it was exchanged from, was revoked"
+                }
+                _ => &why,
+            };
             format!("{whose} ended at {at}, because {why}.{given}{advice}")
         }
         Some(Refusal::Expired { .. }) => {
-            let (last, idle) = (login.rotated_at.0, login.idle_expires_at.0);
+            let idle = login.idle_expires_at.0;
             let whole = login.expires_at.0 <= idle;
             let why = if whole { "its lifetime was over" } else { "nothing refreshed it in time" };
             let at = time::show(login.expires_at.0.min(idle));
-            let last = time::show(last);
-            format!("{whose} ended at {at}, because {why}. It was last refreshed at {last}.")
+            format!("{whose} ended at {at}, because {why}. {last}.")
         }
         Some(other) => format!("{whose} is not active: {}.", jeton_wire::refusal::message(other)),
     }
@@ -218,7 +275,7 @@ fn describe_from_history(events: &[&LoginEvent]) -> String {
     let whose = format!("A login at {} has ended", events[0].client);
     let end = events.iter().rev().find_map(|event| match &event.kind {
         LoginEventKind::Revoked(by) => {
-            Some(format!(" at {}, because {}", time::show(by.at.0), cause(by, events).0))
+            Some(format!(" at {}, because {}", time::show(by.at.0), cause(by, events, None).0))
         }
         LoginEventKind::SignedIn(until) => {
             Some(format!(" at {} at the latest", time::show(until.0)))
@@ -257,7 +314,11 @@ fn presented(event: &LoginEvent, reuse: &Reuse) -> String {
 }
 
 /// The cause of a revocation in words, and what to do about it.
-fn cause(by: &RevokedBy, events: &[&LoginEvent]) -> (String, String) {
+fn cause(
+    by: &RevokedBy,
+    events: &[&LoginEvent],
+    made: Option<&RevocationProgress>,
+) -> (String, String) {
     if by.cause == RevocationCause::Reuse {
         let presented = events.iter().find_map(|event| match &event.kind {
             LoginEventKind::Reused(reuse) if event.position == by.position => {
@@ -273,29 +334,10 @@ fn cause(by: &RevokedBy, events: &[&LoginEvent]) -> (String, String) {
                       refresh, give its logins more grace: jeton token create --help";
         return (why, advice.to_owned());
     }
-    let mut advice = String::new();
-    let why = match by.cause {
-        _ if by.position.0 == 0 => "what it belongs to has expired",
-        RevocationCause::Family => "this login, or the one that it was exchanged from, was revoked",
-        RevocationCause::Token => "its token was revoked, as apps do when their user logs out",
-        RevocationCause::Cutoff | RevocationCause::Predicate => {
-            advice = format!(" See, with the same --tenant: jeton revocation show {}", by.position);
-            "everything that matched some criteria was revoked"
-        }
-        RevocationCause::Reauthentication => "the user had to log in again",
-        RevocationCause::CodeReplay => {
-            "the authorization code that it began with was presented again, so that it may have \
-             been stolen"
-        }
-        RevocationCause::Evicted => "a newer login took its place, since their number is limited",
-        RevocationCause::Session => "its session ended",
-        RevocationCause::Suspension => {
-            advice = " jeton resume ends the suspension.".to_owned();
-            "it, or something that it belongs to, is suspended"
-        }
-        _ => "it was revoked",
-    };
-    (why.to_owned(), advice)
+    let advice = made
+        .filter(|it| !it.matching.is_exact())
+        .map(|_| format!(" See, with the same --tenant: jeton revocation show {}", by.position));
+    (causes::revocation(by, made.map(|it| (&it.matching, &it.kept))), advice.unwrap_or_default())
 }
 
 fn for_programs(event: &LoginEvent) -> Printout {

@@ -6,11 +6,16 @@
 //! positional argument, and the parser is configured to accept it. What looks like a misspelled
 //! flag stays a flag. So does a flag after another one that lacks its value: `--subject $UNSET
 //! --dry-run` is a mistake, not a subject.
+//!
+//! Two habits work with every command. The flags of a profile may come before the command, and a
+//! user may be named by `--subject` where the command takes the user as an argument.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use clap::{Arg, Command};
+
+use super::profiles::FLAGS;
 
 /// A command line, ready for the parser.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -23,8 +28,10 @@ pub struct Arguments {
     pub format: Option<String>,
     /// The names of the command and its subcommand.
     pub path: Vec<String>,
-    /// The flags on the command line.
-    given: BTreeSet<String>,
+    /// The flags on the command line, each with its value.
+    given: Vec<(String, String)>,
+    /// The flags whose variables don't count.
+    ignored: Vec<&'static str>,
 }
 
 /// The meaning of a word that begins with a dash.
@@ -41,7 +48,7 @@ impl Arguments {
     /// Reads the words for the command `root`, which must be built.
     pub fn read(root: &Command, words: impl IntoIterator<Item = OsString>) -> Self {
         let mut read = Self::default();
-        let mut words = words.into_iter().peekable();
+        let mut words = with_command_first(root, words).into_iter().peekable();
         read.words.extend(words.next());
         let mut command = root;
         while let Some(word) = words.next() {
@@ -63,13 +70,18 @@ impl Arguments {
                 continue;
             }
             match dashed(command, text) {
-                DashedWord::Mistake => read.words.push(word),
+                DashedWord::Mistake => match subject_argument(command, text) {
+                    Some(subject) => {
+                        read.dashed |= subject.starts_with('-');
+                        read.words.extend((!subject.is_empty()).then(|| subject.into()));
+                    }
+                    None => read.words.push(word),
+                },
                 DashedWord::Value => {
                     read.dashed = true;
                     read.words.push(word);
                 }
                 DashedWord::Flag(flag, value) => {
-                    read.given.insert(flag.get_id().to_string());
                     let name = flag.get_long().unwrap_or_default();
                     let wants = flag.get_action().takes_values() && value.is_none();
                     let is_value = |next: &OsString| {
@@ -84,10 +96,12 @@ impl Arguments {
                         }
                         given => given,
                     };
+                    let next = words.peek().and_then(|next| next.to_str());
+                    let typed = value.as_deref().or(next).map(str::to_owned);
                     if name == "output" {
-                        let next = words.peek().and_then(|next| next.to_str());
-                        read.format = value.as_deref().or(next).map(str::to_owned);
+                        read.format.clone_from(&typed);
                     }
+                    read.given.push((name.to_owned(), typed.unwrap_or_default()));
                     match value {
                         Some(value) => read.words.push(format!("--{name}={value}").into()),
                         None => {
@@ -107,19 +121,74 @@ impl Arguments {
 
     /// Returns the command with the configuration that these words need.
     pub fn parser(&self, command: Command) -> Command {
+        let command = without_variables(command, &self.ignored);
         if self.dashed { with_dashes(command) } else { command }
     }
 
     /// Returns the environment variables that the command reads because no flag sets the same
     /// value.
     pub fn variables<'c>(&self, root: &'c Command) -> impl Iterator<Item = &'c str> {
-        let mut command = Some(root);
-        for name in &self.path {
-            command = command.and_then(|command| command.find_subcommand(name));
-        }
-        let arguments = command.into_iter().flat_map(Command::get_arguments);
-        arguments.filter(|it| !self.given.contains(it.get_id().as_str())).filter_map(variable)
+        let is_read = |name: &str| !self.has(name) && !self.ignored.contains(&name);
+        let arguments = self.command(root).get_arguments();
+        arguments.filter(move |it| it.get_long().is_none_or(is_read)).filter_map(variable)
     }
+
+    /// Returns the subcommand that the words name.
+    pub fn command<'c>(&self, root: &'c Command) -> &'c Command {
+        self.path.iter().fold(root, |at, name| at.find_subcommand(name).unwrap_or(at))
+    }
+
+    /// Whether this flag is on the command line.
+    pub fn has(&self, flag: &str) -> bool {
+        self.value(flag).is_some()
+    }
+
+    /// The values of a flag, with commas between them.
+    pub fn value(&self, flag: &str) -> Option<String> {
+        let values = self.given.iter().filter(|it| it.0 == flag).map(|it| it.1.clone());
+        values.reduce(|all, next| format!("{all},{next}"))
+    }
+
+    pub fn add_flag(&mut self, flag: &str, value: &str) {
+        let end = self.words.iter().position(|word| word == "--").unwrap_or(self.words.len());
+        self.words.insert(end, format!("--{flag}={value}").into());
+    }
+
+    pub fn ignore_variables_of(&mut self, flags: impl IntoIterator<Item = &'static str>) {
+        self.ignored.extend(flags);
+    }
+}
+
+/// Moves flags such as `--tenant acme` from before the command to the end of its words.
+fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut words = words.into_iter().peekable();
+    let (mut all, mut moved) = (Vec::from_iter(words.next()), Vec::new());
+    while let Some(word) = words.next_if(|it| it != "--" && root.find_subcommand(it).is_none()) {
+        let flag = word.to_str().and_then(|it| it.strip_prefix("--")).unwrap_or_default();
+        let name = flag.split('=').next().unwrap_or_default();
+        if name != "profile" && !FLAGS.contains(&name) {
+            all.push(word);
+            continue;
+        }
+        let is_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
+        let value = words.next_if(|next| name == flag && is_value(next));
+        moved.extend([word].into_iter().chain(value));
+    }
+    all.extend(std::iter::from_fn(|| words.next_if(|word| word != "--")));
+    all.into_iter().chain(moved).chain(words).collect()
+}
+
+/// If the word is `--subject` and the command takes the user as an argument, returns what follows
+/// its `=`.
+fn subject_argument<'w>(command: &Command, word: &'w str) -> Option<&'w str> {
+    command.get_positionals().find(|it| it.get_id() == "subject")?;
+    if word == "--subject" { Some("") } else { word.strip_prefix("--subject=") }
+}
+
+fn without_variables(command: Command, flags: &[&str]) -> Command {
+    let is_ignored = |it: &Arg| it.get_long().is_some_and(|name| flags.contains(&name));
+    let command = command.mut_args(|it| if is_ignored(&it) { it.env(None) } else { it });
+    command.mut_subcommands(|sub| without_variables(sub, flags))
 }
 
 /// Returns the environment variable of an argument.

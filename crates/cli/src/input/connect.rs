@@ -1,7 +1,8 @@
 //! Creates a client from the command line's flags.
 
-use std::io::Read as _;
+use std::io;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use jeton_client::admin::ClusterStatus;
 use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
@@ -12,6 +13,10 @@ use crate::output::exit::Usage;
 
 /// The variable with an API key. An argument would be visible in the list of processes.
 pub const API_KEY: &str = "JETON_API_KEY";
+
+/// A command may connect twice, but can read its input only once.
+static KEY_FROM_STDIN: LazyLock<io::Result<String>> =
+    LazyLock::new(|| io::read_to_string(io::stdin()));
 
 /// Connects to any of the endpoints.
 pub async fn client(connection: &Connection) -> anyhow::Result<Client> {
@@ -42,14 +47,15 @@ pub fn config(connection: &Connection) -> anyhow::Result<Config> {
     }
     if let Some(file) = api_key_file {
         if file == Path::new("-") {
-            let mut text = String::new();
-            std::io::stdin().lock().read_to_string(&mut text)?;
-            return Ok(config.api_key(key("standard input", &text)?));
+            let text = KEY_FROM_STDIN.as_ref().map_err(|error| anyhow::anyhow!("{error}"))?;
+            return Ok(config.api_key(key("standard input", text)?));
         }
         return Ok(config.api_key_file(file));
     }
     match std::env::var(API_KEY) {
-        Ok(text) if !text.is_empty() => Ok(config.api_key(key(API_KEY, &text)?)),
+        Ok(text) if !text.is_empty() && connection.profile.is_none() => {
+            Ok(config.api_key(key(API_KEY, &text)?))
+        }
         _ => Ok(config),
     }
 }

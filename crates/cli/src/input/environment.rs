@@ -6,6 +6,7 @@ use jeton_server::config::environment::{damage, misspelled};
 
 use crate::input::argv::{Arguments, all_variables};
 use crate::input::connect::API_KEY;
+use crate::input::profiles::PROFILE;
 use crate::output::exit::Usage;
 
 /// The variable with the lock's fence, for the command of `jeton lock run`.
@@ -29,6 +30,6 @@ pub fn warnings(root: &clap::Command) -> Vec<String> {
     let names: Vec<String> =
         std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
     let mut known: Vec<&str> = all_variables(root).into_iter().collect();
-    known.extend([FENCE, LOCK, ENDS_WITH_STDIN, API_KEY]);
+    known.extend([FENCE, LOCK, ENDS_WITH_STDIN, API_KEY, PROFILE]);
     misspelled(names.iter().map(String::as_str), &known)
 }

@@ -10,6 +10,10 @@ use crate::output::duration;
 /// How to reach the cluster.
 #[derive(Debug, Clone, Args)]
 pub struct Connection {
+    /// Take the connection and the tenant from this profile, and not from variables. Default: the
+    /// profile in JETON_PROFILE, or that of `jeton profile use`.
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
+    pub profile: Option<String>,
     /// The client address of a node. Any node will do; give several to survive the loss of one. May
     /// be repeated, or contain several addresses separated by commas.
     #[arg(long = "endpoint", global = true, env = "JETON_ENDPOINTS", value_name = "HOST:PORT")]

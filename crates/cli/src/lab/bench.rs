@@ -27,31 +27,13 @@ use crate::output::exit::Exit;
 use crate::runtime::interrupt::unless_interrupted;
 use operations::{FamiliesArgs, LoadArgs, consume, lock, mixed, read, rotate, validate};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton bench rotate
-  jeton bench rotate --nodes 3 --in-flight 256 --families 10000 --seconds 10 -o json
-  jeton bench rotate --in-flight 1                latency of one rotation at a time
-  jeton bench mixed --in-flight 1,8,64,256 --plot mixed.svg
-                                                  latency against throughput
-  jeton bench mixed --rate 5000 -o json           at a steady rate: pauses show in full
-  jeton bench cluster --rate 100,500 --endpoint node1:7401
-                                                  what your own cluster needs
-  jeton bench create --families 1000000           whether creations slow down with their number
-  jeton bench sizes --families 10000,100000,1000000 --plot sizes.svg
-  jeton bench revoke -o json                      revoke 100,000 families under this load
-  jeton bench flood --set 'limits=[{identity=\"*\",in_flight=64}]'
-                                                  how long others wait while one caller floods
-  jeton bench regions --round-trips 65,80,140     what a call costs in each of three regions
-  jeton bench check -o json                       checks in a resource server's memory
-  jeton bench status-list                         how soon a list shows a revocation
-
+const NOTES: &str = "\
 Nodes and callers share this machine: compare ratios of runs in turn, not absolute figures.
 SIGINT, SIGTERM and SIGHUP also stop the nodes, and delete their temporary data.";
 
 /// The arguments of `jeton bench`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct BenchArgs {
     /// What to measure.
     #[command(subcommand)]

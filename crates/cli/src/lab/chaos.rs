@@ -21,6 +21,7 @@ use crate::lab::demo::view::View;
 use crate::output::exit::Exit;
 use crate::output::{Format, Printout, say};
 use crate::runtime::interrupt::unless_interrupted;
+use crate::runtime::progress::timed;
 
 /// Names the network of this process.
 const NETWORK: &str = "/proc/self/ns/net";
@@ -116,7 +117,8 @@ pub async fn run(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         keep: args.keep,
     };
     let view = Mutex::new(View::new());
-    let result = unless_interrupted(chaos::run(&plan, |what| view.lock().say(what))).await;
+    let run = chaos::run(&plan, |what| view.lock().say(what));
+    let result = unless_interrupted(timed("attacking", plan.duration, run)).await;
     let report = result.with_context(|| format!("the run failed (--seed {seed})"))?;
     for violation in report.violations.iter().take(PRINTED_MAX) {
         say(violation);

@@ -22,6 +22,7 @@ use crate::node::disk_keys::DiskKeys;
 use crate::node::returning::{self, CredentialArgs};
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, duration, progress, say};
+use crate::runtime::progress::Bar;
 
 mod passphrase;
 mod source;
@@ -34,34 +35,25 @@ use tenant::Selection;
 /// The text that an operator must write to skip the revocation of a tenant.
 const WORDS: &str = "I accept that what was revoked or used after this backup may come alive";
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton backup create --to monday.backup
-  jeton backup create --to monday.backup --passphrase-file /etc/jeton/backup.passphrase
-  jeton backup create --to - | ssh backups 'cat > monday.backup'
-  jeton backup verify monday.backup --passphrase-file /etc/jeton/backup.passphrase
-  jeton backup restore monday.backup --data-dir /var/lib/jeton \\
-    --peer-address 10.0.0.1:7402 --client-address 10.0.0.1:7401
-  jeton backup restore-tenant monday.backup acme    deleted records, into the running cluster
-
+const NOTES: &str = "\
 A backup holds the tenants' keys, subjects, attributes and payloads: keep it secret. With
 --passphrase-file, this command encrypts it before it writes anything. The passphrase stays on this
 machine: without it, the backup is lost. Without a passphrase, a node that has encryption_keys
-encrypts the backup with the first of them: give that to verify and restore (--encryption-keys).
+encrypts the backup with the first of them: give that to verify and restore (--encryption-keys).";
 
+const RESTORE_NOTES: &str = "\
 A restore makes the first node of a new cluster. What happened after the backup is unknown, so it
 ends all logins: families, sessions, Redis keys, and records that have an end or a root. It lists
 what stays valid. To keep the logins of a tenant, accept the risk in exactly these words:
-  --keep acme=\"I accept that what was revoked or used after this backup may come alive\"";
+  --keep acme=\\
+\"I accept that what was revoked or used after this backup may come alive\"";
 
 /// How long a node may take to create a backup.
 const BEGIN: Duration = Duration::from_secs(30 * 60);
-/// Number of bytes between two progress messages.
-const PROGRESS_BYTES: u64 = 64 << 20;
 
 /// Works with backups.
 #[derive(Debug, Subcommand)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub enum BackupCommand {
     /// Create a backup of everything acknowledged so far, and write it into a file.
     Create {
@@ -89,6 +81,7 @@ pub enum BackupCommand {
         keys: DiskKeys,
     },
     /// Create the data directory of the first node of a new cluster. Needs no cluster.
+    #[command(after_help = RESTORE_NOTES)]
     Restore {
         /// The backup; - is standard input.
         #[arg(value_name = "FILE")]
@@ -110,7 +103,7 @@ pub enum BackupCommand {
         #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
         #[arg(default_value_t = default_endpoint())]
         client_address: String,
-        /// Don't end the logins of this tenant; may be repeated. The examples contain the required
+        /// Don't end the logins of this tenant; may be repeated. The note below has the required
         /// text.
         #[arg(long, value_name = "TENANT=WORDS")]
         keep: Vec<String>,
@@ -142,6 +135,17 @@ pub enum BackupCommand {
         #[command(flatten)]
         keys: DiskKeys,
     },
+}
+
+/// What people call the rows of a kind. Only JSON has the other kinds.
+fn label_of(kind: &str) -> Option<&'static str> {
+    Some(match kind {
+        "family" => "logins",
+        "session" => "sessions",
+        "record" => "records",
+        "redis_key" => "Redis keys",
+        _ => return None,
+    })
 }
 
 /// Runs the command.
@@ -271,15 +275,13 @@ async fn create(
         true => admin.backup(BEGIN, silence).await?,
         false => admin.encrypted_backup(BEGIN, silence).await?,
     };
-    let mut printed = 0;
+    let bar = Bar::new("receiving the backup");
     while let Some(bytes) = stream.next().await? {
         let _wait = Wait::for_file(to);
         let written = target.write(&bytes, stream.total())?;
-        if written - printed >= PROGRESS_BYTES {
-            printed = written;
-            progress(&format!("{printed} of {} bytes", stream.total()));
-        }
+        bar.show(written, stream.total());
     }
+    drop(bar);
     let verified = match target {
         Destination::File(incoming) => {
             progress(&format!("{} bytes are here: reading them again", incoming.bytes()));
@@ -329,8 +331,10 @@ fn not_ended(backup: &Verified, keep: &BTreeSet<TenantId>) -> Printout {
     .json("kept_tenants", keep.iter().map(ToString::to_string).collect::<Vec<_>>())
     .notes(keep.iter().map(kept))
     .note(
-        "\nSuspensions, erasures and settings from after the backup are lost: repeat them. \
-         Deny-lists that apps kept in Redis keys or in records with an end are gone, too.",
+        "\nSuspensions, erasures and settings from after the backup are lost, and so are deletions \
+         of tenants: repeat them. In each tenant without --keep, all users are logged out, and the \
+         Redis keys are gone. Deny-lists that apps kept there or in records with an end are gone, \
+         too.",
     )
 }
 
@@ -356,7 +360,7 @@ fn printout(result: &'static str, verified: &Verified) -> Printout {
         .fact("digest", format!("{:032x}", survey.digest))
         .fact("tenants", tenants)
         .json("kinds", kinds().collect::<Value>())
-        .rows(kinds().map(|(kind, rows)| (format!("rows of {kind}"), rows.to_string())))
+        .rows(kinds().filter_map(|(kind, rows)| Some((label_of(kind)?, rows.to_string()))))
 }
 
 #[cfg(test)]
@@ -370,6 +374,6 @@ mod tests {
         assert!(kept_of("yes").unwrap_err().to_string().contains(WORDS));
         assert!(kept_of(&WORDS.to_lowercase()).is_err());
         assert!(kept(&["acme".to_owned()]).is_err());
-        assert!(EXAMPLES.contains(WORDS), "the examples show them");
+        assert!(RESTORE_NOTES.contains(WORDS), "the help shows them");
     }
 }

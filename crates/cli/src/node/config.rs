@@ -10,19 +10,13 @@ use crate::output::errors::full_message;
 use crate::output::exit::Exit;
 use crate::output::{self, Format, Json, Printout};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton config check /etc/jeton.toml            before you start a node with it
-  jeton config explain /etc/jeton.toml          each setting, and where it was set
-  jeton config explain --data-dir /srv/jeton    with the flags that the node would get
-  jeton config default > jeton.toml
-
+const NOTES: &str = "\
 check and explain read what a server would: the file, JETON_… in this environment, and flags.
 They open no other file. Exit code 0 if a server would start with it, 78 if not.";
 
 /// The arguments of `jeton config`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct ConfigArgs {
     /// The subcommand.
     #[command(subcommand)]

@@ -1,5 +1,8 @@
-//! `jeton dev`: runs one node without any configuration.
+//! `jeton dev`: runs one node, or a cluster, without any configuration.
 
+mod example_data;
+
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,6 +11,7 @@ use clap::Args;
 use jeton_client::admin::{IssuerChange, SettingsChange};
 use jeton_client::{Client, Config as ClientConfig, Error, Tls};
 use jeton_core::text::hex;
+use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::pki::Pki;
 use jeton_harness::scratch::Scratch;
 use jeton_server::StartError;
@@ -20,7 +24,7 @@ use crate::input::flags::default_endpoint;
 use crate::input::parse::setting;
 use crate::node::server::serve;
 use crate::output::exit::{Exit, Usage};
-use crate::output::say;
+use crate::output::{or_dash, say};
 use crate::runtime::unix_signals::UnixSignals;
 
 /// The default tenant of all commands.
@@ -36,13 +40,20 @@ const POLL: Duration = Duration::from_millis(20);
 /// The arguments of `jeton dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
+    /// The number of nodes. The first one listens at --listen, and the others at free ports.
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=7))]
+    pub nodes: u8,
+    /// Create some logins to look at: active, stolen, revoked and suspended ones.
+    #[arg(long)]
+    pub example_data: bool,
     /// Keep the data in this directory, instead of a temporary one that is deleted with the node.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The address for clients. Port 0: any free port.
     #[arg(long, value_name = "HOST:PORT", default_value_t = default_endpoint())]
     pub listen: String,
-    /// Use TLS, with a certificate that is created for this node alone.
+    /// Use TLS, with certificates that are created for this run alone.
     #[arg(long)]
     pub tls: bool,
     /// The public keys of an authorization server, as a JWK set. Its signed access tokens can then
@@ -69,17 +80,11 @@ pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
         };
         return Err(Usage::error(format!("--set {key}: use {flag}")));
     }
-    let (data_dir, _temporary) = match &args.data_dir {
-        Some(dir) => (dir.clone(), None),
-        None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
-    };
-    let data_dir = data_dir.display().to_string();
     let listen = if args.listen.ends_with(":0") {
         jeton_harness::ports::free_address()?.to_string()
     } else {
         args.listen.clone()
     };
-    let peers = jeton_harness::ports::free_address()?.to_string();
     let secret = random_secret()?;
     let clients = gateway_clients(&secret);
     let keys = args.access_token_keys.iter();
@@ -92,13 +97,80 @@ pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
         ("reflection", "true"),
         ("console", "true"),
         ("receiver-hosts", "127.0.0.1:*,localhost:*"),
-        ("data-dir", data_dir.as_str()),
-        ("client-listen", &listen),
-        ("peer-listen", &peers),
-        ("bootstrap-expect", "1"),
         ("log-filter", &args.log_filter),
     ];
-    let flags = flags.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let setup = DevSetup { args, listen, secret, flags };
+    if setup.args.nodes == 1 { run_node(setup, stop).await } else { run_cluster(setup, stop).await }
+}
+
+/// What one node and several have in common.
+struct DevSetup {
+    args: DevArgs,
+    listen: String,
+    secret: String,
+    /// The settings of all nodes, before those of `--set`.
+    flags: Vec<(String, String)>,
+}
+
+/// Runs each node as a process of its own, so that the user can kill one.
+async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<Exit> {
+    let DevSetup { args, listen, secret, flags } = setup;
+    if args.data_dir.is_some() {
+        return Err(Usage::error(
+            "--data-dir needs --nodes 1: a cluster that lasts uses jeton server",
+        ));
+    }
+    let first =
+        listen.parse().map_err(|_| Usage::error("--listen needs an IP address and a port"))?;
+    // Otherwise the node that has the port would pass for the first one.
+    let free = tokio::net::TcpListener::bind(first).await.map(drop);
+    free.map_err(|error| Usage::error(format!("{listen}: {error}: choose another --listen")))?;
+    let flags = flags.into_iter().chain(args.settings).map(|(key, it)| (key.replace('_', "-"), it));
+    let flags = flags.collect::<BTreeMap<_, _>>().into_iter();
+    let mut cluster = Cluster::start(ClusterSpec {
+        flags: flags.map(|(key, value)| format!("--{key}={value}").into()).collect(),
+        tls: args.tls,
+        first_client_address: Some(first),
+        ..ClusterSpec::small(std::env::current_exe()?, args.nodes.into())
+    })?;
+    let serve = async {
+        cluster.wait_ready(READY_WITHIN).await?;
+        prepare(&listen, cluster.authorities(), args.example_data).await?;
+        say(&format!(
+            "{} nodes serve. Kill one to see what happens; Ctrl-C stops all.",
+            args.nodes
+        ));
+        for (nth, address) in cluster.endpoints().into_iter().enumerate() {
+            let (id, pid) = (cluster.status(nth).await?.node_id, cluster.process(nth).pid());
+            say(&format!("  node {id}  {address}  process {}", or_dash(pid)));
+        }
+        say(&format!("Their data and logs are in {} until then.", cluster.dir().display()));
+        greet(&cluster.endpoints(), &secret, cluster.authorities());
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        _ = stop.next() => Ok(Exit::Ok),
+        failed = serve => failed,
+    }
+}
+
+/// Runs the only node in this process.
+async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
+    let DevSetup { args, listen, secret, flags } = setup;
+    let (data_dir, _temporary) = match &args.data_dir {
+        Some(dir) => (dir.clone(), None),
+        None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
+    };
+    let data_dir = data_dir.display().to_string();
+    let own = [
+        ("data-dir", data_dir.clone()),
+        ("client-listen", listen.clone()),
+        ("peer-listen", jeton_harness::ports::free_address()?.to_string()),
+        ("bootstrap-expect", "1".to_owned()),
+    ];
+    let flags = flags.into_iter().chain(own.map(|(key, value)| (key.to_owned(), value)));
     let secured = if args.tls { Some(TlsSetup::new()?) } else { None };
     let secure = secured.iter().flat_map(|secured| secured.flags.iter().cloned());
     let flags = flags.chain(secure).chain(args.settings).collect();
@@ -108,10 +180,14 @@ pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
     let authorities = secured.as_ref().map(|secured| secured.authorities.clone());
     let greeting = tokio::spawn(async move {
         let authorities = authorities.as_deref();
-        match prepare(&listen, authorities).await {
-            Ok(()) => greet(&listen, &data_dir, args.data_dir.is_none(), &secret, authorities),
-            Err(error) => say(&format!("the tenant {TENANT:?} could not be created: {error:#}")),
+        if let Err(error) = prepare(&listen, authorities, args.example_data).await {
+            return say(&format!("the tenant {TENANT:?} could not be prepared: {error:#}"));
         }
+        let kept = if args.data_dir.is_none() { "gone when it stops" } else { "kept" };
+        say(&format!(
+            "One node serves at {listen}; its data is in {data_dir}, {kept}. Ctrl-C stops it."
+        ));
+        greet(&[listen], &secret, authorities);
     });
     // There is no file to read again: the options from the command line stay in force.
     let reload = || {
@@ -147,7 +223,11 @@ impl TlsSetup {
 }
 
 /// Waits until the node serves, and creates the tenant if it doesn't exist.
-async fn prepare(endpoint: &str, authorities: Option<&Path>) -> anyhow::Result<()> {
+async fn prepare(
+    endpoint: &str,
+    authorities: Option<&Path>,
+    with_examples: bool,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + READY_WITHIN;
     let mut config = ClientConfig::new([endpoint]);
     if let Some(authorities) = authorities {
@@ -172,6 +252,9 @@ async fn prepare(endpoint: &str, authorities: Option<&Path>) -> anyhow::Result<(
             return Err(error.into());
         }
         sleep(POLL).await;
+    }
+    if with_examples {
+        example_data::create(&client.tenant(TENANT)?).await?;
     }
     Ok(())
 }
@@ -199,17 +282,12 @@ fn gateway_clients(secret: &str) -> String {
     )
 }
 
-fn greet(
-    endpoint: &str,
-    data_dir: &str,
-    temporary: bool,
-    secret: &str,
-    authorities: Option<&Path>,
-) {
-    let mut endpoint_flag = if endpoint == default_endpoint() {
+fn greet(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
+    let (endpoint, needs_profile) = (&endpoints[0], endpoints.len() > 1 || authorities.is_some());
+    let mut endpoint_flag = if *endpoint == default_endpoint() && !needs_profile {
         String::new()
     } else {
-        format!(" --endpoint {endpoint}")
+        format!(" --endpoint {}", endpoints.join(","))
     };
     let (mut scheme, mut curl_flag) = ("http", String::new());
     if let Some(authorities) = authorities {
@@ -224,17 +302,20 @@ fn greet(
         }
         None => format!("redis://{endpoint}"),
     };
-    let kept = if temporary { "gone when it stops" } else { "kept" };
+    let mut profile = String::new();
+    if needs_profile {
+        profile = format!("  jeton profile set dev{endpoint_flag}\n");
+        endpoint_flag = " --profile dev".to_owned();
+    }
     say(&format!(
-        "One node serves at {endpoint}; its data is in {data_dir}, {kept}. Ctrl-C stops it.\n\
-         \n\
-         Try it in another shell:\n\
+        "\nTry it in another shell:\n{profile}\
+         \x20 jeton status{endpoint_flag}\n\
          \x20 jeton token create{endpoint_flag} --subject alice --client web\n\
          \x20 jeton token rotate{endpoint_flag} --client web <TOKEN>   twice: one successor\n\
          \x20 jeton revoke{endpoint_flag} --subject alice\n\
-         \x20 jeton token validate{endpoint_flag} <TOKEN>\n\
+         \x20 jeton why{endpoint_flag} alice\n\
          \n\
-         See the node and who is logged in, in a browser:\n\
+         See who is logged in, in a browser:\n\
          \x20 {scheme}://{endpoint}/console\n\
          \n\
          Sessions, locks and counters, for any Redis library:\n\

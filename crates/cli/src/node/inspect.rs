@@ -17,15 +17,7 @@ use crate::node::disk_keys::DiskKeys;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, escape, or_dash, say};
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton inspect /var/lib/jeton                      its cluster and content, and whether it is whole
-  jeton inspect /var/lib/jeton --replay             with what was committed after the checkpoint
-  jeton inspect /var/lib/jeton --rows family --tenant acme --limit 10
-  jeton inspect /var/lib/jeton --log --from 1000
-  jeton inspect /var/lib/jeton --log --commands --from 4711 --to 4711
-  jeton inspect /var/lib/jeton --encryption-keys file:/etc/jeton/disk.key
-
+const NOTES: &str = "\
 The command opens copies of log and state, which need as much room again (see --scratch). It prints
 subjects, clients, addresses, attributes and reasons, but only the lengths of keys, digests, seals,
 values and payloads.
@@ -35,7 +27,7 @@ directory, or an I/O error.";
 
 /// The arguments of `jeton inspect`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct InspectArgs {
     /// The data directory.
     #[arg(value_name = "DIR")]

@@ -16,11 +16,7 @@ use crate::node::returning::CredentialArgs;
 use crate::output::exit::Exit;
 use crate::output::{Format, Printout, progress};
 
-const EXAMPLES: &str = "\
-Example, with the most advanced directory that is left (compare them with jeton inspect DIR):
-  jeton recover /var/lib/jeton --data-dir /var/lib/jeton-new \\
-    --peer-address 10.0.0.1:7402 --client-address 10.0.0.1:7401
-
+const NOTES: &str = "\
 Use this only if a majority of the nodes is lost for good. First stop what is left of the old
 cluster, and never start it again. The old directory doesn't change. Start a node with the new one,
 then add others with empty directories (jeton cluster add ADDRESS --voter).
@@ -30,7 +26,7 @@ the last moments may be valid again. With --cut they are not, but all users must
 
 /// The arguments of `jeton recover`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct RecoverArgs {
     /// The surviving data directory. Its node must be stopped.
     #[arg(value_name = "DIR")]

@@ -20,14 +20,8 @@ use crate::output::exit::Exit;
 use crate::runtime::unix_signals::UnixSignals;
 use service_manager::ServiceManager;
 
-const HELP: &str = "\
-Examples:
-  jeton server --data-dir /var/lib/jeton              a cluster of one
-  jeton server --config /etc/jeton.toml
-
+const NOTES: &str = "\
 Three nodes: start each with its own addresses, and the same --bootstrap-expect and --join.
-  jeton server --data-dir /var/lib/jeton --listen 10.0.0.1:7401 --peer-listen 10.0.0.1:7402 \\
-    --bootstrap-expect 3 --join 10.0.0.1:7402,10.0.0.2:7402,10.0.0.3:7402
 They form one cluster when all three have met. Use the same flags for restarts.
 
 On SIGTERM and SIGINT, a node takes no new requests, answers outstanding ones, hands over
@@ -44,7 +38,7 @@ Exit codes of a server:
 
 /// The arguments of `jeton server`.
 #[derive(Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = NOTES)]
 pub struct ServerArgs {
     /// The configuration file (TOML); `jeton config default` prints one. Environment variables
     /// (`JETON_<KEY>`) override it, and flags override both.

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::output::exit::{Exit, Usage, server_exit_code, start_error};
 use crate::output::refusal::reason;
+use crate::output::terminal::Screen;
 use crate::output::{Format, escape, say};
 
 /// The parts of an error.
@@ -68,7 +69,8 @@ pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow
     match command.try_get_one::<String>("tenant") {
         Ok(Some(tenant)) if unknown => {
             let words = format!(
-                "there is no tenant {tenant:?}: check the name, or create it (jeton tenant create)"
+                "there is no tenant {tenant:?}: it was deleted, or never created. Check the name \
+                 (jeton tenant list), or create a new tenant (jeton tenant create)"
             );
             error.context(ReplacementMessage(words.into()))
         }
@@ -135,17 +137,30 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         }
         Format::Table => say(&format!("error: {}", full_message(error))),
     }
+    if format == Format::Table
+        && matches!(error.downcast_ref(), Some(Error::DeadlineExceeded { .. }))
+    {
+        crate::output::progress(
+            "\nThe cluster may have lost its majority. To find out, run: jeton status",
+        );
+    }
     server_exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
 }
 
 /// Prints an error in the command line, or the help that it asked for.
 pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     if !error.use_stderr() {
+        let (help, screen) = (error.render(), Screen::of(std::io::stdout()));
+        let help = if screen.has_colour { help.ansi().to_string() } else { help.to_string() };
         // The reader may have gone.
-        let _ = crate::output::write(&error.render().to_string());
+        let _ = crate::output::write(&help);
         return Exit::Ok.into();
     }
+    // Following this tip would turn a misspelled flag into a name.
+    let is_harmful = |line: &str| line.trim_start().starts_with("tip: to pass ");
     let text = error.render().to_string();
+    let text: String = text.split_inclusive('\n').filter(|line| !is_harmful(line)).collect();
+    let text = text.replace("\n\n\n", "\n\n");
     match format {
         Format::Table => say(text.trim_end()),
         Format::Json => {

@@ -1,12 +1,11 @@
 //! The result of a command, in one form for both programs and people.
 
-use std::fmt::Write as _;
-
 use jeton_core::ids::Position;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-use crate::output::{duration, escape, time};
+use crate::output::terminal::Screen;
+use crate::output::{duration, escape, table, time};
 
 /// The result of a command. Each fact is a member of a JSON object for programs, and a labelled row
 /// for people. It may contain a requested token, so it has no `Debug` that could print one by
@@ -208,31 +207,15 @@ impl Printout {
         self
     }
 
-    /// Formats the printout as text. Columns are as wide as their widest cell, with two blanks
-    /// between them. Whatever a cell contains, a row is one line without control characters for the
-    /// terminal.
-    pub fn render(&self) -> String {
-        let headings = self.headings.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>();
-        let lines: Vec<&Vec<String>> =
-            std::iter::once(&headings).filter(|h| !h.is_empty()).chain(&self.rows).collect();
-        let columns = lines.iter().map(|line| line.len()).max().unwrap_or(0);
-        let width = |column: usize| {
-            let cells = lines.iter().filter_map(|line| line.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    /// Formats the printout as text. No cell or note can control the terminal.
+    pub fn render(&self, screen: Screen) -> String {
+        let is_empty =
+            screen.columns.is_some() && !self.headings.is_empty() && self.rows.is_empty();
+        let table = match is_empty {
+            true => "There are none.\n".to_owned(),
+            false => table::render(&self.headings, &self.rows, screen),
         };
-        let widths: Vec<usize> = (0..columns).map(width).collect();
-        let mut text = String::new();
-        for line in lines {
-            let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-            let joined = cells.collect::<Vec<_>>().join("  ");
-            text.push_str(joined.trim_end());
-            text.push('\n');
-        }
-        for note in &self.notes {
-            // Writing to a String can't fail.
-            let _ = writeln!(text, "{note}");
-        }
-        text
+        self.notes.iter().fold(table, |text, note| text + &screen.fit(note) + "\n")
     }
 }
 
@@ -257,13 +240,16 @@ mod tests {
             .row("1", "leader")
             .row("200000", String::new())
             .note("2 nodes");
-        assert_eq!(table.render(), "NODE    ROLE\n1       leader\n200000\n2 nodes\n");
+        assert_eq!(
+            table.render(Screen::default()),
+            "NODE    ROLE\n1       leader\n200000\n2 nodes\n"
+        );
     }
 
     #[test]
     fn facts_have_no_headings() {
         let table = Printout::default().fact("family", "ab").fact("head", 3);
-        assert_eq!(table.render(), "family  ab\nhead    3\n");
+        assert_eq!(table.render(Screen::default()), "family  ab\nhead    3\n");
     }
 
     #[test]
@@ -271,7 +257,10 @@ mod tests {
         let table = Printout::default()
             .fact("agent", "x\u{1b}[31m\nstate  DEAD")
             .note("\nDead: a\u{202e}b\n.");
-        assert_eq!(table.render(), "agent  x\\u{1b}[31m\\nstate  DEAD\n\nDead: a\\u{202e}b\\n.\n");
+        assert_eq!(
+            table.render(Screen::default()),
+            "agent  x\\u{1b}[31m\\nstate  DEAD\n\nDead: a\\u{202e}b\\n.\n"
+        );
     }
 
     #[test]

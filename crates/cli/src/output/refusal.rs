@@ -6,6 +6,17 @@ use jeton_wire::refusal::{encode, message};
 
 use crate::output::Printout;
 
+/// Formats the state of a family or a session. Programs find the cause in the member `dead`.
+pub fn state(dead: Option<&Refusal>) -> Printout {
+    let in_words = match dead {
+        None => "ACTIVE",
+        Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension => "SUSPENDED",
+        Some(Refusal::Expired { .. }) => "EXPIRED",
+        Some(_) => "REVOKED",
+    };
+    Printout::default().json("state", dead.map_or("ACTIVE", |_| "DEAD")).row("state", in_words)
+}
+
 /// Formats a refusal: the rule that refused, with its name in the API, and what to do.
 pub fn refused(refusal: Refusal) -> Printout {
     let (reason, message) = (reason(&refusal), message(&refusal));

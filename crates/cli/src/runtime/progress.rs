@@ -1,13 +1,14 @@
 //! Prints the progress of long work to standard error, with an estimate of the remaining time.
 
 use std::convert::Infallible;
-use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
+use crate::output::numbers::grouped;
 use crate::output::say;
+use crate::output::terminal::{Screen, show_progress};
 
 /// Time between two messages. Shorter work prints none.
 const EVERY: Duration = Duration::from_secs(3);
@@ -51,7 +52,7 @@ impl Progress {
     /// Shows the progress until it is dropped: as a bar at a terminal, or else as a line every few
     /// seconds.
     pub async fn print(&self, doing: &str) -> Infallible {
-        if self.parts != ENDLESS && self.until.is_none() && std::io::stderr().is_terminal() {
+        if self.parts != ENDLESS && Screen::of(std::io::stderr()).can_redraw() {
             return self.draw(doing).await;
         }
         let mut ticks = interval_at(Instant::now() + EVERY, EVERY);
@@ -67,39 +68,80 @@ impl Progress {
     }
 
     async fn draw(&self, doing: &str) -> Infallible {
-        let (began, line) = (Instant::now(), TerminalLine);
+        let bar = Bar::new(doing);
         loop {
             sleep(REDRAW_EVERY).await;
-            line.replace(&bar(
-                doing,
-                self.done.load(Ordering::Relaxed),
-                self.parts,
-                began.elapsed(),
-            ));
+            bar.show(self.done.load(Ordering::Relaxed).into(), self.parts.into());
         }
     }
 }
 
-/// The terminal's current line, which is empty again when this is dropped.
-struct TerminalLine;
+/// How many bars exist. The spinner gives way to them.
+static BARS: AtomicU32 = AtomicU32::new(0);
 
-impl TerminalLine {
-    fn replace(&self, text: &str) {
-        let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
+/// A bar on the terminal's last line, which is empty again when this is dropped.
+pub struct Bar<'a> {
+    doing: &'a str,
+    began: Instant,
+}
+
+impl<'a> Bar<'a> {
+    pub fn new(doing: &'a str) -> Self {
+        BARS.fetch_add(1, Ordering::Relaxed);
+        Self { doing, began: Instant::now() }
+    }
+
+    pub fn show(&self, done: u64, parts: u64) {
+        show_progress(&bar(self.doing, done, parts, self.began.elapsed()));
     }
 }
 
-impl Drop for TerminalLine {
+impl Drop for Bar<'_> {
     fn drop(&mut self) {
-        self.replace("");
+        BARS.fetch_sub(1, Ordering::Relaxed);
+        show_progress("");
     }
+}
+
+/// Shows a bar during work that should take this long.
+pub async fn timed<T>(doing: &str, time: Duration, work: impl Future<Output = T>) -> T {
+    let draw = async {
+        let bar = Bar::new(doing);
+        while Screen::of(std::io::stderr()).can_redraw() && bar.began.elapsed() < time {
+            bar.show(bar.began.elapsed().as_millis() as u64, time.as_millis() as u64);
+            sleep(REDRAW_EVERY).await;
+        }
+        drop(bar);
+        std::future::pending().await
+    };
+    tokio::select! { done = work => done, never = draw => never }
+}
+
+/// Shows that work of unknown length goes on, once it has taken a second. The work may block.
+pub async fn spinning<T>(doing: &'static str, work: impl Future<Output = T>) -> T {
+    let spinner = tokio::spawn(async move {
+        let began = Instant::now();
+        sleep(Duration::from_secs(1)).await;
+        for picture in "|/-\\".chars().cycle() {
+            if BARS.load(Ordering::Relaxed) == 0 {
+                show_progress(&format!("{picture} {doing}, {} s", began.elapsed().as_secs()));
+            }
+            sleep(REDRAW_EVERY).await;
+        }
+    });
+    let done = work.await;
+    spinner.abort();
+    // It must not draw after the line was cleared.
+    let _ = spinner.await;
+    show_progress("");
+    done
 }
 
 /// Formats the progress for a line of 80 columns.
-fn bar(doing: &str, done: u32, parts: u32, took: Duration) -> String {
-    let share = f64::from(done) / f64::from(parts.max(done).max(1));
+fn bar(doing: &str, done: u64, parts: u64, took: Duration) -> String {
+    let share = done as f64 / parts.max(done).max(1) as f64;
     let filled = "=".repeat((share * 20.0) as usize);
-    let mut text = format!("{doing} [{filled:<20}] {:.0}% {}", share * 100.0, grouped(done.into()));
+    let mut text = format!("{doing} [{filled:<20}] {:.0}%", share * 100.0);
     if done > 0 {
         text += &format!(", {:.0} s to go", took.as_secs_f64() * (1.0 - share) / share);
     }
@@ -129,19 +171,6 @@ fn line(
     format!("{text}, {per_s:.0} a second, {left_s:.0} s to go")
 }
 
-/// Formats a number with commas between thousands.
-pub fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -162,7 +191,7 @@ mod tests {
     #[test]
     fn a_bar_shows_the_share_that_is_done() {
         let drawn = bar("tokens", 250_000, 1_000_000, Duration::from_secs(10));
-        assert_eq!(drawn, "tokens [=====               ] 25% 250,000, 30 s to go");
+        assert_eq!(drawn, "tokens [=====               ] 25%, 30 s to go");
     }
 
     #[tokio::test(start_paused = true)]

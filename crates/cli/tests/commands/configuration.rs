@@ -91,7 +91,7 @@ async fn a_node_for_development_takes_settings() {
     for (line, expected) in [
         ("subject of-key s --tenant default", "alice"),
         ("subject of-key s --tenant default --db 1", "ABSENT"),
-        ("revoke --subject alice", "0 records, 1 Redis keys"),
+        ("revoke --subject alice", "0 records and 1 Redis key"),
     ] {
         let output = jeton(line, &listen).await;
         assert_eq!(code(&output), 0, "{}", errors(&output));

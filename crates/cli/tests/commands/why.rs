@@ -8,14 +8,14 @@ use super::{PATIENCE, cluster, code, jeton, jeton_with, json, parsed};
 /// How a login begins and ends, and what `jeton why` must name. `SUBJECT` is its user, `PARENT` an
 /// earlier login.
 const ENDS: [(&str, &str, &str); 12] = [
-    ("", "revoke --tenant acme --subject SUBJECT --reason stolen", "Reason: stolen."),
-    ("", "revoke --tenant acme --region SUBJECT", "matched some criteria"),
-    ("--grant SUBJECT", "revoke --tenant acme --grant SUBJECT", "matched some criteria"),
-    ("", "revoke --tenant acme --family FAMILY", "this login, or the one that it was exchanged"),
+    ("", "revoke --tenant acme --subject SUBJECT --reason stolen", "everywhere. Reason: stolen."),
+    ("", "revoke --tenant acme --region SUBJECT", "matched a search"),
+    ("--grant SUBJECT", "revoke --tenant acme --grant SUBJECT", "together with other logins"),
+    ("", "revoke --tenant acme --family FAMILY", "the login was revoked"),
     ("--parent PARENT", "revoke --tenant acme --family PARENT", "was exchanged from, was revoked"),
     ("", "reauthenticate --tenant acme SUBJECT", "log in again"),
     ("", "suspend --tenant acme --subject SUBJECT", "jeton resume"),
-    ("", "session end --tenant acme SUBJECT", "its session ended"),
+    ("", "session end --tenant acme SUBJECT", "the session ended"),
     (
         "",
         "token create --tenant acme --subject SUBJECT --client other --cap 1",
@@ -64,7 +64,9 @@ async fn each_end_of_a_login_has_its_reason() {
         let told = jeton_with("why --tenant acme -", &at, token).await;
         let text = String::from_utf8(told.stdout.clone()).unwrap();
         assert!(code(&told) == 0 && text.contains(why), "{end}: {text}");
-        assert!(text.contains(&format!("The login of {subject} at web on phone ended at 20")));
+        let state =
+            if end.starts_with("suspend") { "has been suspended since" } else { "ended at" };
+        assert!(text.contains(&format!("The login of {subject} at web on phone {state} 20")));
         assert!(text.contains("Z  signed in from 203.0.113.7 on phone"), "{text}");
         let from = "presented again from 198.51.100.9 (client web, ";
         assert_eq!(text.contains(from), end.contains("rotate"), "{text}");

@@ -14,6 +14,7 @@
 
 mod audit;
 mod backup;
+mod browse;
 mod identities;
 mod logins;
 mod oauth_clients;
@@ -37,6 +38,7 @@ use tonic::{Code, Streaming};
 
 pub use audit::{AuditChain, AuditLine, AuditLogStream};
 pub use backup::BackupStream;
+pub use browse::{EventKind, EventPage, EventSummary, LockPage, LockSummary, Overview};
 pub use identities::{Caller, HeldKey, Identity, ReleasedStream};
 pub use logins::{LoginHistory, MemberHistory, WhoseLogins};
 pub use oauth_clients::OauthClient;

@@ -69,6 +69,27 @@ impl Admin {
         tenant_view(set.tenant)
     }
 
+    /// Revokes everything of a tenant, and deletes it with all of its data. Its name is never used
+    /// again. Returns the number of rows that were removed.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] with `NOT_FOUND`, and the errors of any call. Repeating it does no harm.
+    pub async fn delete_tenant(
+        &self,
+        tenant: impl IntoId<TenantId>,
+        each_call: std::time::Duration,
+    ) -> Result<u64, Error> {
+        let (asked, mut rows) =
+            (pb::DeleteTenantRequest { tenant: name(tenant)?, forever: true }, 0);
+        loop {
+            let step = self.call(Repeat::Named, each_call, asked.clone()).await?;
+            rows += step.removed;
+            if !step.more {
+                return Ok(rows);
+            }
+        }
+    }
+
     /// Returns one tenant, without its keys.
     ///
     /// # Errors

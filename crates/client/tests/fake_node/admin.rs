@@ -211,6 +211,13 @@ impl TenantService for FakeAdmin {
         not_here()
     }
 
+    async fn delete_tenant(
+        &self,
+        _: Request<pb::DeleteTenantRequest>,
+    ) -> Result<Response<pb::DeleteTenantResponse>, Status> {
+        not_here()
+    }
+
     async fn mark_key_compromised(
         &self,
         _: Request<pb::MarkKeyCompromisedRequest>,

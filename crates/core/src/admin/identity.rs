@@ -16,7 +16,7 @@ use crate::codec::{read_row, read_rows};
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
-use crate::ids::IdentityName;
+use crate::ids::{IdentityName, TenantId};
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
@@ -81,9 +81,27 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIdentity) ->
             ctx.write(key, &kept)?;
         }
     }
-    let changes = changes(ctx.tables)? + 1;
-    ctx.write(keys::identity_changes().to_vec(), &changes)?;
+    count_change(ctx)?;
     Ok(Done::IdentitySet { version: command.identity.as_ref().map_or(0, |_| version + 1) })
+}
+
+/// Takes all roles in a tenant from their identities.
+pub(crate) fn withdraw_grants_in<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+) -> Result<(), TablesError> {
+    for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
+        if identity.grants.extract_if(.., |it| it.tenant.as_ref() == Some(id)).count() > 0 {
+            ctx.write(keys::identity(&name), &KeptIdentity { identity, version: version + 1 })?;
+            count_change(ctx)?;
+        }
+    }
+    Ok(())
+}
+
+fn count_change<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
+    let changes = changes(ctx.tables)? + 1;
+    ctx.write(keys::identity_changes().to_vec(), &changes)
 }
 
 /// Checks that no other identity has the same name or key, that the tenants exist, and that the

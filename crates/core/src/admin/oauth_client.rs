@@ -81,13 +81,13 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetOauthClient)
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
             ctx.remove(&key)?;
-            count(ctx, |count| count.saturating_sub(1))?;
+            count_removal(ctx)?;
         }
         (Some(client), _) => {
             ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
             check_others(ctx, command, client)?;
             if kept.is_none() {
-                count(ctx, |count| count + 1)?;
+                count_new(ctx)?;
             }
             let kept = KeptOauthClient { client: client.clone(), version: version + 1 };
             ctx.write(key, &kept)?;
@@ -96,11 +96,17 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetOauthClient)
     Ok(Done::OauthClientSet { version: client.as_ref().map_or(0, |_| version + 1) })
 }
 
-/// Changes the number of clients, if the limit allows it.
-fn count<T: Tables>(ctx: &mut Context<'_, T>, change: impl Fn(u64) -> u64) -> Result<(), Error> {
+pub(crate) fn count_removal<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
     let key = keys::oauth_client_count();
-    let before = read_row(ctx.tables, &key)?.unwrap_or_default();
-    let (now, max) = (change(before), limits::OAUTH_CLIENTS_MAX);
+    let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
+    ctx.write(key.to_vec(), &before.saturating_sub(1))
+}
+
+/// Counts one more client, if the limit allows it.
+fn count_new<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), Error> {
+    let key = keys::oauth_client_count();
+    let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
+    let (now, max) = (before + 1, limits::OAUTH_CLIENTS_MAX);
     if now > max as u64 {
         return Err(Refusal::limit("OAUTH_CLIENTS_MAX", max).into());
     }

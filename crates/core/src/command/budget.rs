@@ -21,6 +21,7 @@ impl Operation {
             | Self::SweepRevocation(_)
             | Self::ExpireLeases(_)
             | Self::CollectExpired(_)
+            | Self::DeleteTenant(_)
             | Self::EraseSubject(_) => Work::STEP,
 
             // These are refused when the budget is spent, before anything has changed. Commands on

@@ -105,6 +105,7 @@ impl Operation {
             | Self::SetClockBack(_)
             | Self::NameMember(_)
             | Self::NoteAudit(_)
+            | Self::DeleteTenant(_)
             | Self::EraseSubject(_)
             | Self::AcknowledgeEvents(_)
             | Self::TrackAccessToken(_)

@@ -51,6 +51,7 @@ impl Operation {
             Self::NameMember(_) => "name_member",
             Self::NoteAudit(_) => "note_audit",
             Self::SetOauthClient(_) => "set_oauth_client",
+            Self::DeleteTenant(_) => "delete_tenant",
             Self::EraseSubject(_) => "erase_subject",
             Self::SetIssuer(_) => "set_issuer",
             Self::SetStream(_) => "set_stream",

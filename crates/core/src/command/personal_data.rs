@@ -1,4 +1,4 @@
-//! Erases a person's data, step by step.
+//! Erases a person's or a tenant's data, step by step.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,4 +32,13 @@ impl SubjectCursor {
     pub(crate) fn at(source: u8) -> Self {
         Self { source, ..Self::default() }
     }
+}
+
+/// See [`crate::command::Operation::DeleteTenant`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteTenant {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
+    pub rows_max: u32,
 }

@@ -13,10 +13,10 @@ use crate::command::Sweep;
 use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::{LeaseMs, LockName, TenantId};
-use crate::limits;
 use crate::reply::Done;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::{limits, tenant};
 
 /// Visits what is due, at most `rows_max` entries, in the order in which they were due.
 pub(crate) fn expire<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Outcome {
@@ -44,6 +44,10 @@ pub(crate) fn expire<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Out
             ctx.delete(entry, value);
             continue;
         };
+        if tenant::is_leftover(ctx, key)? {
+            ctx.delete(entry, value);
+            continue;
+        }
         let ended = match key[0] {
             kind::LOCK => visit_lock(ctx, &id, &lock, at, key)?,
             kind::LOCK_WAITER => visit_waiter(ctx, &id, &lock, key)?,

@@ -167,7 +167,9 @@ impl Survey {
         };
         match *first {
             kind::TENANT => self.add_tenant(tenant, decode_row(value)?),
-            kind::RECORD => self.add_record(key, &decode_row(value)?),
+            kind::RECORD if self.tenants.contains(&tenant) => {
+                self.add_record(key, &decode_row(value)?)
+            }
             _ => {}
         }
         inspect::check(key, value)

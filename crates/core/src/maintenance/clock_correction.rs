@@ -36,7 +36,7 @@ use crate::rows::keys::{self, kind};
 use crate::session::SessionRow;
 use crate::signals::issuer::Issuer;
 use crate::tables::{Pages, ReadTables, RowsResult, Tables};
-use crate::tenant::TenantRow;
+use crate::tenant::{self, TenantRow};
 
 /// Number of rows in one read.
 const PAGE: usize = 1_000;
@@ -143,7 +143,11 @@ impl ClockCorrection {
         let may_be_chain = key[0] == kind::ANCESTOR || self.level < Level::OF_BUDGETS;
         matches!(
             key[0],
-            kind::RECORD_CUT | kind::REDIS_FLUSH | kind::REDIS_DROPPED | kind::SUBJECT_BACKFILL
+            kind::RECORD_CUT
+                | kind::REDIS_FLUSH
+                | kind::REDIS_DROPPED
+                | kind::SUBJECT_BACKFILL
+                | kind::DELETED_TENANT
         ) || may_be_chain && keys::chain_of(key).is_some_and(|(.., at)| self.made(at))
     }
 
@@ -366,7 +370,7 @@ pub(crate) fn change<T: Serialize + DeserializeOwned>(
     Ok(change(&mut row).then(|| encode(&row)))
 }
 
-/// Visits all rows between two keys. A visit may change its row.
+/// Visits all rows between two keys, but none of deleted tenants. A visit may change its row.
 fn each<T: Tables>(
     ctx: &mut Context<'_, T>,
     range: (Vec<u8>, Vec<u8>),
@@ -375,7 +379,9 @@ fn each<T: Tables>(
     let mut pages = Pages::new(range, PAGE);
     while let Some(page) = pages.next(ctx.tables)? {
         for (key, bytes) in &page {
-            visit(ctx, key, bytes)?;
+            if !tenant::is_leftover(ctx, key)? {
+                visit(ctx, key, bytes)?;
+            }
         }
     }
     Ok(())

@@ -13,12 +13,12 @@ use crate::context::clock::Jump;
 use crate::context::expiry::{self, VisitResult, lead};
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
-use crate::limits;
 use crate::maintenance::dispatch;
 use crate::record::reclaim;
 use crate::reply::Done;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::{limits, tenant};
 
 /// Returns when the next row is due for a visit of the sweep.
 ///
@@ -54,6 +54,14 @@ pub(crate) fn sweep<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Outc
             continue;
         }
         let target = keys::expiry_target(entry);
+        if let Some(target) = target
+            && tenant::is_leftover(ctx, target)?
+        {
+            ctx.delete(entry, value);
+            ctx.remove(target)?;
+            reclaimed += 1;
+            continue;
+        }
         // A visit to a record, or to a cut on an index key, may read more rows than the one that is
         // due.
         if let Some(target) = target.filter(|at| matches!(at[0], kind::RECORD | kind::RECORD_CUT)) {

@@ -220,7 +220,10 @@ impl LoginCounter {
         key: Vec<u8>,
     ) -> RowsResult<()> {
         let Some(id) = keys::tenant_of(&key) else { return Ok(()) };
-        let Some(KnownTenant(tenant)) = self.tenants.get(tables, &id)? else { return Ok(()) };
+        let Some(KnownTenant(tenant)) = self.tenants.get(tables, &id)? else {
+            // Forget all that was counted of a tenant that has been deleted.
+            return if self.restores.contains_key(&id) { self.restart(tables) } else { Ok(()) };
+        };
         let rows = tenant.rows(tables, now);
         match key[0] {
             kind::FAMILY => return self.family(rows, key),

@@ -118,6 +118,17 @@ impl<T: ReadTables> KeySource for DatabaseRows<'_, T> {
     }
 }
 
+/// The head of a row whose key exists, or is only revoked or suspended with its owner.
+pub(crate) fn unexpired_head(
+    rows: TenantRows<'_, impl ReadTables>,
+    db: u8,
+    row_key: &[u8],
+) -> RowsResult<Option<KeyHead>> {
+    let Some(row) = rows.tables.get(row_key)? else { return Ok(None) };
+    let head = KeyHead::decode(rows.tables, &row)?;
+    Ok((DatabaseRows::open(rows, db)?.state_of_head(&head)? != KeyState::Over).then_some(head))
+}
+
 /// Answers commands that only read, in order. If the answers or the values take much memory, only
 /// the first ones, but at least one. The same after a step's work, unless they are wanted `whole`.
 ///

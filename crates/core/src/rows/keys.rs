@@ -24,7 +24,7 @@ use crate::tables::{COLD_KINDS, EXPIRY_KIND, LOGIN_KINDS, PINNED_END};
 
 pub(crate) use crate::rows::kinds::kind;
 
-const _: () = assert!(kind::REDIS_FLUSH < PINNED_END && kind::FAMILY >= PINNED_END);
+const _: () = assert!(kind::DELETED_TENANT < PINNED_END && kind::FAMILY >= PINNED_END);
 const _: () = assert!(kind::EXPIRY == EXPIRY_KIND);
 const _: () = assert!(matches!(LOGIN_KINDS, [kind::FAMILY, kind::SESSION, kind::RECORD]));
 const _: () = assert!(matches!(
@@ -133,7 +133,8 @@ pub(crate) fn behind(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
+/// Returns a text that follows its length, and the bytes after it.
+pub(crate) fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let (len, rest) = bytes.split_first_chunk::<2>()?;
     let (text, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*len)))?;
     Some((std::str::from_utf8(text).ok()?, rest))

@@ -88,6 +88,10 @@ macro_rules! every_kind {
             0x11 REDIS_FLUSH redis_flush [tenant, database] [crate::redis::flush::Flush]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::redis::flush::visit]
+            /// A tenant that was deleted. Pinned.
+            0x12 DELETED_TENANT deleted_tenant [tenant] [crate::tenant::DeletedTenant]
+                clock [stays "no instant"] person [nobody] backup [kept]
+                due [in_steps crate::maintenance::tenant_deletion::visit]
 
             /// A family of refresh tokens.
             0x40 FAMILY family [tenant, family] [own crate::family::FamilyRow]

@@ -105,7 +105,12 @@ impl StatusList {
         id: &TenantId,
         rows_max: usize,
     ) -> Result<bool, TablesError> {
-        let Some(tenant) = Tenant::load(tables, id)? else { return Ok(true) };
+        let Some(tenant) = Tenant::load(tables, id)? else {
+            // It was deleted meanwhile. No token may count as valid.
+            self.bits.fill(u8::MAX);
+            self.changes += 1;
+            return Ok(true);
+        };
         let (round, clock) = (self.round.take(), FeedClock::of(tables, meta)?);
         let mut round = round.unwrap_or_else(|| self.begin(meta, clock, &tenant));
         if let Some(after) = round.after {

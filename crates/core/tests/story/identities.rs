@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use jeton_core::command::{
-    EraseSubject, KeyMaterial, NameMember, NoteAudit, Operation, SetIdentity, SetOauthClient,
+    DeleteTenant, EraseSubject, KeyMaterial, NameMember, NoteAudit, Operation, SetIdentity,
+    SetOauthClient,
 };
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role};
 use jeton_core::ids::{ClientId, IdentityName, Mac, RecordKind, SubjectId, TenantId, UnixMs};
@@ -25,6 +26,10 @@ pub fn operation(words: &Words, tenant: &TenantId) -> Option<Operation> {
             client: words.get("gone").is_none().then(|| oauth_client(words)),
             version: words.number("version").unwrap_or_default(),
         })),
+        "delete-tenant" => Operation::DeleteTenant(DeleteTenant {
+            tenant: tenant.clone(),
+            rows_max: words.number("rows").unwrap_or(1_000) as u32,
+        }),
         "erase" => Operation::EraseSubject(Box::new(EraseSubject {
             tenant: tenant.clone(),
             subject: SubjectId::new(words.noun()).unwrap(),

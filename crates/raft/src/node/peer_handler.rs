@@ -168,9 +168,9 @@ impl PeerHandler for Parts {
 
     fn known(&self) -> ClusterView {
         let leadership = self.replica.leadership();
-        let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
+        let tenants = self.replica.with_view(|rows, _| read::was_used(rows));
         let logins = self.replica.with_view(|rows, _| read::has_logins(rows));
-        let is_used = matches!(tenants, Ok(Ok(found)) if !found.is_empty());
+        let is_used = matches!(tenants, Ok(Ok(true)));
         ClusterView {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),

@@ -96,6 +96,7 @@ pub struct CommandSummary {
 impl CommandSummary {
     pub(crate) fn of(id: CommandId, command: &Command) -> Self {
         let tenant = match &command.operation {
+            Operation::DeleteTenant(deletion) => Some(deletion.tenant.clone()),
             Operation::EraseSubject(erasure) => Some(erasure.tenant.clone()),
             _ => command.tenant.clone(),
         };

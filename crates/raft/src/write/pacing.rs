@@ -145,6 +145,7 @@ pub(crate) struct Pacer {
 /// The tenant that pays for a command.
 fn tenant(command: &Command) -> Option<&TenantId> {
     match &command.operation {
+        Operation::DeleteTenant(deletion) => Some(&deletion.tenant),
         Operation::EraseSubject(erasure) => Some(&erasure.tenant),
         Operation::SetStream(set) => Some(&set.tenant),
         Operation::AcknowledgeEvents(acknowledged) => Some(&acknowledged.tenant),

@@ -76,6 +76,7 @@ fn may_end_something(command: &Command) -> bool {
         Operation::DeleteRecord(_)
         | Operation::DeleteRecords(_)
         | Operation::EraseSubject(_)
+        | Operation::DeleteTenant(_)
         | Operation::MarkKeyCompromised(_)
         | Operation::SetIdentity(_)
         | Operation::SetOauthClient(_) => true,

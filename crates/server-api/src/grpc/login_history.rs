@@ -34,6 +34,9 @@ pub(super) async fn get_login_history(
     let whose = check::required("whose", call.asked.whose.clone())?;
     let node = &call.services.node;
     let now = local_state::catch_up(node, call.until).await?;
+    if local_state::read_state(node, |rows, _| read::was_deleted(rows, &tenant))? {
+        return Err(refusal::failure(Refusal::TenantUnknown));
+    }
     // A login whose row is gone has no subject any more, by which its history could be found.
     let known = |family: FamilyId| {
         let asked = node.ask(|rows, _| read::past_family(rows, now, &tenant, family));
@@ -47,6 +50,7 @@ pub(super) async fn get_login_history(
         Whose::Reuses(_) => {
             let mut all = of_all(&call.services, &tenant, subject_of(&whose)?, call.until).await;
             all.events.drain(..all.events.len().saturating_sub(EVENTS_MAX));
+            all.events.iter_mut().for_each(|event| event.family_id.clear());
             return Ok(all);
         }
         Whose::Subject(_) => subject_of(&whose)?,
@@ -109,7 +113,7 @@ pub(super) async fn exported(
 }
 
 /// Asks all members, and joins their events.
-async fn of_all(
+pub(super) async fn of_all(
     services: &Services,
     tenant: &TenantId,
     subject: Option<SubjectId>,
@@ -135,6 +139,10 @@ async fn of_all(
     // All members have the same events, except for those that they have missed.
     all.events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
     all.events.dedup();
+    // Release 0.2.0 lists the reuses of all without their families.
+    let with_family = all.events.iter().filter(|event| !event.family_id.is_empty());
+    let with_family: BTreeSet<u64> = with_family.map(|event| event.position).collect();
+    all.events.retain(|it| !it.family_id.is_empty() || !with_family.contains(&it.position));
     all
 }
 

@@ -144,11 +144,13 @@ async fn known(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
     catch_up(&services.node, Instant::now() + START_TIME).await?;
     match read_state(&services.node, |tables, _| read::tenant(tables, tenant))? {
         Some(_) => Ok(()),
-        None => {
-            let words = jeton_wire::refusal::message(&Refusal::TenantUnknown);
-            Err(Failure::new(Code::NotFound, reason::NOT_FOUND, words))
-        }
+        None => Err(unknown_tenant()),
     }
+}
+
+fn unknown_tenant() -> Failure {
+    let words = jeton_wire::refusal::message(&Refusal::TenantUnknown);
+    Failure::new(Code::NotFound, reason::NOT_FOUND, words)
 }
 
 /// Sends everything that is in force, in parts. The last part contains its position.
@@ -303,7 +305,14 @@ impl Watcher {
         self.caller.forget();
         let access = &self.services.access;
         let still = access.check(WATCH, &self.caller, Some(&self.tenant));
-        still.map_err(|no| access.refused(WATCH, &self.caller, Some(&self.tenant), no))?;
+        // A deletion takes the caller's role away, too. Its revocation is the stream's last event.
+        let deleted_by = read_state(&self.services.node, |rows, meta| {
+            Ok(read::was_deleted(rows, &self.tenant)?.then_some(meta.position))
+        })?;
+        if deleted_by.is_none() {
+            still.map_err(|no| access.refused(WATCH, &self.caller, Some(&self.tenant), no))?;
+        }
+        let seen = deleted_by.unwrap_or(seen);
         loop {
             let next = self.feed.next(&self.services.node, self.at.0, self.at.1, seen);
             match next.map_err(|error| unreadable(&error))? {
@@ -318,6 +327,7 @@ impl Watcher {
                     }
                     yield_now().await;
                 }
+                Next::Nothing(..) if deleted_by.is_some() => return Err(unknown_tenant()),
                 Next::Nothing(position, clock) => {
                     self.at = (position, clock.surely_after(self.at.1));
                     return Ok(());

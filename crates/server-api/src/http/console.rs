@@ -17,28 +17,24 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       frame-ancestors 'none'";
 
 macro_rules! files {
-    ($($path:literal = $kind:literal $file:literal),* $(,)?) => {
-        [$(($path, $kind, include_str!(concat!("../../console/", $file)))),*]
+    ($($kind:literal: $($file:literal)*;)*) => {
+        &[$($(($file, $kind, include_str!(concat!("../../console/", $file))),)*)*]
     };
 }
 
-const FILES: [(&str, &str, &str); 11] = files! {
-    "/console" = "text/html" "index.html",
-    "/console/icon.svg" = "image/svg+xml" "icon.svg",
-    "/console/style.css" = "text/css" "style.css",
-    "/console/main.js" = "text/javascript" "main.js",
-    "/console/api.js" = "text/javascript" "api.js",
-    "/console/dom.js" = "text/javascript" "dom.js",
-    "/console/overview.js" = "text/javascript" "overview.js",
-    "/console/people.js" = "text/javascript" "people.js",
-    "/console/revoke.js" = "text/javascript" "revoke.js",
-    "/console/alarms.js" = "text/javascript" "alarms.js",
-    "/console/settings.js" = "text/javascript" "settings.js",
+const FILES: &[(&str, &str, &str)] = files! {
+    "text/html": "index.html";
+    "image/svg+xml": "icon.svg";
+    "text/css": "style.css" "figures.css";
+    "text/javascript": "api.js" "cells.js" "chart.js" "dom.js" "events.js" "logout.js"
+        "main.js" "overview.js" "people.js" "person.js" "revoke.js" "settings.js"
+        "table.js" "text.js" "topology.js";
 };
 
 /// The routes of the console.
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    FILES.into_iter().fold(Router::new(), |router, (path, kind, text)| {
+    FILES.iter().fold(Router::new(), |router, &(file, kind, text)| {
+        let path = format!("/console/{file}");
         let headers = [
             (CONTENT_TYPE, kind),
             (CONTENT_SECURITY_POLICY, POLICY),
@@ -47,6 +43,9 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
             (REFERRER_POLICY, "same-origin"),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
-        router.route(path, get(async move || (headers, text).into_response()))
+        router.route(
+            path.trim_end_matches("/index.html"),
+            get(async move || (headers, text).into_response()),
+        )
     })
 }

@@ -38,7 +38,7 @@ const SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
 const OPERATE: Permission = Everywhere(&[Operator]);
 
 /// What `RevokeWhere` needs if it names no subject.
-pub(crate) const REVOKE_WITHOUT_SUBJECT: &str =
+pub const REVOKE_WITHOUT_SUBJECT: &str =
     "/jeton.v1.RevocationService/RevokeWhere without a subject";
 
 const METHODS: &[(&str, Permission)] = &[
@@ -103,6 +103,14 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.admin.v1.TenantService/MarkKeyCompromised", OPERATE),
     ("/jeton.admin.v1.TenantService/SetRecordKind", OPERATE),
     ("/jeton.admin.v1.TenantService/ListRecordKinds", SETTINGS),
+    ("/jeton.admin.v1.TenantService/DeleteTenant", OPERATE),
+    ("/jeton.admin.v1.BrowseService/GetViewer", Anyone),
+    ("/jeton.admin.v1.BrowseService/GetOverview", Anyone),
+    ("/jeton.admin.v1.BrowseService/FindSubjects", FIND),
+    ("/jeton.admin.v1.BrowseService/ListLogins", FIND),
+    ("/jeton.admin.v1.BrowseService/ListEvents", FIND),
+    ("/jeton.admin.v1.BrowseService/GetTimeline", FIND),
+    ("/jeton.admin.v1.BrowseService/ListLocks", AUTH),
     // Clients read the members' addresses there.
     ("/jeton.admin.v1.ClusterService/GetStatus", Anyone),
     ("/jeton.admin.v1.ClusterService/InitCluster", OPERATE),

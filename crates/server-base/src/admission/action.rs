@@ -7,10 +7,12 @@ use jeton_wire::pb::v1::{TransactOperation, transact_operation};
 use crate::access::{self, Caller, ClientRight};
 
 /// Methods that a draining node still answers: they show that it drains.
-const SERVED_WHILE_DRAINING: [&str; 4] = [
+const SERVED_WHILE_DRAINING: [&str; 6] = [
     "/jeton.admin.v1.ClusterService/GetStatus",
     "/jeton.admin.v1.ClusterService/GetDiagnostics",
     "/jeton.admin.v1.AccessService/WhoAmI",
+    "/jeton.admin.v1.BrowseService/GetViewer",
+    "/jeton.admin.v1.BrowseService/GetOverview",
     "/metrics",
 ];
 

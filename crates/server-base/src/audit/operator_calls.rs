@@ -16,9 +16,11 @@ use crate::calls::ResponseFuture;
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
 /// personal data of a subject.
 const AUDITED: [&str; 2] = ["/jeton.admin.v1.", "/jeton.v1.SubjectService/"];
-/// Exceptions. Any known caller may call the first two, and clients do so once a second. The last
+/// Exceptions. Any known caller may call the first four, and clients do so all the time. The last
 /// one would make each log longer than the lines that it has just checked.
-const LEFT_OUT: [&str; 3] = [
+const LEFT_OUT: [&str; 5] = [
+    "/jeton.admin.v1.BrowseService/GetViewer",
+    "/jeton.admin.v1.BrowseService/GetOverview",
     "/jeton.admin.v1.ClusterService/GetStatus",
     "/jeton.admin.v1.AccessService/WhoAmI",
     "/jeton.admin.v1.AuditService/CheckAuditLines",

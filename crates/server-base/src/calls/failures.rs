@@ -201,7 +201,7 @@ pub fn unshown(why: &Failure) -> Failure {
 }
 
 /// There was no answer by the deadline. It is unknown whether the operation was executed.
-pub(crate) fn overdue() -> Failure {
+pub fn overdue() -> Failure {
     Failure::new(
         Code::DeadlineExceeded,
         reason::DEADLINE_EXCEEDED,

@@ -28,7 +28,11 @@ const READS: [&str; 7] = [
     admin_v1::ListStreamsRequest::PATH,
 ];
 /// The methods that a node calls for a part of its own answer. They only read, too.
-const PARTS: [&str; 2] = [admin_v1::WhoAmIRequest::PATH, v1::GetLoginHistoryRequest::PATH];
+const PARTS: [&str; 3] = [
+    admin_v1::GetOverviewRequest::PATH,
+    admin_v1::WhoAmIRequest::PATH,
+    v1::GetLoginHistoryRequest::PATH,
+];
 
 /// Lets the leader answer a call, if this node can't keep up. `None`: it can, the method is not
 /// one of [`READS`], or the leader gave no answer.

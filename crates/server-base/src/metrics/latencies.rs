@@ -22,6 +22,13 @@ impl Latencies {
         self.0[kind as usize].add(received.elapsed());
     }
 
+    /// Each histogram, and whether its operations may wait for other callers.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&Durations, bool)> {
+        Kind::ALL
+            .iter()
+            .map(|it| (&self.0[*it as usize], matches!(it, Kind::Acquire | Kind::Await)))
+    }
+
     /// Writes the histograms of all kinds that have occurred.
     pub(super) fn show(&self, page: &mut Page) {
         page.begin(&list::OPERATION_TIME);

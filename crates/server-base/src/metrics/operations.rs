@@ -42,6 +42,10 @@ impl Operations {
         }
     }
 
+    pub(super) fn failures(&self) -> u64 {
+        self.failures.total()
+    }
+
     fn count_one(&self, response: &Response) {
         let Some((kind, refusal)) = operation::outcome(response) else {
             if let Response::Failure(failure) = response {

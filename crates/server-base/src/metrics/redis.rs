@@ -17,7 +17,7 @@ pub struct RedisCommands {
     answered: Mutex<BTreeMap<&'static str, u64>>,
     /// By command and library.
     refused: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
-    took: Durations,
+    pub(super) took: Durations,
     /// Values whose user could not be read, and late saves.
     sessions: Mutex<BTreeMap<TenantId, (u64, u64)>>,
 }

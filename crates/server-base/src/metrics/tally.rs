@@ -37,7 +37,6 @@ impl Tally {
     }
 
     /// The sum of all counts.
-    #[cfg(test)]
     pub(crate) fn total(&self) -> u64 {
         self.0.lock().values().sum()
     }

@@ -49,6 +49,7 @@ pub(super) fn open(
         .of(|table| grpc::admin::cluster::methods(table, logging::newest))
         .of(endpoints::admin::methods)
         .of(|table| signals::admin::methods(table, Arc::clone(transmitter)))
+        .of(grpc::browse::methods)
         .of(grpc::subjects::methods);
     let watches = WatchServiceServer::new(Watches(services.clone()));
     let streams = [

@@ -16,6 +16,7 @@ use jeton_server_base::connections::limit::{ConnectionLimit, ConnectionSizes};
 use jeton_server_base::connections::proxies::Proxies;
 use jeton_server_base::http_client::HttpClient;
 use jeton_server_base::logins::counts::LoginCounts;
+use jeton_server_base::metrics::traffic::Traffic;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::resources::accounts::Account;
 use jeton_server_base::resources::memory;
@@ -229,6 +230,7 @@ impl Parts {
         tasks.spawn(Arc::clone(&self.events.lock_waiters).run(node.clone()));
         tasks.spawn(PushDelivery::run(transmitter));
         tasks.spawn(LoginCounts::run(node.clone(), Arc::clone(&self.metrics.logins)));
+        tasks.spawn(Traffic::run(Arc::clone(&self.metrics), Arc::clone(&self.clock)));
         if let Some(spans) = self.spans {
             tasks.spawn(spans.run(node.clone()));
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use jeton_raft::{RelayHandler, Status};
 use jeton_server_api::grpc::admin::cluster;
+use jeton_server_api::grpc::browse::overview;
 use jeton_server_api::grpc::login_history;
 use jeton_server_base::access::{Caller, leader};
 use jeton_server_base::calls::relay;
@@ -16,7 +17,7 @@ use jeton_server_base::operations::reads::relayed;
 use jeton_server_base::operations::unary;
 use jeton_server_oauth::signals::Transmitter;
 use jeton_server_redis::RedisServer;
-use jeton_wire::pb::admin_v1::WhoAmIRequest;
+use jeton_wire::pb::admin_v1::{GetOverviewRequest, WhoAmIRequest};
 use jeton_wire::pb::v1::GetLoginHistoryRequest;
 use jeton_wire::rpc::client::Asks as _;
 use prost::Message as _;
@@ -65,6 +66,7 @@ impl RelayHandler for RelayedCalls {
                         leader::answer(&services.access, message, deadline).await
                     }
                     GetLoginHistoryRequest::PATH => login_history::part(services, message).await,
+                    GetOverviewRequest::PATH => Ok(overview::part(services).encode_to_vec().into()),
                     // Without the audit log, which contains only calls of this node's callers.
                     _ => {
                         let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);

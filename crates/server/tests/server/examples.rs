@@ -227,8 +227,10 @@ fn find(value: &Value, member: &str) -> Option<String> {
 fn calm(value: &mut Value, differ: &[String]) {
     match value {
         Value::Object(members) => {
-            // They are counted once a second.
-            members.remove("logins");
+            // They are counted from time to time.
+            for counted in ["logins", "activeLogins", "activeSessions", "samples"] {
+                members.remove(counted);
+            }
             for (name, inner) in members {
                 let always = DIFFERENT.iter().find(|(end, _)| name.ends_with(end));
                 let shown = match (always, differ.contains(name)) {
@@ -246,6 +248,10 @@ fn calm(value: &mut Value, differ: &[String]) {
                 let nothing = inner.as_str() == Some("") || inner.is_null();
                 if shown.is_empty() || !plain || nothing {
                     calm(inner, differ);
+                    // Each example before this one has left a tenant.
+                    if let ("tenants", Value::Array(all)) = (name.as_str(), inner) {
+                        all.dedup();
+                    }
                 } else {
                     *inner = Value::from(format!("<{shown}>"));
                 }

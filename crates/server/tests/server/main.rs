@@ -8,6 +8,7 @@ mod audit;
 mod backups;
 mod bad_callers;
 mod bad_starts;
+mod browse;
 mod by_text;
 mod clusters;
 mod configuration;

@@ -14,6 +14,7 @@ use super::status::ProblemReport;
 use crate::input::connect;
 use crate::input::flags::Connection;
 use crate::output::exit::{CheckStatus, Exit};
+use crate::output::numbers::counted;
 use crate::output::{Format, Json, Printout};
 
 /// Time limit for each node: most monitoring systems give up after ten seconds.
@@ -127,7 +128,7 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
     let absent = absent.into_iter().filter(|(endpoint, _)| !known_silent(endpoint));
     others.extend(absent.map(|(endpoint, no)| no_answer("WARNING", &endpoint, no)));
     let leader = best.leader_id.unwrap_or_default();
-    let fine = format!("{} members, led by node {leader}", best.members.len());
+    let fine = format!("{}, led by node {leader}", counted(best.members.len() as u64, "member"));
     let mut problems = Vec::new();
     let mut own: Vec<_> = best.problems.into_iter().map(ProblemReport::from).collect();
     let follows = |it: &ProblemReport| LEADERLESS.contains(&&*it.kind);

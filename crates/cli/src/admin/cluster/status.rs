@@ -123,7 +123,7 @@ pub fn printout(status: ClusterStatus) -> Printout {
         .json("digests", digests.collect::<Json>())
 }
 
-fn role(member: &Member) -> &'static str {
+pub fn role(member: &Member) -> &'static str {
     match (member.leader, member.voter) {
         (true, _) => "leader",
         (false, true) => "voter",
@@ -183,7 +183,7 @@ fn level_waits(status: &ClusterStatus) -> Option<String> {
 }
 
 /// Returns a member's state, as far as the answering node knows.
-fn member_state(status: &ClusterStatus, member: &Member) -> String {
+pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
     if let Some(silent) = member.silent {
         return format!("unreachable for {}", rounded_duration(silent));
     }
@@ -210,7 +210,7 @@ fn encryption(report: &MemberReport) -> Option<String> {
 }
 
 /// Begins a sentence with a capital letter.
-fn capitalized(words: &str) -> String {
+pub fn capitalized(words: &str) -> String {
     let mut letters = words.chars();
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }

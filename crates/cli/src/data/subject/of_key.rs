@@ -19,7 +19,7 @@ pub struct KeyArgs {
     #[arg(value_name = "KEY")]
     name: String,
     /// The key's tenant.
-    #[arg(long, value_name = "TENANT")]
+    #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
     pub(super) tenant: String,
     /// The key's database.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]

@@ -63,12 +63,7 @@ const TAKEN: &str = "jeton.import";
 /// The least time limit for a token, since many others are being sent.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const EXAMPLES: &str = "\
-Examples:
-  jeton token import tokens.jsonl --dry-run
-  jeton token import tokens.csv --client web --lifetime 30d --column revoked=closed_at
-  psql -c \"copy (select …) to stdout csv header\" | jeton token import -
-
+const NOTES: &str = "\
 JSON Lines, a JSON array, or CSV with a header. Required, by any of their usual names:
   token or digest     the token's text; or its SHA-256, whole or the first 16 bytes
   subject, client     the user and the OAuth client; --client if all have the same one
@@ -83,7 +78,7 @@ Wrong lines are reported, and the others imported. You can import a file again."
 
 /// The arguments of `jeton token import`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = NOTES)]
 pub struct ImportArgs {
     /// The file with the tokens; - is standard input.
     #[arg(value_name = "FILE")]

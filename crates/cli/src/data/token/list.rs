@@ -1,4 +1,4 @@
-//! `jeton token list` and `count`: lists and counts families. Never prints a secret, digest or
+//! `jeton family list` and `count`: lists and counts families. Never prints a secret, digest or
 //! payload.
 
 use clap::Args;
@@ -13,6 +13,9 @@ use crate::output::{Printout, duration};
 /// Which families to select. If there are several criteria, all must match.
 #[derive(Debug, Args)]
 pub struct FilterArgs {
+    /// The same as --subject.
+    #[arg(value_name = "SUBJECT", conflicts_with = "subject")]
+    pub user: Option<String>,
     /// Only families of this subject.
     #[arg(long, value_name = "ID")]
     pub subject: Option<String>,
@@ -33,11 +36,11 @@ pub struct FilterArgs {
     pub attributes: Vec<(String, String)>,
     /// Include revoked, expired and suspended families, for the 24 hours in which answers name
     /// their cause.
-    #[arg(long)]
-    pub dead: bool,
+    #[arg(long, alias = "dead")]
+    pub ended: bool,
 }
 
-/// The arguments of `jeton token list`.
+/// The arguments of `jeton family list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// Which families.
@@ -54,7 +57,8 @@ pub struct ListArgs {
 
 impl FilterArgs {
     fn families(&self) -> anyhow::Result<Families> {
-        let mut families = match (&self.subject, &self.client, &self.device, &self.session) {
+        let subject = self.subject.as_ref().or(self.user.as_ref());
+        let mut families = match (subject, &self.client, &self.device, &self.session) {
             (Some(subject), ..) => Families::of_subject(subject),
             (None, Some(client), ..) => Families::of_client(client),
             (None, None, Some(device), _) => Families::on_device(device),
@@ -74,7 +78,7 @@ impl FilterArgs {
             client = &self.client,
             device = &self.device
         );
-        if self.dead {
+        if self.ended {
             families = families.include_dead();
         }
         let pairs = self.attributes.iter();

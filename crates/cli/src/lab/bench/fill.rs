@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::nodes::{CLIENT, PATIENCE};
 use super::report::{as_f64, micros, per};
+use crate::output::numbers::grouped;
 use crate::output::say;
 use crate::runtime::parallel;
-use crate::runtime::progress::grouped;
 
 /// A created family.
 #[derive(Debug)]

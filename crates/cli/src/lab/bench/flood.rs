@@ -35,6 +35,7 @@ use super::operations::rotate::{self, Family};
 use super::report::{as_f64, per};
 use super::{fill, load};
 use crate::output::exit::{Exit, Usage};
+use crate::output::numbers::latency;
 use crate::output::{Format, Printout};
 
 /// The address that the flood comes from.
@@ -89,7 +90,15 @@ fn waits(latencies: &Histogram<u64>, label: &str) -> Printout {
     let (p50_us, p99_us) = (latencies.value_at_quantile(0.5), latencies.value_at_quantile(0.99));
     let max_us = latencies.max();
     Printout::default()
-        .row(label, format!("p50 {p50_us} µs, p99 {p99_us} µs, at most {max_us} µs"))
+        .row(
+            label,
+            format!(
+                "p50 {}, p99 {}, at most {}",
+                latency(p50_us),
+                latency(p99_us),
+                latency(max_us)
+            ),
+        )
         .json("rotations", latencies.len())
         .json("p50_us", p50_us)
         .json("p99_us", p99_us)

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clock::{Clock, Nodes, ResourceUsage};
 use super::report::{as_f64, micros};
+use crate::runtime::progress::timed;
 
 /// The work of a caller.
 pub trait Work: Send + 'static {
@@ -175,7 +176,7 @@ pub async fn measure<W: Work>(
     load.keep_running(warmup).await?;
     let clock = Clock::start(nodes).await?;
     load.set_clock(true);
-    load.keep_running(time).await?;
+    timed("measuring", time, load.keep_running(time)).await?;
     load.set_clock(false);
     let spent = clock.stop(nodes).await?;
     let (callers, latencies) = load.stop().await?;

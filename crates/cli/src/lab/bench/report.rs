@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::load::Measurement;
 use crate::output::Printout;
+use crate::output::numbers::latency;
 
 /// The summary of a load on a cluster.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl Figures {
     /// Formats the summary. `done` names the operations for people.
     pub fn printout(&self, done: &str) -> Printout {
         let latency = |printout: Printout, name, label, us: u64| {
-            printout.json(name, us).row(label, format!("{us} µs"))
+            printout.json(name, us).row(label, latency(us))
         };
         let printout = Printout::default()
             .json("ops_per_s", self.ops_per_s)

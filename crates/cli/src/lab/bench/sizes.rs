@@ -33,9 +33,9 @@ use super::operations::rotate::{self, Family};
 use super::plot::PlotFile;
 use super::report::{Figures, rounded};
 use crate::output::exit::{Exit, Usage};
+use crate::output::numbers::grouped;
 use crate::output::{Format, say};
 use crate::runtime::parallel;
-use crate::runtime::progress::grouped;
 use report::{SizeReport, SizesReport};
 
 /// Nodes count as idle if each uses less than a fifth of a core for this long.

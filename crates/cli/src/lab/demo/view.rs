@@ -55,8 +55,8 @@ impl View {
     /// Prints a line about an event. It stays on the screen.
     pub fn say(&mut self, what: &str) {
         let line = format!("{} {what}", clock(self.started.elapsed()));
-        let text = format!("{}{line}\n", self.erase());
-        emit(&text);
+        emit(&self.erase());
+        crate::output::say(&line);
     }
 
     /// Prints the current state. Replaces the last update on a terminal.

@@ -1,7 +1,11 @@
 //! `TenantService`: tenants, their settings and keys, for operators.
 
-use jeton_core::command::{Command, KeyMaterial};
+use std::time::Duration;
+
+use jeton_core::command::{Command, DeleteTenant, KeyMaterial, Operation};
+use jeton_core::identity::{self, Role};
 use jeton_core::ids::{Position, TenantId};
+use jeton_core::limits::SWEEP_ROWS_MAX;
 use jeton_core::read;
 use jeton_core::reply::{Done, Refusal, TenantView};
 use jeton_raft::Consistency;
@@ -11,13 +15,18 @@ use jeton_server_base::resources::random::random;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks;
 use jeton_wire::{Failure, Violation, admin, check, decode, refusal, reply};
+use tokio::time::Instant;
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
+
+/// How long one call removes the rows of a deleted tenant.
+const DELETION_TIME: Duration = Duration::from_millis(500);
 
 pub fn methods(table: MethodTable) -> MethodTable {
     let table = table
         .method(create_tenant)
         .method(set_tenant)
+        .method(delete_tenant)
         .method_in_tenant(|it| Some(&it.tenant), get_tenant);
     let table = table.method(list_tenants).method(rotate_tenant_key).method(mark_key_compromised);
     table.method(set_record_kind).method_in_tenant(|it| Some(&it.tenant), list_record_kinds)
@@ -91,6 +100,49 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::Li
     }
     let tenants = views.iter().map(admin::tenant).collect();
     Ok(pb::ListTenantsResponse { tenants, next_page_token })
+}
+
+async fn delete_tenant(
+    call: Call<pb::DeleteTenantRequest>,
+) -> MethodResult<pb::DeleteTenantResponse> {
+    let step =
+        DeleteTenant { tenant: check::tenant(&call.asked.tenant)?, rows_max: SWEEP_ROWS_MAX };
+    if !call.asked.forever {
+        return Err(Violation::new("forever", "must be true: a deletion can't be undone").into());
+    }
+    check_redis_apps(&call, &step.tenant).await?;
+    let (began, mut removed) = (Instant::now(), 0);
+    loop {
+        let step = Operation::DeleteTenant(step.clone());
+        let done = call.permit.execute_operation(&call.services.node, step, call.until).await?;
+        let Done::Swept { reclaimed, more, .. } = done else {
+            return Err(reply::bug("the reply does not fit the request"));
+        };
+        removed += u64::from(reclaimed);
+        if !more || began.elapsed() >= DELETION_TIME {
+            return Ok(pb::DeleteTenantResponse { removed, more });
+        }
+    }
+}
+
+/// A Redis client that names no tenant works in `default`, or else in its identity's only tenant.
+/// So without `default`, it could move into another one.
+async fn check_redis_apps(call: &Call<impl Asks>, deleted: &TenantId) -> Result<(), Failure> {
+    if deleted.as_str() != "default" {
+        return Ok(());
+    }
+    for (name, kept) in call.read_rows(|rows, _| identity::identities(rows)).await? {
+        let grants = kept.identity.grants.iter().filter(|it| it.role == Role::AuthServer);
+        let tenants: Vec<_> = grants.filter_map(|it| it.tenant.as_ref()).collect();
+        if tenants.len() > 1 && tenants.contains(&deleted) {
+            let problem = format!(
+                "is one of several in which {name} is auth-server, so its Redis clients could move \
+                 into another: stop those, and withdraw that role first"
+            );
+            return Err(Violation::new("tenant", problem).into());
+        }
+    }
+    Ok(())
 }
 
 async fn rotate_tenant_key(

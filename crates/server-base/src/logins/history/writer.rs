@@ -57,10 +57,13 @@ impl Writer {
         let event = login::encode(&event);
         self.append(&secrets.hash(&tenant, Some(&subject)), &event);
         if matches!(event.kind, Some(Kind::Reused(_))) {
-            // An erasure would not find what names the subject here.
-            let v1::LoginEvent { position, at_unix_ms, client, kind, release, .. } = event;
+            // An erasure would not find what names the subject here. The family leads to the
+            // subject only through the state.
+            let v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, .. } =
+                event;
             let rest = v1::LoginEvent::default();
-            let event = v1::LoginEvent { position, at_unix_ms, client, kind, release, ..rest };
+            let event =
+                v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, ..rest };
             self.append(&secrets.hash(&tenant, None), &event);
         }
     }

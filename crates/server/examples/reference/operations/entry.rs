@@ -14,6 +14,7 @@ const FILES: &[(&str, &str)] = &[
     ("AccessService", include_str!("AccessService.toml")),
     ("AuditService", include_str!("AuditService.toml")),
     ("BackupService", include_str!("BackupService.toml")),
+    ("BrowseService", include_str!("BrowseService.toml")),
     ("ClusterService", include_str!("ClusterService.toml")),
     ("LockService", include_str!("LockService.toml")),
     ("OauthClientService", include_str!("OauthClientService.toml")),

@@ -12,9 +12,9 @@ use super::{FamiliesArgs, Item};
 use crate::lab::bench::fill::FillResult;
 use crate::lab::bench::nodes::{CLIENT, PATIENCE};
 use crate::output::exit::Exit;
+use crate::output::numbers::grouped;
 use crate::output::{Format, say};
 use crate::runtime::parallel;
-use crate::runtime::progress::grouped;
 
 /// Runs `jeton bench rotate`.
 pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {

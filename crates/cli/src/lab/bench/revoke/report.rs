@@ -9,6 +9,7 @@ use super::RunResult;
 use super::load::Sample;
 use crate::lab::bench::report::{as_f64, per, rounded};
 use crate::output::Printout;
+use crate::output::numbers::latency;
 
 /// How many wrong answers are printed one by one.
 const PRINTED_MAX: usize = 10;
@@ -116,9 +117,9 @@ impl Window {
                 name.to_owned(),
                 format!("{:.1}", self.seconds),
                 format!("{:.0}", self.rotations_per_s),
-                format!("{} µs", self.p50_us),
-                format!("{} µs", self.p99_us),
-                format!("{} µs", self.max_us),
+                latency(self.p50_us),
+                latency(self.p99_us),
+                latency(self.max_us),
                 format!("{:.1} ms", self.longest_gap_ms),
             ])
             .json("seconds", self.seconds)

@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use crate::lab::bench::footprint::Footprint;
 use crate::lab::bench::plot::{Panel, Plot, Series};
 use crate::lab::bench::report::{Figures, as_f64, per};
+use crate::output::numbers::grouped;
 use crate::output::{Json, Printout, or_dash};
-use crate::runtime::progress::grouped;
 
 /// The results.
 #[derive(Debug)]

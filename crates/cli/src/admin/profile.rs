@@ -1,0 +1,148 @@
+//! `jeton profile`: saves how to reach a cluster under a name.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+
+use crate::input::profiles::{PROFILE, Profile, Profiles};
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Format, Printout, duration, or_dash};
+
+const NOTES: &str = "\
+A flag wins over a variable, and a variable wins over a profile. With --profile, no variable of the
+connection counts. The default profile is used only for its own endpoints.
+
+Profiles are in ~/.config/jeton/profiles.json, or below XDG_CONFIG_HOME. That file names the files
+of your keys, but contains no key.";
+
+/// Works with profiles.
+#[derive(Debug, Subcommand)]
+#[command(after_help = NOTES)]
+pub enum ProfileCommand {
+    /// Create a profile, or replace all of its settings.
+    Set(Box<ProfileArgs>),
+    /// List the profiles.
+    List,
+    /// Make a profile the default.
+    Use {
+        /// The profile.
+        #[arg(value_name = "NAME", required_unless_present = "none")]
+        name: Option<String>,
+        /// Have no default profile.
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
+    /// Delete a profile. The files that it names stay.
+    Delete {
+        /// The profile.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+}
+
+/// The arguments of `jeton profile set`.
+#[derive(Debug, Args)]
+pub struct ProfileArgs {
+    /// The profile.
+    #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: String,
+    /// The client addresses of the nodes.
+    #[arg(long, value_name = "HOST:PORT", required = true)]
+    endpoint: Vec<String>,
+    /// The tenant to work in.
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
+    /// Give up after this long.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    timeout: Option<std::time::Duration>,
+    /// Use TLS, with the certificate authorities that this system trusts.
+    #[arg(long)]
+    tls: bool,
+    /// Use TLS, and trust the certificate authorities in this file (PEM).
+    #[arg(long, value_name = "FILE", value_parser = file)]
+    tls_ca: Option<String>,
+    /// Use TLS with this client certificate (PEM).
+    #[arg(long, value_name = "FILE", value_parser = file, requires = "tls_key")]
+    tls_cert: Option<String>,
+    /// The private key of the client certificate (PEM).
+    #[arg(long, value_name = "FILE", value_parser = file, requires = "tls_cert")]
+    tls_key: Option<String>,
+    /// The name that nodes' certificates must have.
+    #[arg(long, value_name = "NAME")]
+    tls_name: Option<String>,
+    /// Send the API key in this file.
+    #[arg(long, value_name = "FILE", value_parser = file)]
+    api_key_file: Option<String>,
+}
+
+/// Makes a path valid in every directory. Links stay, since renewals replace their targets.
+fn file(path: &str) -> Result<String> {
+    let whole: PathBuf = std::path::absolute(path)?;
+    anyhow::ensure!(whole.is_file(), "there is no such file");
+    whole.into_os_string().into_string().map_err(|_| Usage::error("its folder's name is not UTF-8"))
+}
+
+impl ProfileArgs {
+    fn profile(self) -> Profile {
+        let flags = [
+            ("endpoint", Some(self.endpoint.join(","))),
+            ("tenant", self.tenant),
+            ("timeout", self.timeout.map(|it| duration::show(jeton_core::ids::millis(it)))),
+            ("tls", self.tls.then(|| "true".to_owned())),
+            ("tls-ca", self.tls_ca),
+            ("tls-cert", self.tls_cert),
+            ("tls-key", self.tls_key),
+            ("tls-name", self.tls_name),
+            ("api-key-file", self.api_key_file),
+        ];
+        flags.into_iter().filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect()
+    }
+}
+
+/// Runs the command.
+pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
+    let mut all = Profiles::load()?;
+    let done = match command {
+        ProfileCommand::List => return format.print(&list(&all)).map(|()| Exit::Ok),
+        ProfileCommand::Set(args) => {
+            let name = args.name.clone();
+            all.profiles.insert(name.clone(), args.profile());
+            let hint =
+                format!("Add --profile {name} to a command, or run: jeton profile use {name}");
+            Printout::result("SAVED").fact("profile", name).note(hint)
+        }
+        ProfileCommand::Use { name, .. } => {
+            name.as_deref().map(|name| all.get(name)).transpose()?;
+            all.default.clone_from(&name);
+            Printout::result("SAVED").fact("default", name).notes(
+                std::env::var(PROFILE)
+                    .ok()
+                    .filter(|it| !it.is_empty())
+                    .map(|it| format!("In this shell, {PROFILE}={it} wins over the default.")),
+            )
+        }
+        ProfileCommand::Delete { name } => {
+            all.get(&name)?;
+            all.profiles.remove(&name);
+            all.default.take_if(|default| *default == name);
+            Printout::result("DELETED").fact("profile", name)
+        }
+    };
+    format.print(&done.fact("file", all.save()?.display().to_string()))?;
+    Ok(Exit::Ok)
+}
+
+fn list(all: &Profiles) -> Printout {
+    let items = all.profiles.iter().map(|(name, profile)| {
+        let is_default = all.default.as_ref() == Some(name);
+        Printout::default()
+            .fact("profile", name.as_str())
+            .json("default", is_default)
+            .json("flags", serde_json::json!(profile))
+            .row("default", if is_default { "yes" } else { "no" })
+            .row("tenant", or_dash(profile.get("tenant")))
+            .row("endpoints", or_dash(profile.get("endpoint")).replace(',', ", "))
+    });
+    Printout::listing("profiles", ["PROFILE", "DEFAULT", "TENANT", "ENDPOINTS"], items)
+}

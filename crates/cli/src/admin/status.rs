@@ -1,0 +1,102 @@
+//! `jeton status`: the cluster at a glance, once or live.
+
+use std::io;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+use jeton_client::admin::{Admin, ClusterStatus, Overview};
+use jeton_core::text::rounded_duration;
+
+use super::cluster::status::{self, ProblemReport, capitalized, member_state, role};
+use crate::input::connect;
+use crate::input::flags::Connection;
+use crate::output::errors::full_message;
+use crate::output::exit::Exit;
+use crate::output::numbers::{counted, grouped};
+use crate::output::terminal::Screen;
+use crate::output::{self, Format, Printout, or_dash, time};
+
+const WATCH_EVERY: Duration = Duration::from_secs(2);
+/// The length of a sample of the traffic.
+const SAMPLE_SECONDS: u64 = 10;
+
+/// The arguments of `jeton status`.
+#[derive(Debug, Args)]
+#[command(after_help = "For monitoring, use jeton cluster check: its exit code shows the health.")]
+pub struct StatusArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// Show it again every two seconds, until you press Ctrl-C.
+    #[arg(short, long)]
+    pub watch: bool,
+}
+
+/// Runs the command.
+pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
+    let (admin, timeout) =
+        (connect::client(&args.connection).await?.admin(), args.connection.timeout);
+    if !args.watch {
+        return format.print(&look(&admin, timeout).await?).map(|()| Exit::Ok);
+    }
+    let is_redrawn = format == Format::Table && Screen::of(io::stdout()).can_redraw();
+    loop {
+        let seen = look(&admin, timeout.min(WATCH_EVERY)).await;
+        let seen = seen.unwrap_or_else(|it| Printout::default().fact("error", full_message(&it)));
+        let seen = seen.note(format!("\nAs of {}", time::show(time::now().0)));
+        let text = format.text_on(&seen, Screen::of(io::stdout()))?;
+        if !output::write(&if is_redrawn { format!("\x1b[H\x1b[J{text}") } else { text })? {
+            return Ok(Exit::Ok);
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}
+
+async fn look(admin: &Admin, timeout: Duration) -> Result<Printout> {
+    let status = admin.status(timeout).await?;
+    // A node has none while it starts, or if its release is older.
+    Ok(match admin.overview(timeout.min(WATCH_EVERY)).await {
+        Ok(overview) => glance(&status, &overview).and(status::printout(status).for_programs()),
+        Err(_) => status::printout(status),
+    })
+}
+
+fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
+    let table = Printout::under(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
+    let table = status.members.iter().fold(table, |table, member| {
+        let stated = overview.members.iter().find(|it| it.node_id == member.node_id);
+        let up = member.report.up_ms.filter(|_| member.reachable != Some(false));
+        table.cells([
+            member.node_id.to_string(),
+            role(member).to_owned(),
+            stated.map_or_else(|| member_state(status, member), |it| it.state.clone()),
+            member.client_address.clone(),
+            or_dash(up.map(|ms| rounded_duration(Duration::from_millis(ms)))),
+            or_dash(member.version.as_ref()),
+        ])
+    });
+    let active = overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
+        format!("It has {} and {}.", counted(logins, "active login"), counted(sessions, "session"))
+    });
+    let sample = overview.samples.last();
+    let traffic = sample.filter(|it| it.calls > 0).map(|it| {
+        let (calls, failed) = (counted(it.calls, "call"), grouped(it.failures));
+        let p99 = f64::from(it.p99_micros) / 1_000.0;
+        format!(
+            "In {SAMPLE_SECONDS} s it answered {calls}, 99 % within {p99:.1} ms; {failed} failed."
+        )
+    });
+    let problems = status.problems.iter().map(|it| ProblemReport::from(it.clone()).sentence());
+    table
+        .note(format!("\n{}", overview.summary))
+        .notes(active)
+        .notes(traffic)
+        .notes(problems.map(|words| format!("\n{}", capitalized(&words))))
+        .notes(status.unprotected.iter().map(|words| format!("Not protected: {words}")))
+        .json("summary", overview.summary.as_str())
+        .json("active_logins", overview.active_logins)
+        .json("active_sessions", overview.active_sessions)
+        .json("calls_per_s", sample.map(|it| it.calls as f64 / SAMPLE_SECONDS as f64))
+        .json("p99_us", sample.map(|it| it.p99_micros))
+}

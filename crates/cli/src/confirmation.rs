@@ -1,0 +1,158 @@
+//! Asks a person at a terminal before a command that ends many logins, or that can't be undone.
+//! Scripts have no terminal, and are never asked.
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use anyhow::Result;
+use clap::ArgMatches;
+use jeton_client::{Cut, Error};
+
+use crate::admin::tenant::TenantCommand;
+use crate::args::{Cli, Command};
+use crate::data::revoke::{self, RevokeArgs};
+use crate::data::subject::SubjectCommand;
+use crate::input::connect;
+use crate::input::flags::{Connection, OfCluster};
+use crate::output::numbers::counted;
+use crate::output::{escape, say};
+
+/// One user, session or grant is logged out without a question, unless it has this many logins.
+const MANY: u64 = 25;
+
+/// Commands that have nothing to count. A name in braces stands for that argument. If the argument
+/// is not given, the command doesn't ask.
+const WARNINGS: [(&str, &str); 11] = [
+    ("access delete", "This deletes the identity {name}, with its roles and keys."),
+    ("access key remove", "This ends key {number} of the identity {name}."),
+    ("cluster remove", "This removes node {node} from the cluster for ever."),
+    ("issuer delete", "This deletes the issuer of the tenant {tenant}, with its signing keys."),
+    ("oauth-client delete", "This deletes the client {id} of {tenant}, with its secrets."),
+    ("oauth-client secret remove", "This ends secret {number} of the client {id} of {tenant}."),
+    ("pki revoke", "This revokes the certificates in {certificates}."),
+    ("record collect-expired", "This deletes the expired records of the kind {kind} in {tenant}."),
+    ("record delete", "This deletes all records of the kind {kind} under {all_of} in {tenant}."),
+    ("stream delete", "This deletes the stream {id} of {tenant}. Events that wait are not sent."),
+    ("tenant compromise-key", "Stolen tokens under key {kid} of {tenant} will revoke nothing."),
+];
+
+/// Returns whether the command may run.
+pub async fn is_granted(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
+    if cli.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(true);
+    }
+    let warning = match &cli.command {
+        Command::Tenant(OfCluster { connection, command: TenantCommand::Delete { tenant } }) => {
+            say(&escape::line(&of_deletion(connection, tenant).await?));
+            return Ok(answer("Type the tenant's name to go on: ")? == *tenant);
+        }
+        Command::Revoke(args) => of_revocation(args).await?,
+        Command::Suspend(it) if it.what.tenant_wide || it.what.client.is_some() => {
+            let cut = it.what.client.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_client);
+            let (_, what) = count(&it.connection, &it.tenant.tenant, &cut).await?;
+            Some(format!("This suspends {what}, until you run jeton resume."))
+        }
+        Command::Subject(OfCluster { connection, command: SubjectCommand::Erase { named } }) => {
+            let (_, what) =
+                count(connection, &named.tenant, &Cut::of_subject(&named.subject)).await?;
+            let subject = &named.subject;
+            Some(format!("This erases the data of {subject}, and ends {what}. It can't be undone."))
+        }
+        _ => of_table(matches),
+    };
+    let Some(warning) = warning else { return Ok(true) };
+    say(&escape::line(&warning));
+    Ok(matches!(answer("Go on? [y/N] ")?.to_lowercase().as_str(), "y" | "yes"))
+}
+
+fn answer(question: &str) -> Result<String> {
+    write!(io::stderr(), "{question}")?;
+    let mut line = String::new();
+    io::stdin().read_line(&mut line)?;
+    Ok(line.trim().to_owned())
+}
+
+/// Counts the logins that match. The words also name the tenant and the cluster.
+async fn count(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64, String)> {
+    let of = connect::client(connection).await?.tenant(tenant)?;
+    let (logins, words) = match of.count_all_matching(cut, connection.timeout).await {
+        Ok(found) => (found.families + found.sessions, revoke::in_words(&found)),
+        // A busy cluster may still accept the command itself.
+        Err(Error::DeadlineExceeded { .. } | Error::RateLimited { .. }) => {
+            say("warning: the cluster has not counted the logins in time: see jeton status");
+            (u64::MAX, "the logins that this command names".to_owned())
+        }
+        Err(error) => return Err(error.into()),
+    };
+    Ok((logins, format!("{words} in {}", place(connection, tenant))))
+}
+
+fn place(connection: &Connection, tenant: &str) -> String {
+    format!("the tenant {tenant} at {}", connection.endpoints.first().map_or("", String::as_str))
+}
+
+async fn of_revocation(args: &RevokeArgs) -> Result<Option<String>> {
+    let what = &args.what;
+    if args.dry_run || what.family.is_some() || what.jti.is_some() {
+        return Ok(None);
+    }
+    revoke::check(what)?;
+    let (found, words) = count(&args.connection, &args.tenant.tenant, &revoke::cut(args)).await?;
+    let is_narrow = what.subject.is_some() || what.session.is_some() || what.grant.is_some();
+    let is_few = is_narrow && found < MANY;
+    Ok((!is_few).then(|| format!("This ends {words}. It can't be undone.")))
+}
+
+async fn of_deletion(connection: &Connection, tenant: &str) -> Result<String> {
+    let admin = connect::client(connection).await?.admin();
+    let logins = admin.get_tenant(tenant, connection.timeout).await?.logins.map(|it| {
+        format!(
+            "{}, {} and ",
+            counted(it.families, "active login"),
+            counted(it.sessions, "session")
+        )
+    });
+    Ok(format!(
+        "This deletes {}, with {}all of its data. It can't be undone, and the name can never be \
+         used again.",
+        place(connection, tenant),
+        logins.unwrap_or_default()
+    ))
+}
+
+fn of_table(mut matches: &ArgMatches) -> Option<String> {
+    let mut path = Vec::new();
+    while let Some((name, next)) = matches.subcommand() {
+        path.push(name);
+        matches = next;
+    }
+    let (_, warning) = WARNINGS.iter().find(|(command, _)| *command == path.join(" "))?;
+    let value = |id| {
+        let values = matches.try_get_raw(id).ok()??.map(|value| value.to_string_lossy());
+        Some(values.collect::<Vec<_>>().join(", "))
+    };
+    let parts = warning.split(['{', '}']).enumerate();
+    let parts = parts.map(|(nth, it)| if nth % 2 == 0 { Some(it.to_owned()) } else { value(it) });
+    Some(parts.collect::<Option<String>>()? + " It can't be undone.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::help;
+
+    #[test]
+    fn each_warning_fits_its_command() {
+        let mut root = help::command();
+        root.build();
+        for (path, warning) in WARNINGS {
+            let find = |at: clap::Command, name| at.find_subcommand(name).expect(path).clone();
+            let command = path.split(' ').fold(root.clone(), find);
+            for id in warning.split(['{', '}']).skip(1).step_by(2) {
+                assert!(command.get_arguments().any(|it| it.get_id() == id), "{path} has no {id}");
+            }
+        }
+        let of = |line: &str| of_table(&help::command().get_matches_from(line.split(' ')));
+        assert!(of("jeton access remove web").unwrap().contains("the identity web,"));
+        assert_eq!(of("jeton record delete code one"), None);
+    }
+}

@@ -1,0 +1,27 @@
+//! `jeton lock list`: the locks that are held or waited for.
+
+use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
+use crate::output::{Printout, duration};
+
+pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Printout> {
+    let admin = connect::client(connection).await?.admin();
+    let (mut locks, mut next) = (Vec::new(), String::new());
+    loop {
+        let page = admin.list_locks(&flag.tenant, &next, connection.timeout).await?;
+        locks.extend(page.locks.into_iter().map(|it| {
+            Printout::default()
+                .fact("lock", it.lock)
+                .fact("holder", Some(it.holder).filter(|holder| !holder.is_empty()))
+                .fact("fence", it.fence.to_string())
+                .json("remaining_ms", it.remaining_ms)
+                .row("ends in", duration::show_rounded(it.remaining_ms))
+                .fact("waiters", it.waiters)
+        }));
+        next = page.next_page_token;
+        if next.is_empty() {
+            let headings = ["LOCK", "HOLDER", "ENDS IN", "WAITERS", "FENCE"];
+            return Ok(Printout::listing("locks", headings, locks));
+        }
+    }
+}

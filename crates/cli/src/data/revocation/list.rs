@@ -1,0 +1,75 @@
+//! `jeton revocation list`: the newest revocations or thefts, or the suspensions in force.
+
+use clap::Args;
+use jeton_client::admin::{EventKind, EventSummary};
+
+use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
+use crate::output::{Printout, or_dash};
+
+/// The arguments of `jeton revocation list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// List spent refresh tokens that were presented again.
+    #[arg(long)]
+    thefts: bool,
+    /// List the users and clients that are suspended.
+    #[arg(long, conflicts_with = "thefts")]
+    suspensions: bool,
+    /// The most to show.
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    limit: u32,
+}
+
+pub(super) async fn list(
+    args: &ListArgs,
+    connection: &Connection,
+    TenantFlag { tenant }: &TenantFlag,
+) -> anyhow::Result<Printout> {
+    let kind = match (args.thefts, args.suspensions) {
+        (true, _) => EventKind::Theft,
+        (_, true) => EventKind::Suspension,
+        _ => EventKind::Revocation,
+    };
+    let admin = connect::client(connection).await?.admin();
+    let (mut events, mut next, limit) = (Vec::new(), String::new(), args.limit as usize);
+    let gap = loop {
+        let page = admin.list_events(tenant, kind, &next, connection.timeout).await?;
+        events.extend(page.events);
+        next = page.next_page_token;
+        if next.is_empty() || events.len() > limit {
+            break known(page.gap);
+        }
+    };
+    let has_more = events.len() > limit;
+    let events = events.into_iter().take(limit).map(printout);
+    Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
+        .json("more", has_more)
+        .json("gap", gap.clone())
+        .notes(has_more.then_some("There are more: raise --limit."))
+        .notes(gap))
+}
+
+fn known(text: String) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+fn printout(it: EventSummary) -> Printout {
+    let named =
+        [("client", it.client), ("device", it.device), ("ip", it.ip), ("reason", it.reason)];
+    let details = it.details.iter().map(|(name, value)| (name.as_str(), value));
+    let details = details.chain(named.iter().map(|(name, value)| (*name, value)));
+    let details = details.filter(|it| !it.1.is_empty()).map(|it| format!("{}: {}", it.0, it.1));
+    let details = known(details.collect::<Vec<_>>().join(", ")).map(|all| format!(" ({all})"));
+    let printout = Printout::default()
+        .time("at_unix_ms", "time", it.at_unix_ms)
+        .fact("position", it.position.to_string())
+        .row("subject", or_dash(known(it.subject.clone())))
+        .row("what", format!("{}{}", it.what, details.unwrap_or_default()))
+        .json("what", it.what)
+        .json("subject", known(it.subject))
+        .json("family", known(it.family))
+        .json("details", serde_json::json!(it.details));
+    named.into_iter().fold(printout, |printout, (name, value)| printout.json(name, known(value)))
+}

@@ -1,0 +1,42 @@
+//! Made-up logins for `jeton dev --example-data`: one of each state that the console shows.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use jeton_client::{
+    Cut, NewFamily, NewRecord, NewSession, RotateContext, SubjectId, Suspendable, Tenant, digest,
+};
+
+const USERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
+const APPS: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
+const PATIENCE: Duration = Duration::from_secs(30);
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+/// Does nothing if an earlier start has left logins.
+pub(super) async fn create(tenant: &Tenant) -> Result<()> {
+    let found = tenant.count_all_matching(&Cut::of_whole_tenant(), PATIENCE).await?;
+    if found.families + found.sessions + found.records + found.redis_keys > 0 {
+        return Ok(());
+    }
+    for (nth, user) in USERS.into_iter().enumerate() {
+        let (session, ip) = (format!("sid-{user}"), format!("198.51.100.{}", 11 + nth));
+        let browser = NewSession::new(&session, user).device("laptop").attribute("ip", &ip);
+        tenant.create_session(browser, PATIENCE).await?;
+        let web = NewRecord::new("web_session", digest(&session)).subject(user).lifetime(DAY);
+        tenant.put_record(web, PATIENCE).await?;
+        for (app, device) in APPS.into_iter().take(3 - nth % 3) {
+            let login = NewFamily::new(user, app).device(device).ip(&ip).grace(Duration::ZERO);
+            let login = if app == "web" { login.session(&session) } else { login };
+            let first = tenant.create_family(login.attribute("release", "4.1"), PATIENCE).await?;
+            let refresh = || RotateContext::new(app);
+            tenant.rotate(&first.token, refresh().device(device).ip(&ip), PATIENCE).await?;
+            if app == "mobile" && ["alice", "erin"].contains(&user) {
+                tenant.rotate(&first.token, refresh().ip("203.0.113.7"), PATIENCE).await?;
+            }
+        }
+    }
+    tenant.revoke_matching(Cut::of_subject("bob").reason("password changed"), PATIENCE).await?;
+    let carol = Suspendable::Subject(SubjectId::new("carol")?);
+    tenant.suspend(carol, Some("suspected fraud"), PATIENCE).await?;
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! Lists and figures for people, as the console shows them.
+
+use jeton_wire::pb::admin_v1 as pb;
+pub use jeton_wire::pb::admin_v1::{
+    EventKind, EventSummary, GetOverviewResponse as Overview, ListEventsResponse as EventPage,
+    ListLocksResponse as LockPage, LockSummary,
+};
+
+use super::Admin;
+use crate::client::Deadline;
+use crate::error::Error;
+
+impl Admin {
+    /// Returns the cluster's health, and its traffic within the last hour.
+    ///
+    /// # Errors
+    /// The errors of any read.
+    pub async fn overview(&self, deadline: impl Into<Deadline>) -> Result<Overview, Error> {
+        self.read(deadline, pb::GetOverviewRequest {}).await
+    }
+
+    /// Returns a page of a tenant's thefts, revocations or suspensions. The token of the first page
+    /// is empty.
+    ///
+    /// # Errors
+    /// The errors of any read.
+    pub async fn list_events(
+        &self,
+        tenant: &str,
+        kind: EventKind,
+        page_token: &str,
+        deadline: impl Into<Deadline>,
+    ) -> Result<EventPage, Error> {
+        let (tenant, page_token) = (tenant.to_owned(), page_token.to_owned());
+        self.read(deadline, pb::ListEventsRequest { tenant, kind: kind.into(), page_token }).await
+    }
+
+    /// Returns a page of the locks that are held or waited for. The token of the first page is
+    /// empty.
+    ///
+    /// # Errors
+    /// The errors of any read.
+    pub async fn list_locks(
+        &self,
+        tenant: &str,
+        page_token: &str,
+        deadline: impl Into<Deadline>,
+    ) -> Result<LockPage, Error> {
+        let (tenant, page_token) = (tenant.to_owned(), page_token.to_owned());
+        self.read(deadline, pb::ListLocksRequest { tenant, page_token }).await
+    }
+}

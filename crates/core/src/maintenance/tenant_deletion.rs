@@ -1,0 +1,155 @@
+//! Deletes a tenant with all of its rows.
+//!
+//! The first command revokes everything, and replaces the tenant's own row by a mark. From then on
+//! the tenant is unknown. Its other rows are *leftovers*: no rule may read them, since they no
+//! longer fit together. Further commands remove them in steps, and so does the sweep.
+//!
+//! A step is one command: a crash leaves it either undone or done, together with its progress.
+//!
+//! The mark stays for ever, so that the name is never used again. Otherwise the old tenant's access
+//! tokens and late requests would be valid in the new one.
+
+use bytes::Bytes;
+
+use super::dispatch::KINDS;
+use crate::admin::{identity, oauth_client};
+use crate::codec::read_row;
+use crate::command::{Criteria, DeleteTenant};
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
+use crate::context::level::Level;
+use crate::error::Outcome;
+use crate::ids::TenantId;
+use crate::limits;
+use crate::reply::{Done, LeaseNotice, Refusal};
+use crate::revocation::{self, feed};
+use crate::rows::keys::{self, kind};
+use crate::tables::{Pages, RowsResult, Tables};
+use crate::tenant::{DeletedTenant, Tenant};
+
+/// Nodes act on these rows without a caller, so they go at once. Their number is limited.
+const REMOVED_FIRST: [u8; 5] =
+    [kind::TENANT, kind::TENANT_KEYS, kind::PREDICATE, kind::ISSUER, kind::STREAM];
+/// Rows that are read at once. They may be large.
+const PAGE_ROWS: usize = 16;
+
+/// Begins a deletion, or continues it.
+pub(crate) fn delete<T: Tables>(ctx: &mut Context<'_, T>, command: &DeleteTenant) -> Outcome {
+    if ctx.level < Level::OF_BUDGETS {
+        let problem = "can't be deleted before every member knows how: upgrade all of them first";
+        return Err(Refusal::invalid("tenant", problem).into());
+    }
+    if let Some(tenant) = ctx.tenant(&command.tenant)? {
+        begin(ctx, &tenant)?;
+    }
+    let step = step(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
+    let Step { visited, reclaimed, more } = step.ok_or(Refusal::TenantUnknown)?;
+    Ok(Done::Swept { visited, reclaimed, more })
+}
+
+/// Called by the sweep for the mark.
+pub(crate) fn visit<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: &[u8],
+    rows_max: u32,
+) -> RowsResult<VisitResult> {
+    let id = keys::tenant_of(key).expect("the mark's key names its tenant");
+    Ok(match step(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
+        Some(step) => VisitResult::Bulk { rows: step.visited, next: Some(ctx.now) },
+        None => VisitResult::Later(ctx.now.plus(revocation::IN_FORCE), None),
+    })
+}
+
+fn begin<T: Tables>(ctx: &mut Context<'_, T>, tenant: &Tenant) -> RowsResult<()> {
+    let id = &tenant.id;
+    revocation::cut_at_once(ctx, tenant, Criteria::default())?;
+    feed::record(ctx)?;
+    identity::withdraw_grants_in(ctx, id)?;
+    for kind in REMOVED_FIRST {
+        let mut pages = Pages::new(keys::all_of_tenant(kind, id), PAGE_ROWS);
+        while let Some(page) = pages.next(ctx.tables)? {
+            page.iter().for_each(|(key, value)| ctx.delete(key, value));
+        }
+    }
+    ctx.tenants.remove(id);
+    let mark = DeletedTenant { position: ctx.position, next: Some(Bytes::new()) };
+    expiry::write(ctx, keys::deleted_tenant(id), &mark, ctx.now)
+}
+
+#[derive(Default)]
+struct Step {
+    visited: u32,
+    reclaimed: u32,
+    more: bool,
+}
+
+/// Removes some leftovers. `None`: no such tenant was deleted.
+fn step<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    rows_max: u32,
+) -> RowsResult<Option<Step>> {
+    let own = keys::deleted_tenant(id);
+    let Some(mut mark) = read_row::<DeletedTenant>(ctx.tables, &own)? else { return Ok(None) };
+    // Watchers still need the last revocation. It expires as any other.
+    let kept = [own.clone(), keys::feed(id, mark.position)];
+    let mut step = Step::default();
+    while let Some(from) = &mark.next
+        && (step.visited == 0 || step.visited < rows_max && !ctx.tables.is_spent())
+    {
+        let page = next_page(ctx, id, from, PAGE_ROWS.min((rows_max - step.visited) as usize))?;
+        for (key, value) in &page {
+            step.visited += 1;
+            if belongs_to(id, key, &kept) {
+                step.reclaimed += 1;
+                remove(ctx, key, value)?;
+            }
+        }
+        mark.next = page.last().map(|(key, _)| keys::behind(key).into());
+    }
+    ctx.write(own, &mark)?;
+    Ok(Some(Step { more: mark.next.is_some(), ..step }))
+}
+
+fn remove<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], value: &Bytes) -> RowsResult<()> {
+    ctx.delete(key, value);
+    if key[0] == kind::OAUTH_CLIENT {
+        oauth_client::count_removal(ctx)?;
+    } else if key[0] == kind::LOCK_WAITER
+        && let Some((.., Some(place))) = keys::lock_of(key)
+    {
+        let reply = ctx.reply(Err(Refusal::TenantUnknown));
+        ctx.replies.lease(LeaseNotice::Settled { place, reply });
+    }
+    Ok(())
+}
+
+/// The next rows that may be the tenant's; none at the end.
+fn next_page<T: Tables>(
+    ctx: &Context<'_, T>,
+    id: &TenantId,
+    from: &[u8],
+    rows_max: usize,
+) -> RowsResult<Vec<(Bytes, Bytes)>> {
+    let ranges = KINDS.iter().map(|(kind, _)| match *kind {
+        kind::OAUTH_CLIENT | kind::EXPIRY | kind::LEASE_DUE => keys::all(*kind),
+        kind => keys::all_of_tenant(kind, id),
+    });
+    for (first, end) in ranges.filter(|(_, end)| from < end.as_slice()) {
+        let page = ctx.tables.scan(from.max(&first), &end, rows_max)?;
+        if !page.is_empty() {
+            return Ok(page);
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// Whether a row is the tenant's or leads to one of its rows, other than those that are `kept`.
+fn belongs_to(id: &TenantId, key: &[u8], kept: &[Vec<u8>]) -> bool {
+    let row = match key[0] {
+        kind::OAUTH_CLIENT => return keys::oauth_client_of(key).is_some_and(|(of, _)| of == *id),
+        kind::EXPIRY | kind::LEASE_DUE => keys::expiry_target(key).unwrap_or_default(),
+        _ => key,
+    };
+    keys::tenant_of(row).as_ref() == Some(id) && kept.iter().all(|kept| kept != row)
+}

@@ -1,0 +1,98 @@
+//! Reads for people who look around: the newest logins and revocations, names, and locks.
+//!
+//! They use only the indexes that the rules need anyway. Each call reads few rows, so that the
+//! caller can pace the steps of a long list.
+
+mod endings;
+mod names;
+mod newest;
+mod web_sessions;
+
+use crate::codec::read_rows;
+use crate::error::Error;
+use crate::family::FamilyView;
+use crate::ids::{ClientId, LockName, Position, SubjectId, TenantId, UnixMs};
+use crate::lock::LockRow;
+use crate::reply::{LockView, Refusal};
+use crate::rows::keys::{self, index, kind};
+use crate::rows::meta::Meta;
+use crate::tables::ReadTables;
+use crate::tenant::Tenant;
+
+pub use crate::revocation::last_logout;
+pub use endings::{Ending, EndingTarget, NewestEndings, suspension_of, suspensions};
+pub use names::{NameSearch, clients};
+use newest::NewestFirst;
+pub use web_sessions::{WebSession, WebSessionStore, web_sessions};
+
+/// Lists logins, the newest first.
+#[derive(Debug)]
+pub struct NewestLogins(NewestFirst);
+
+impl NewestLogins {
+    /// Those of a subject that were created before a position.
+    #[must_use]
+    pub fn of_subject(id: &TenantId, subject: &SubjectId, before: Position) -> Self {
+        let index = keys::family_index(id, index::SUBJECT, &[subject.as_str()]);
+        Self(NewestFirst::new(vec![index], before))
+    }
+
+    /// The same for some clients.
+    #[must_use]
+    pub fn of_clients(id: &TenantId, clients: &[ClientId], before: Position) -> Self {
+        let index = |client: &ClientId| keys::family_index(id, index::CLIENT, &[client.as_str()]);
+        Self(NewestFirst::new(clients.iter().map(index).collect(), before))
+    }
+
+    /// Returns the next logins, perhaps none, and before which position the others are.
+    ///
+    /// # Errors
+    /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+    pub fn step(
+        &mut self,
+        tables: &impl ReadTables,
+        now: UnixMs,
+        id: &TenantId,
+    ) -> Result<(Vec<FamilyView>, Option<Position>), Error> {
+        let mut logins = Vec::new();
+        for (created, key, _) in self.0.step(tables)? {
+            let Some((_, family)) = keys::index_target(&key) else { continue };
+            let found = if_known(super::past_family(tables, now, id, family))?;
+            // A newer family may have the same id.
+            logins.extend(found.filter(|login| login.created == created));
+        }
+        Ok((logins, self.0.rest()))
+    }
+}
+
+/// Returns up to `rows_max` locks that are held or waited for: shorter names first.
+///
+/// # Errors
+/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+pub fn locks(
+    tables: &impl ReadTables,
+    meta: &Meta,
+    id: &TenantId,
+    after: Option<&LockName>,
+    rows_max: usize,
+) -> Result<Vec<(LockName, LockView)>, Error> {
+    Tenant::known(tables, id)?;
+    let (first, to) = keys::all_of_tenant(kind::LOCK, id);
+    let from = after.map_or(first, |after| keys::behind(&keys::lock(id, after)));
+    let rows: Vec<(_, LockRow)> = read_rows(tables, (from, to), rows_max, keys::lock_of)?;
+    let locks = rows.into_iter().map(|((_, name, _), LockRow { held, waiters })| {
+        (name, LockView { held: held.and_then(|held| held.view(meta.lease_clock)), waiters })
+    });
+    Ok(locks.collect())
+}
+
+/// Turns [`Refusal::NotFound`] into `None`.
+///
+/// # Errors
+/// All others.
+pub fn if_known<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    read.map(Some).or_else(|error| match error.refusal()? {
+        Refusal::NotFound => Ok(None),
+        refusal => Err(refusal.into()),
+    })
+}

@@ -1,0 +1,175 @@
+//! Lists revocations and suspensions, each with what it concerns.
+
+use super::if_known;
+use super::newest::NewestFirst;
+use crate::codec::decode_row;
+use crate::command::{Criteria, Except, Suspendable};
+use crate::error::Error;
+use crate::family::FamilyView;
+use crate::ids::{Position, SubjectId, TenantId, UnixMs};
+use crate::read;
+use crate::reply::{Refusal, RevocationCause, RevokedBy};
+use crate::revocation::feed::{Change, FeedRow};
+use crate::revocation::suspension::{self, Suspended};
+use crate::rows::keys::{self, kind};
+use crate::tables::ReadTables;
+use crate::tenant::Tenant;
+
+/// The most changes of one command that are listed.
+const CHANGES_MAX: usize = 16;
+
+/// A revocation or a suspension.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Ending {
+    /// When and why it was made.
+    pub by: RevokedBy,
+    /// What it concerns.
+    pub target: EndingTarget,
+}
+
+/// What a revocation or a suspension concerns.
+#[derive(Debug, Clone, PartialEq)]
+pub enum EndingTarget {
+    /// One login.
+    Login(Box<FamilyView>),
+    /// Everything that matches, with exceptions. The cause may narrow that down to one session or
+    /// access token.
+    Matching(Box<Criteria>, Except),
+}
+
+impl Ending {
+    fn of(by: RevokedBy, matching: Criteria) -> Self {
+        Self { by, target: EndingTarget::Matching(Box::new(matching), Except::default()) }
+    }
+}
+
+/// Lists the revocations that the feed still has, the newest first.
+#[derive(Debug)]
+pub struct NewestEndings(NewestFirst);
+
+impl NewestEndings {
+    /// Those before a position.
+    #[must_use]
+    pub fn new(id: &TenantId, before: Position) -> Self {
+        let kinds = [kind::PREDICATE, kind::REVOCATION, kind::FEED];
+        Self(NewestFirst::new(kinds.map(|kind| keys::all_of_tenant(kind, id).0).into(), before))
+    }
+
+    /// Returns the next revocations, perhaps none, and before which position the others are.
+    ///
+    /// # Errors
+    /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+    pub fn step(
+        &mut self,
+        tables: &impl ReadTables,
+        now: UnixMs,
+        id: &TenantId,
+    ) -> Result<(Vec<Ending>, Option<Position>), Error> {
+        let mut found = Vec::new();
+        for (position, key, value) in self.0.step(tables)? {
+            if key[0] != kind::FEED {
+                found.extend(by_criteria(tables, now, id, position, RevocationCause::Predicate)?);
+                continue;
+            }
+            let FeedRow { at, changes, .. } = decode_row(&value)?;
+            for change in changes.into_iter().take(CHANGES_MAX) {
+                found.extend(of_change(tables, now, id, (position, at), change)?);
+            }
+        }
+        Ok((found, self.0.rest()))
+    }
+}
+
+fn by_criteria(
+    tables: &impl ReadTables,
+    now: UnixMs,
+    id: &TenantId,
+    position: Position,
+    cause: RevocationCause,
+) -> Result<Option<Ending>, Error> {
+    Ok(if_known(read::revocation(tables, now, id, position))?.map(|view| {
+        let by = RevokedBy { cause, position, at: view.at, reason: view.reason };
+        Ending { by, target: EndingTarget::Matching(Box::new(view.matching), view.kept) }
+    }))
+}
+
+fn of_change(
+    tables: &impl ReadTables,
+    now: UnixMs,
+    id: &TenantId,
+    (position, at): (Position, UnixMs),
+    change: Change,
+) -> Result<Option<Ending>, Error> {
+    // A sweep only marks what an earlier revocation has ended.
+    let ended_here = |dead: &Option<Refusal>| match dead {
+        Some(Refusal::Revoked(by)) if by.position == position => Some(by.clone()),
+        _ => None,
+    };
+    let (by, any) = (|cause| RevokedBy { cause, position, at, reason: None }, Criteria::default());
+    Ok(match change {
+        Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
+        Change::FamilyRevoked { family, .. }
+        | Change::Suspended { what: Suspendable::Family(family) } => {
+            if_known(read::past_family(tables, now, id, family))?.and_then(|login| {
+                let by = ended_here(&login.dead)?;
+                Some(Ending { by, target: EndingTarget::Login(Box::new(login)) })
+            })
+        }
+        Change::SessionEnded { session } => if_known(read::session(tables, now, id, &session))?
+            .and_then(|it| {
+                let (subject, session) = (Some(it.subject), Some(session));
+                let matching = Criteria { subject, session, device: it.device, ..any };
+                Some(Ending::of(ended_here(&it.dead)?, matching))
+            }),
+        Change::Cutoff { .. } => by_criteria(tables, now, id, position, RevocationCause::Cutoff)?,
+        Change::Reauthentication { subject } => {
+            let matching = Criteria { subject: Some(subject), ..any };
+            Some(Ending::of(by(RevocationCause::Reauthentication), matching))
+        }
+        Change::AccessTokenRevoked { client, .. } => {
+            let matching = Criteria { client: Some(client), ..any };
+            Some(Ending::of(by(RevocationCause::AccessToken), matching))
+        }
+        _ => None,
+    })
+}
+
+/// Returns up to `rows_max` suspensions of subjects, clients and the tenant from a cursor on, and
+/// the next cursor. The first cursor is empty.
+///
+/// # Errors
+/// Failed if the rows can't be read.
+pub fn suspensions(
+    tables: &impl ReadTables,
+    id: &TenantId,
+    cursor: &[u8],
+    rows_max: usize,
+) -> Result<(Vec<Ending>, Option<Vec<u8>>), Error> {
+    let (first, to) = keys::all_of_tenant(kind::SUSPENSION, id);
+    let rows = tables.scan(&[&first, cursor].concat(), &to, rows_max + 1)?;
+    let mut found = Vec::new();
+    for (key, row) in rows.iter().take(rows_max) {
+        let mut matching = Criteria::default();
+        match keys::suspended(key).and_then(|(kind, name)| suspension::what(kind, name)) {
+            Some(Suspendable::Subject(subject)) => matching.subject = Some(subject),
+            Some(Suspendable::Client(client)) => matching.client = Some(client),
+            _ => {}
+        }
+        found.push(Ending::of(decode_row::<Suspended>(row)?.by(), matching));
+    }
+    Ok((found, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
+}
+
+/// Returns the suspension of a subject or of its tenant.
+///
+/// # Errors
+/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+pub fn suspension_of(
+    tables: &impl ReadTables,
+    now: UnixMs,
+    id: &TenantId,
+    subject: &SubjectId,
+) -> Result<Option<RevokedBy>, Error> {
+    let tenant = Tenant::known(tables, id)?;
+    Ok(suspension::suspended_by(tenant.rows(tables, now), Some(subject.as_str()), None)?)
+}

@@ -1,0 +1,73 @@
+//! Finds the names in an index, with one look for each name, however many entries it has.
+//!
+//! A key has a name's length before its text. So a search jumps to its beginning in each length.
+
+use crate::ids::{ClientId, SubjectId, TenantId};
+use crate::rows::keys::{self, SessionIndex, index};
+use crate::tables::{ReadTables, RowsResult};
+
+/// A search for the names with one beginning in one index: shorter names first.
+#[derive(Debug)]
+pub struct NameSearch {
+    index: Vec<u8>,
+    beginning: Vec<u8>,
+    /// Where to look next; `None` at the end.
+    from: Option<Vec<u8>>,
+}
+
+impl NameSearch {
+    /// The searches for subjects with logins, and for those with sessions.
+    #[must_use]
+    pub fn of_subjects(id: &TenantId, beginning: &str) -> [Self; 2] {
+        let mut sessions = keys::session_index(id, SessionIndex::OfSubject, "");
+        sessions.truncate(sessions.len() - size_of::<u16>());
+        [keys::family_index(id, index::SUBJECT, &[]), sessions].map(|it| Self::new(it, beginning))
+    }
+
+    fn new(index: Vec<u8>, beginning: &str) -> Self {
+        Self { from: Some(index.clone()), index, beginning: beginning.into() }
+    }
+
+    /// Whether no name is left.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.from.is_none()
+    }
+
+    /// Takes one look, and returns the subject if it finds one.
+    ///
+    /// # Errors
+    /// If the store below failed.
+    pub fn next_subject(&mut self, tables: &impl ReadTables) -> RowsResult<Option<SubjectId>> {
+        Ok(self.look(tables)?.and_then(|name| SubjectId::new(&name).ok()))
+    }
+
+    fn look(&mut self, tables: &impl ReadTables) -> RowsResult<Option<String>> {
+        let Some(from) = self.from.take() else { return Ok(None) };
+        let rows = tables.scan(&from, &keys::range(self.index.clone()).1, 1)?;
+        let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
+        let Some((name, _)) = name else { return Ok(None) };
+        let key = |len: usize, text| [&self.index[..], &(len as u16).to_be_bytes(), text].concat();
+        let (text, beginning) = (name.as_bytes(), self.beginning.as_slice());
+        if text.starts_with(beginning) {
+            self.from = Some(keys::range(key(text.len(), text)).1);
+            return Ok(Some(name.to_owned()));
+        }
+        let len = text.len() + usize::from(text > beginning);
+        self.from = Some(key(len.max(beginning.len()), beginning));
+        Ok(None)
+    }
+}
+
+/// Returns up to `most` clients that have logins.
+///
+/// # Errors
+/// If the store below failed.
+pub fn clients(tables: &impl ReadTables, id: &TenantId, most: usize) -> RowsResult<Vec<ClientId>> {
+    let mut search = NameSearch::new(keys::family_index(id, index::CLIENT, &[]), "");
+    let mut found = Vec::new();
+    while found.len() < most && !search.is_done() {
+        found.extend(search.look(tables)?.and_then(|name| ClientId::new(&name).ok()));
+    }
+    Ok(found)
+}

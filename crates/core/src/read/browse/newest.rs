@@ -1,0 +1,91 @@
+//! Reads rows backwards by their positions, from a store that scans only forwards.
+//!
+//! Each step scans a window of positions that ends where the last one began. The window grows while
+//! it is nearly empty, and shrinks if it has too many rows.
+
+use bytes::Bytes;
+
+use crate::ids::Position;
+use crate::tables::{ReadTables, RowsResult};
+
+/// The most rows of a step, unless they all have one position.
+const STEP_ROWS: usize = 16;
+
+/// A walk through all keys that consist of one of the prefixes, a position, and anything else.
+#[derive(Debug)]
+pub(super) struct NewestFirst {
+    prefixes: Vec<Vec<u8>>,
+    before: u64,
+    width: u64,
+    /// The rows from this position on are too many for one step.
+    crowded_from: Option<u64>,
+}
+
+impl NewestFirst {
+    pub(super) fn new(prefixes: Vec<Vec<u8>>, before: Position) -> Self {
+        Self { prefixes, before: before.0, width: 16 << Position::PLACE_BITS, crowded_from: None }
+    }
+
+    /// Before which position the remaining rows are; `None` at the end.
+    pub(super) fn rest(&self) -> Option<Position> {
+        (self.before > 0).then_some(Position(self.before))
+    }
+
+    /// The next rows, the newest first. There may be none, although more follow.
+    pub(super) fn step(
+        &mut self,
+        tables: &impl ReadTables,
+    ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
+        let from = self.before.saturating_sub(self.width);
+        let rows_max = if self.before - from > 1 { STEP_ROWS + 1 } else { usize::MAX };
+        let mut found = Vec::new();
+        for prefix in &self.prefixes {
+            let key = |position: u64| [prefix, &position.to_be_bytes()[..]].concat();
+            let rows = tables.scan(&key(from), &key(self.before), rows_max - found.len())?;
+            found.extend(rows.into_iter().filter_map(|(key, value)| {
+                Some((
+                    Position(u64::from_be_bytes(*key[prefix.len()..].first_chunk()?)),
+                    key,
+                    value,
+                ))
+            }));
+            if found.len() == rows_max {
+                (self.crowded_from, self.width) = (Some(from), (self.before - from) / 2);
+                return Ok(Vec::new());
+            }
+        }
+        self.before = from;
+        self.crowded_from = self.crowded_from.filter(|at| found.is_empty() && *at < from);
+        self.width = match (self.crowded_from, found.len()) {
+            (Some(at), _) => (from - at).div_ceil(2),
+            (None, 0) => self.width.saturating_mul(16),
+            (None, rows) => self.width.saturating_mul((STEP_ROWS / rows).min(4) as u64).max(1),
+        };
+        found.sort_unstable_by(|a, b| (b.0, &b.1).cmp(&(a.0, &a.1)));
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::{MemTables, Tables as _};
+
+    #[test]
+    fn bursts_and_long_pauses_are_listed_whole_in_few_steps() {
+        let bursts = [0..40, 5_000..5_003, 1 << 40..(1 << 40) + 100];
+        let mut positions: Vec<u64> = bursts.into_iter().flatten().chain([77_777; 40]).collect();
+        let mut tables = MemTables::new();
+        for (nth, position) in positions.iter().enumerate() {
+            let key = [&[0x44, nth as u8 % 3][..], &position.to_be_bytes(), &[nth as u8]].concat();
+            tables.put(key, vec![1]);
+        }
+        let prefixes = (0..3).map(|nth| vec![0x44, nth]).collect();
+        let (mut walk, mut found) = (NewestFirst::new(prefixes, Position(1 << 50)), Vec::new());
+        for _ in 0..250 {
+            found.extend(walk.step(&tables).unwrap().into_iter().map(|row| row.0.0));
+        }
+        positions.sort_unstable_by(|a, b| b.cmp(a));
+        assert_eq!((found, walk.rest()), (positions, None));
+    }
+}

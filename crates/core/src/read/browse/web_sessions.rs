@@ -1,0 +1,97 @@
+//! Lists the records and Redis keys of a subject, in which web frameworks keep their sessions.
+//!
+//! A key's name is often the session's cookie, so neither names nor values leave this file.
+
+use sha2::{Digest as _, Sha256};
+
+use crate::error::Error;
+use crate::ids::{ClientId, DeviceId, SubjectId, TenantId, UnixMs};
+use crate::reply::RevokedBy;
+use crate::revocation::roots;
+use crate::rows::keys::subject::NameDigest;
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, RowsResult};
+use crate::tenant::{Tenant, TenantRows};
+use crate::text::hex;
+use crate::{record, redis};
+
+/// Where a web session is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WebSessionStore {
+    /// In a record.
+    Records,
+    /// In a key of the Redis protocol.
+    Redis,
+}
+
+/// A record or a key that ends with its subject, and has not expired.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct WebSession {
+    /// Tells it from the others. It is of no use for reading it.
+    pub fingerprint: String,
+    /// The kind of its record, or its database.
+    pub place: String,
+    /// The client of a record.
+    pub client: Option<ClientId>,
+    /// The device of a record.
+    pub device: Option<DeviceId>,
+    /// When a record was created.
+    pub created_at: Option<UnixMs>,
+    /// When it expires.
+    pub ends_at: Option<UnixMs>,
+    /// What has revoked or suspended it.
+    pub ended_by: Option<RevokedBy>,
+}
+
+/// Visits up to `rows_max` rows after the first `skipped`. Returns those that are listed, and
+/// whether more rows follow. A cursor with the last key would reveal its name.
+///
+/// # Errors
+/// Refused if the tenant is unknown. Failed if the rows can't be read.
+pub fn web_sessions(
+    tables: &impl ReadTables,
+    now: UnixMs,
+    (id, subject): (&TenantId, &SubjectId),
+    store: WebSessionStore,
+    (skipped, rows_max): (usize, usize),
+) -> Result<(Vec<WebSession>, bool), Error> {
+    let tenant = Tenant::known(tables, id)?;
+    let rows = tenant.rows(tables, now);
+    let kind = if store == WebSessionStore::Records { kind::RECORD } else { kind::REDIS_KEY };
+    let (from, to) = keys::range(keys::subject::entries(id, NameDigest::of_subject(subject), kind));
+    let entries = tables.scan(&from, &to, skipped + rows_max + 1)?;
+    let mut found = Vec::new();
+    for (entry, _) in entries.iter().skip(skipped).take(rows_max) {
+        let Some(key) = keys::subject::target(entry, subject) else { continue };
+        let session = if kind == kind::RECORD { of_record(rows, &key) } else { of_key(rows, &key) };
+        let fingerprint = hex::encode(&Sha256::digest(&key)[..4]);
+        found.extend(session?.map(|session| WebSession { fingerprint, ..session }));
+    }
+    Ok((found, entries.len() > skipped + rows_max))
+}
+
+fn of_record(rows: TenantRows<'_, impl ReadTables>, key: &[u8]) -> RowsResult<Option<WebSession>> {
+    let Some((_, kind, digest)) = keys::record::record_of(key) else { return Ok(None) };
+    let Some(loaded) = record::load(rows, &kind, &digest)? else { return Ok(None) };
+    let ended_by = roots::dead_by(rows, &loaded.row.roots())?;
+    let has_state = ended_by.is_some() || loaded.shown(rows.now).is_some();
+    let is_listed = has_state && loaded.known(rows.now) && loaded.row.consumed_at.is_none();
+    Ok(is_listed.then(|| WebSession {
+        fingerprint: String::new(),
+        place: kind.to_string(),
+        client: loaded.row.roots.client,
+        device: loaded.row.roots.device,
+        created_at: Some(loaded.row.created_at),
+        ends_at: loaded.row.expires_at,
+        ended_by,
+    }))
+}
+
+fn of_key(rows: TenantRows<'_, impl ReadTables>, key: &[u8]) -> RowsResult<Option<WebSession>> {
+    let Some(db) = keys::redis::RedisKey::of(key).map(|key| key.db) else { return Ok(None) };
+    let Some(head) = redis::unexpired_head(rows, db, key)? else { return Ok(None) };
+    let Some(owner) = &head.owner else { return Ok(None) };
+    let (ends_at, ended_by) = (head.end.map(|end| end.at), roots::dead_by(rows, &owner.roots())?);
+    let place = format!("database {db}");
+    Ok(Some(WebSession { place, ends_at, ended_by, ..WebSession::default() }))
+}

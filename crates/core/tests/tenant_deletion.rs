@@ -1,0 +1,75 @@
+//! A deleted tenant leaves only its mark, whatever happens between the steps.
+
+use std::sync::Arc;
+
+use jeton_core::command::*;
+use jeton_core::ids::*;
+use jeton_core::inspect;
+use jeton_core::level::Level;
+use jeton_core::reply::Done;
+use proptest::prelude::*;
+
+use crate::properties::{config, restored_goes_on};
+use crate::world::{self, Answers, World, lock_steps, record_steps, steps};
+
+const DAY: DurationMs = DurationMs(86_400_000);
+
+/// Applies an operation without the world's model. Returns whether it has more to do.
+fn apply(world: &mut World, later: DurationMs, operation: Operation) -> bool {
+    let index = world.log.last().unwrap().0 + 1;
+    world.log.push((index, Default::default()));
+    let commands = vec![Arc::new(Command { tenant: None, request: None, operation })];
+    let stamp = world.machine.meta().clock.plus(later);
+    let (entry, mut said) = (Entry { stamp, lease_advance: later, commands }, Answers::default());
+    world.machine.apply(&mut world.tables, LogIndex(index), &entry, &mut said).unwrap();
+    assert_eq!(world.machine.meta().rows, world::digest(&world.tables));
+    matches!(said.replies[0].outcome.as_ref().unwrap(), Done::Swept { more: true, .. })
+}
+
+fn deletion(rows_max: u32) -> Operation {
+    Operation::DeleteTenant(DeleteTenant { tenant: TenantId::new("acme").unwrap(), rows_max })
+}
+
+/// The rows whose keys name the tenant, or all others.
+fn rows(world: &World, of_tenant: bool) -> Vec<(&'static str, Vec<u8>)> {
+    let rows = world.tables.rows();
+    let rows = rows.filter(|(key, _)| key.windows(4).any(|it| it == b"acme") == of_tenant);
+    rows.map(|(key, value)| (inspect::kind_name(key), [&key[..], &value[..]].concat())).collect()
+}
+
+fn kinds_left(world: &World) -> Vec<&'static str> {
+    rows(world, true).into_iter().map(|(kind, _)| kind).collect()
+}
+
+proptest! {
+    #![proptest_config(config())]
+
+    #[test]
+    fn all_of_its_rows_go_and_no_others(
+        steps in (steps(40), record_steps(25), lock_steps(25)),
+        rows_max in 1_u32..120,
+        is_interrupted in any::<bool>(),
+    ) {
+        let mut world = World::default();
+        for step in steps.0.iter().chain(&steps.1).chain(&steps.2) {
+            world.step(step);
+        }
+        apply(&mut world, DurationMs(0), Operation::RaiseLevel(Level::KNOWN));
+        let (others, now) = (rows(&world, false), world.machine.meta().clock);
+        while apply(&mut world, DurationMs(0), deletion(rows_max)) && !is_interrupted {}
+        if is_interrupted {
+            restored_goes_on(&world, true);
+            apply(&mut world, DAY, Operation::ExpireLeases(Sweep { rows_max }));
+            apply(&mut world, DurationMs(0), Operation::SetClockBack(SetClockBack { to: now }));
+        } else {
+            prop_assert_eq!(kinds_left(&world), ["deleted_tenant", "expiry", "expiry", "feed"]);
+            prop_assert_eq!(rows(&world, false), others);
+        }
+        // The sweep waits until a jump of the clock is no longer in doubt.
+        for later in [DurationMs(40 * DAY.0)].into_iter().chain([DurationMs(30_000); 30]) {
+            apply(&mut world, later, Operation::DigestAt);
+        }
+        while apply(&mut world, DurationMs(0), Operation::Sweep(Sweep { rows_max })) {}
+        prop_assert_eq!(kinds_left(&world), ["deleted_tenant", "expiry"]);
+    }
+}

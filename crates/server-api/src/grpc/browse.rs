@@ -1,0 +1,22 @@
+//! `BrowseService`: what the console shows. The node decides states, causes and the order of
+//! events, so that no page has to derive them from partial lists.
+
+mod events;
+mod lists;
+pub mod overview;
+mod reader;
+mod summaries;
+mod timeline;
+
+use super::method_table::MethodTable;
+
+pub fn methods(table: MethodTable) -> MethodTable {
+    table
+        .method(overview::get_viewer)
+        .method(overview::get_overview)
+        .method_in_tenant(|it| Some(&it.tenant), lists::find_subjects)
+        .method_in_tenant(|it| Some(&it.tenant), lists::list_logins)
+        .method_in_tenant(|it| Some(&it.tenant), lists::list_locks)
+        .method_in_tenant(|it| Some(&it.tenant), events::list_events)
+        .method_in_tenant(|it| Some(&it.tenant), timeline::get_timeline)
+}

@@ -1,0 +1,126 @@
+//! Lists what has happened in a tenant: thefts, revocations and suspensions.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use jeton_core::ids::FamilyId;
+use jeton_core::read::browse::{self, NewestEndings, if_known};
+use jeton_core::text::hex;
+use jeton_core::{personal_data, read};
+use jeton_server_base::logins::history::EVENTS_MAX;
+use jeton_wire::pb::admin_v1::{self as pb, EventKind, EventSummary};
+use jeton_wire::pb::v1::login_event::Kind;
+use jeton_wire::pb::v1::{LoginEvent, Reused};
+use jeton_wire::{Failure, Violation};
+
+use super::reader::{PAGE_ITEMS, TenantReader, wrong_page};
+use super::summaries::{ending, of_login};
+use crate::grpc::login_history;
+use crate::grpc::method_table::{Call, MethodResult};
+
+pub(super) async fn list_events(
+    call: Call<pb::ListEventsRequest>,
+) -> MethodResult<pb::ListEventsResponse> {
+    let reader = TenantReader::open(&call, &call.asked.tenant).await?;
+    let (id, page) = (&reader.tenant, &call.asked.page_token);
+    let (found, next_page_token) = match call.asked.kind() {
+        EventKind::Theft => return thefts(&reader, page).await,
+        EventKind::Revocation => {
+            let mut walk = NewestEndings::new(id, reader.before(page)?);
+            reader.newest(|rows| walk.step(rows, reader.now, id)).await?
+        }
+        EventKind::Suspension => {
+            let cursor = hex::decode(page).ok_or_else(wrong_page)?;
+            let found = reader.look(|rows, _| browse::suspensions(rows, id, &cursor, PAGE_ITEMS));
+            let (found, next) = found.await?;
+            (found, hex::encode(&next.unwrap_or_default()))
+        }
+        _ => return Err(Violation::new("kind", "must be theft, revocation or suspension").into()),
+    };
+    let events = found.into_iter().map(ending).collect();
+    Ok(pb::ListEventsResponse { events, next_page_token, ..Default::default() })
+}
+
+async fn thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::ListEventsResponse> {
+    let before = reader.before(page)?.0;
+    let all = login_history::of_all(&reader.services, &reader.tenant, None, reader.until).await;
+    let mut list =
+        pb::ListEventsResponse { releases: by_release(&all.events), ..Default::default() };
+    if all.members.iter().all(|member| member.since_unix_ms == 0) {
+        list.gap = "No node keeps a history of logins, so thefts show only as revocations.".into();
+    } else if all.events.len() >= EVENTS_MAX {
+        list.gap = "There are too many thefts to list the older ones.".into();
+    }
+    for event in all.events.iter().rev().filter(|event| event.position < before) {
+        if let Some(last) =
+            list.events.get(PAGE_ITEMS - 1).filter(|it| it.position > event.position)
+        {
+            list.next_page_token = last.position.to_string();
+            break;
+        }
+        if let Some(Kind::Reused(reuse)) = &event.kind {
+            list.events.push(with_owner(reader, event, theft(event, reuse)).await?);
+        }
+    }
+    Ok(list)
+}
+
+/// Adds whose login it was, while the store has that login. The list of all thefts names nobody.
+async fn with_owner(
+    reader: &TenantReader,
+    event: &LoginEvent,
+    theft: EventSummary,
+) -> Result<EventSummary, Failure> {
+    let Ok(family) = FamilyId::from_slice(&event.family_id) else { return Ok(theft) };
+    let (now, id) = (reader.now, &reader.tenant);
+    Ok(match reader.look(|rows, _| if_known(read::past_family(rows, now, id, family))).await? {
+        Some(login)
+            if login.created.0 <= event.position && login.subject != personal_data::nobody() =>
+        {
+            of_login(theft, &login)
+        }
+        _ => theft,
+    })
+}
+
+/// A theft, without its login.
+pub(super) fn theft(event: &LoginEvent, reuse: &Reused) -> EventSummary {
+    let place = match (reuse.same_device, reuse.same_ip) {
+        (Some(true), Some(false)) => " from the login's own device, at another address",
+        (Some(true), _) => " from the login's own device",
+        (_, Some(true)) => " from the login's own address",
+        (_, Some(false)) => " from another address",
+        (Some(false), None) => " from another device",
+        (None, None) => "",
+    };
+    let result = if reuse.revoked { "Jeton ended that login" } else { "That revoked nothing" };
+    let release = Some(event.release.clone()).filter(|it| !it.is_empty());
+    EventSummary {
+        kind: EventKind::Theft.into(),
+        at_unix_ms: event.at_unix_ms,
+        position: event.position,
+        what: format!("A spent refresh token was presented again{place}. {result}"),
+        client: event.client.clone(),
+        details: release.map(|it| ("release".to_owned(), it)).into_iter().collect(),
+        ..EventSummary::default()
+    }
+}
+
+fn by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
+    let mut releases = BTreeMap::new();
+    for LoginEvent { kind, client, release, at_unix_ms, .. } in events {
+        let Some(Kind::Reused(reuse)) = kind else { continue };
+        let counts = releases.entry((client, release)).or_insert_with(|| pb::ReleaseThefts {
+            client: client.clone(),
+            release: release.clone(),
+            ..Default::default()
+        });
+        counts.thefts += 1;
+        counts.from_same_place += u32::from(reuse.same_device() || reuse.same_ip());
+        counts.ended += u32::from(reuse.revoked);
+        counts.last_at_unix_ms = *at_unix_ms;
+    }
+    let mut releases: Vec<_> = releases.into_values().collect();
+    releases.sort_by_key(|it| Reverse(it.thefts));
+    releases
+}

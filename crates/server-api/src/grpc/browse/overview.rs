@@ -1,0 +1,140 @@
+//! What the console needs even during an outage: its caller's tenants, and the cluster's health.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use jeton_core::ids::TenantId;
+use jeton_core::level::Level;
+use jeton_core::{limits, read};
+use jeton_raft::{MemberStatus, Problem, Severity, Status};
+use jeton_server_base::access::REVOKE_WITHOUT_SUBJECT;
+use jeton_server_base::calls::local_state::read_state;
+use jeton_server_base::calls::relay;
+use jeton_server_base::metrics::traffic;
+use jeton_server_base::services::Services;
+use jeton_wire::operation::Kind;
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::rpc::client::Asks as _;
+use tokio::time::Instant;
+
+use crate::grpc::method_table::{Call, MethodResult};
+
+/// How long the other members may take.
+const PATIENCE: Duration = Duration::from_millis(800);
+
+pub(super) async fn get_viewer(
+    call: Call<pb::GetViewerRequest>,
+) -> MethodResult<pb::GetViewerResponse> {
+    let (node, access) = (&call.services.node, &call.services.access);
+    let who = access.who(&call.caller)?;
+    let may = |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
+    // Only a role for the whole cluster needs the list of all tenants.
+    let granted =
+        who.as_ref().and_then(|it| it.grants.iter().map(|it| it.tenant.clone()).collect());
+    let mut names: Vec<TenantId> = match granted {
+        Some(granted) => granted,
+        None => {
+            let all = read_state(node, |rows, _| read::tenants(rows, None, limits::TENANTS_MAX))?;
+            all.into_iter().map(|view| view.tenant).collect()
+        }
+    };
+    names.sort();
+    names.dedup();
+    names.retain(|name| may(pb::FindSubjectsRequest::PATH, Some(name)));
+    let tenants = names.iter().map(|name| pb::ViewedTenant {
+        tenant: name.to_string(),
+        may_end: may(Kind::RevokeWhere.path(), Some(name)),
+        may_end_many: may(REVOKE_WITHOUT_SUBJECT, Some(name)),
+    });
+    Ok(pb::GetViewerResponse {
+        name: who.map(|it| it.name.to_string()).unwrap_or_default(),
+        tenants: tenants.collect(),
+        may_read_settings: may(pb::ListTenantsRequest::PATH, None),
+    })
+}
+
+pub(super) async fn get_overview(
+    call: Call<pb::GetOverviewRequest>,
+) -> MethodResult<pb::GetOverviewResponse> {
+    let (services, until) = (&call.services, call.until.min(Instant::now() + PATIENCE));
+    let (now, mut all) = (services.metrics.traffic.now(), part(services));
+    let others = relay::ask_others(&services.node, &call.asked, until).await;
+    for part in others.into_iter().filter_map(|(_, part)| part) {
+        all.members.extend(part.members);
+        all.samples.extend(part.samples);
+        all.backup_at_unix_ms = all.backup_at_unix_ms.max(part.backup_at_unix_ms);
+    }
+    let status = services.status();
+    let members = status.members.iter().map(|it| member_state(&status, it, &all.members));
+    let members: Vec<_> = members.collect();
+    let (severity, summary) = health(&status, &members);
+    let counts = services.metrics.logins.newest();
+    Ok(pb::GetOverviewResponse {
+        severity: severity.into(),
+        summary: summary.to_owned(),
+        members,
+        samples: traffic::sum(all.samples, now),
+        active_logins: counts.as_ref().map(|all| all.values().map(|it| it.families).sum()),
+        active_sessions: counts.as_ref().map(|all| all.values().map(|it| it.sessions).sum()),
+        backup_at_unix_ms: all.backup_at_unix_ms,
+        at_unix_ms: now.0,
+    })
+}
+
+/// This node's part of an overview.
+pub fn part(services: &Services) -> pb::GetOverviewResponse {
+    let (severity, state) = match services.status().ready() {
+        true => (pb::Severity::Unspecified, "healthy"),
+        false => (pb::Severity::Critical, "not serving"),
+    };
+    let (node_id, severity) = (services.node.id(), severity.into());
+    pb::GetOverviewResponse {
+        members: vec![pb::MemberState { node_id, severity, state: state.into(), counted: true }],
+        samples: services.metrics.traffic.own(),
+        backup_at_unix_ms: services.metrics.backup_ms.load(Ordering::Relaxed),
+        ..Default::default()
+    }
+}
+
+/// Joins what a member says of itself with what this node knows of it.
+fn member_state(
+    status: &Status,
+    member: &MemberStatus,
+    stated: &[pb::MemberState],
+) -> pb::MemberState {
+    let own = stated.iter().find(|it| it.node_id == member.id);
+    let problem = status.problems.iter().find(|it| match it {
+        Problem::Own { node: None, .. } => member.id == status.node,
+        other => other.node() == Some(member.id),
+    });
+    let (severity, state) = match (own, problem) {
+        (Some(own), _) if own.severity() == pb::Severity::Critical => return own.clone(),
+        (None, _) if member.reachable != Some(true) => (pb::Severity::Critical, "unreachable"),
+        // An older release never answers.
+        (None, _) if member.health.level.is_none_or(|it| it >= Level::OF_BUDGETS.0) => {
+            (pb::Severity::Warning, "not answering")
+        }
+        (_, Some(problem)) => (pb::Severity::Warning, problem.kind().trim_start_matches("member_")),
+        (_, None) => (pb::Severity::Unspecified, "healthy"),
+    };
+    let (severity, state) = (severity.into(), state.replace('_', " "));
+    pb::MemberState { node_id: member.id, severity, state, counted: own.is_some() }
+}
+
+fn health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
+    use pb::Severity::{Critical, Unspecified, Warning};
+    let has = |is: fn(&Problem) -> bool| status.problems.iter().any(is);
+    if !members.iter().any(|it| it.counted && it.severity() != Critical) {
+        (Critical, "Logins, refreshes and logouts fail here, and at every node within reach.")
+    } else if has(|it| matches!(it, Problem::WritesRefused(_))) {
+        (Critical, "New logins and refreshes fail: the cluster refuses writes.")
+    } else if !status.ready() {
+        (Critical, "This node doesn't serve, but another one does.")
+    } else if has(|it| it.severity() == Severity::Critical) {
+        (Critical, "The cluster serves, but has a critical problem.")
+    } else if has(|_| true) || members.iter().any(|it| it.severity() != Unspecified) {
+        (Warning, "The cluster serves, but needs attention.")
+    } else {
+        (Unspecified, "The cluster is healthy.")
+    }
+}

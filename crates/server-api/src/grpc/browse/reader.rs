@@ -1,0 +1,99 @@
+//! Reads a tenant's rows in short looks, which are paced like those of operations.
+
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::budget::Work;
+use jeton_core::error::Error;
+use jeton_core::ids::{Position, SubjectId, TenantId, UnixMs};
+use jeton_core::machine::Meta;
+use jeton_core::read;
+use jeton_core::reply::Refusal;
+use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
+use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
+use jeton_server_base::services::Services;
+use jeton_wire::{Failure, Violation, check, refusal};
+use tokio::time::Instant;
+
+use crate::grpc::method_table::Call;
+
+/// A page is full with this many items.
+pub(super) const PAGE_ITEMS: usize = 20;
+/// A page ends after this time, even if it has fewer.
+const PAGE_TIME: Duration = Duration::from_millis(500);
+
+/// The rows of a tenant that exists, after a read barrier.
+pub(super) struct TenantReader {
+    pub(super) services: Arc<Services>,
+    pub(super) tenant: TenantId,
+    pub(super) now: UnixMs,
+    pub(super) until: Instant,
+    position: Position,
+    caller: u64,
+}
+
+impl TenantReader {
+    pub(super) async fn open<Q: Sync>(call: &Call<Q>, tenant: &str) -> Result<Self, Failure> {
+        let (services, tenant) = (Arc::clone(&call.services), check::tenant(tenant)?);
+        let now = catch_up(&services.node, call.until).await?;
+        let known = read_state(&services.node, |rows, meta| {
+            Ok(read::tenant(rows, &tenant)?.map(|_| meta.position))
+        })?;
+        let position = known.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
+        let caller = services.admission.requester(&call.caller).number();
+        Ok(Self { services, tenant, now, until: call.until, position, caller })
+    }
+
+    /// Takes one look, after the node's other work has had its turn.
+    pub(super) async fn look<T>(
+        &self,
+        look: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let (pacer, node, tenant) = (&self.services.read_pacer, &self.services.node, &self.tenant);
+        let reads = PacedReads { pacer, node, tenant, caller: self.caller, kind: "browse" };
+        tokio::task::yield_now().await;
+        if Instant::now() >= self.until {
+            return Err(failures::overdue());
+        }
+        let _turn = reads.turn(self.until).await?;
+        let found = reads.read_rows(Work::COMMAND, look).map_err(|error| unreadable(&error))?;
+        found.map_err(refusal::failure)
+    }
+
+    /// The position before which a page of the newest items begins.
+    pub(super) fn before(&self, page_token: &str) -> Result<Position, Violation> {
+        Ok(Position(parse_page(page_token)?.unwrap_or(self.position.0 + 1)))
+    }
+
+    /// Fills such a page step by step. Returns its items, and the token of the next page.
+    pub(super) async fn newest<T>(
+        &self,
+        mut step: impl FnMut(&MeteredRows<'_, '_>) -> Result<(Vec<T>, Option<Position>), Error>,
+    ) -> Result<(Vec<T>, String), Failure> {
+        let (mut items, began, mut first) = (Vec::new(), Instant::now(), None);
+        loop {
+            let (found, rest) = self.look(|rows, _| step(rows)).await?;
+            items.extend(found);
+            let Some(rest) = rest else { return Ok((items, String::new())) };
+            let has_moved = *first.get_or_insert(rest) != rest;
+            if items.len() >= PAGE_ITEMS || has_moved && began.elapsed() >= PAGE_TIME {
+                return Ok((items, rest.0.to_string()));
+            }
+        }
+    }
+}
+
+pub(super) fn wrong_page() -> Violation {
+    Violation::new("page_token", "is invalid: send the last page's next_page_token")
+}
+
+/// `None` stands for the first page.
+pub(super) fn parse_page<T: FromStr>(token: &str) -> Result<Option<T>, Violation> {
+    (!token.is_empty()).then(|| token.parse().map_err(|_| wrong_page())).transpose()
+}
+
+pub(super) fn parse_subject(subject: &str) -> Result<SubjectId, Violation> {
+    SubjectId::new(subject).map_err(|error| Violation::new("subject", error.to_string()))
+}

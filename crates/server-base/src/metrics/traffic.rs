@@ -1,0 +1,131 @@
+//! The last hour of this node's traffic, for the console's charts. It is only in memory.
+//!
+//! All nodes end their samples at the same times of their clocks, so their samples can be added.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use jeton_core::ids::UnixMs;
+use jeton_raft::{Clock, Durations};
+use jeton_wire::pb::admin_v1::TrafficSample;
+use parking_lot::Mutex;
+
+use super::Metrics;
+
+const SAMPLE_MS: u64 = 10_000;
+const KEPT_MS: u64 = 3_600_000;
+/// Until this long after its end, other nodes may still lack a sample.
+const SETTLED_MS: u64 = 1_000;
+
+/// The samples of one node.
+#[derive(Default)]
+pub struct Traffic {
+    samples: Mutex<VecDeque<TrafficSample>>,
+    clock: OnceLock<Arc<dyn Clock>>,
+}
+
+impl Traffic {
+    /// Takes samples until it is dropped.
+    pub async fn run(metrics: Arc<Metrics>, clock: Arc<dyn Clock>) {
+        let (clock, mut before) = (metrics.traffic.clock.get_or_init(|| clock), totals(&metrics));
+        loop {
+            // A timer may fire a moment before the wall clock gets there.
+            let now = clock.wall().0;
+            let at_unix_ms = (now + SETTLED_MS).next_multiple_of(SAMPLE_MS);
+            tokio::time::sleep(Duration::from_millis(at_unix_ms - now)).await;
+            let total = totals(&metrics);
+            let mut sample = TrafficSample { at_unix_ms, ..total.clone() };
+            combine(&mut sample, &std::mem::replace(&mut before, total), u64::saturating_sub);
+            let mut samples = metrics.traffic.samples.lock();
+            samples.retain(|it| it.at_unix_ms < at_unix_ms && at_unix_ms < it.at_unix_ms + KEPT_MS);
+            samples.push_back(sample);
+        }
+    }
+
+    /// This node's samples.
+    pub fn own(&self) -> Vec<TrafficSample> {
+        self.samples.lock().iter().cloned().collect()
+    }
+
+    /// The time by which samples are taken.
+    pub fn now(&self) -> UnixMs {
+        self.clock.get().map(|clock| clock.wall()).unwrap_or_default()
+    }
+}
+
+/// Adds the samples of several nodes, and replaces their durations by percentiles.
+pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
+    let mut sums = BTreeMap::<u64, TrafficSample>::new();
+    let shown = now.0.saturating_sub(KEPT_MS)..=now.0.saturating_sub(SETTLED_MS);
+    for sample in samples.iter().filter(|it| shown.contains(&it.at_unix_ms)) {
+        let sum = sums.entry(sample.at_unix_ms).or_default();
+        combine(sum, sample, u64::saturating_add);
+        sum.active_logins = sum.active_logins.max(sample.active_logins);
+    }
+    let finish = |(at_unix_ms, sum): (u64, TrafficSample)| TrafficSample {
+        at_unix_ms,
+        p50_micros: percentile(&sum.calls_by_duration, 0.5),
+        p99_micros: percentile(&sum.calls_by_duration, 0.99),
+        calls_by_duration: Vec::new(),
+        ..sum
+    };
+    sums.into_iter().map(finish).collect()
+}
+
+/// Everything since the start.
+fn totals(metrics: &Metrics) -> TrafficSample {
+    let mut all = TrafficSample {
+        failures: metrics.operations.failures(),
+        active_logins: metrics.logins.newest().map(|it| it.values().map(|it| it.families).sum()),
+        ..TrafficSample::default()
+    };
+    for (durations, may_wait) in metrics.latencies.all().chain([(&metrics.redis.took, false)]) {
+        let (calls, timed) = (durations.count(), durations.up_to().map(|(_, calls)| calls));
+        let calls_by_duration = if may_wait { Vec::new() } else { timed.chain([calls]).collect() };
+        let part = TrafficSample { calls, calls_by_duration, ..TrafficSample::default() };
+        combine(&mut all, &part, u64::saturating_add);
+    }
+    all
+}
+
+fn combine(into: &mut TrafficSample, other: &TrafficSample, with: fn(u64, u64) -> u64) {
+    into.calls = with(into.calls, other.calls);
+    into.failures = with(into.failures, other.failures);
+    let cells = &mut into.calls_by_duration;
+    cells.resize(cells.len().max(other.calls_by_duration.len()), 0);
+    cells.iter_mut().zip(&other.calls_by_duration).for_each(|(a, b)| *a = with(*a, *b));
+}
+
+/// Interpolates between two bounds, as Prometheus does. The last cell counts all calls.
+fn percentile(up_to: &[u64], share: f64) -> u32 {
+    let Some(all) = up_to.last().filter(|all| **all > 0) else { return 0 };
+    let (wanted, mut lower) = (*all as f64 * share, (0.0, 0.0));
+    for ((bound, _), calls) in Durations::default().up_to().zip(up_to) {
+        let upper = (bound.as_micros() as f64, *calls as f64);
+        if upper.1 >= wanted {
+            let part = (wanted - lower.1) / (upper.1 - lower.1);
+            return (lower.0 + (upper.0 - lower.0) * part).round() as u32;
+        }
+        lower = upper;
+    }
+    lower.0 as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_calls_of_all_nodes_are_added_before_percentiles_are_taken() {
+        let sample = |at_unix_ms, calls, micros| {
+            let metrics = Metrics::default();
+            (0..calls).for_each(|_| metrics.redis.count("get", Duration::from_micros(micros)));
+            TrafficSample { at_unix_ms, ..totals(&metrics) }
+        };
+        let samples =
+            vec![sample(10_000, 80, 700), sample(10_000, 20, 7_000), sample(20_000, 1, 1)];
+        let [only] = &sum(samples, UnixMs(20_500))[..] else { panic!("one sample has settled") };
+        assert_eq!((only.calls, only.p50_micros, only.p99_micros), (100, 813, 9_750));
+    }
+}

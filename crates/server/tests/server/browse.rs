@@ -1,0 +1,127 @@
+//! What the console shows, and the deletion of a tenant.
+
+use serde_json::{Value, json};
+
+use crate::redis::Redis;
+use crate::rig::{Rig, TENANT};
+use crate::web::call;
+
+async fn ask(rig: &Rig, path: &str, mut request: Value) -> Value {
+    request["tenant"] = TENANT.into();
+    let answer = call(rig.addr, path, &request).await;
+    assert_eq!(answer.status, 200, "{path}: {answer:?}");
+    answer.json()
+}
+
+async fn browse(rig: &Rig, method: &str, request: Value) -> Value {
+    ask(rig, &format!("/admin/v1/BrowseService/{method}"), request).await
+}
+
+async fn log_in(rig: &Rig, subject: &str, client: &str) -> Value {
+    let login = json!({ "subject": subject, "client": client, "mint": true, "graceMs": "0" });
+    ask(rig, "/v1/TokenService/CreateFamily", login).await["token"].take()
+}
+
+fn column(list: &Value, field: &str) -> Vec<String> {
+    let items = list.as_array().expect("a list").iter();
+    items.map(|item| item[field].as_str().expect("a text").to_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_are_listed_newest_first_and_found_by_the_beginning_of_a_name() {
+    let rig = Rig::start().await;
+    let others = ["ma", "mari", "maria@example.com", "Marie", "mars", "lmaria", "märi"];
+    let mut names: Vec<_> =
+        (0..60).map(|nth| format!("user-{nth}")).chain(others.map(Into::into)).collect();
+    for (name, client) in names.iter().zip(["web", "tv", "mobile"].iter().cycle()) {
+        log_in(&rig, name, client).await;
+    }
+    let (mut listed, mut token) = (Vec::new(), json!(""));
+    while listed.is_empty() || token != "" {
+        let asked = json!({ "kind": "LOGIN_KIND_FAMILY", "pageToken": token });
+        let mut page = browse(&rig, "ListLogins", asked).await;
+        listed.extend(column(&page["items"], "subject"));
+        token = page["nextPageToken"].take();
+    }
+    names.reverse();
+    assert_eq!(listed, names);
+
+    ask(&rig, "/v1/SessionService/CreateSession", json!({ "subject": "marion", "session": "s" }))
+        .await;
+    let found = browse(&rig, "FindSubjects", json!({ "prefix": "MARI" })).await;
+    assert_eq!(found["subjects"], json!(["mari", "Marie", "marion", "maria@example.com"]));
+    assert_eq!(browse(&rig, "FindSubjects", json!({ "prefix": "user" })).await["more"], true);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_theft_leads_to_its_user_until_that_user_is_erased() {
+    let rig = Rig::start().await;
+    let token = log_in(&rig, "alice", "app").await;
+    for ip in ["198.51.100.1", "203.0.113.7"] {
+        let asked = json!({ "client": "app", "token": { "text": token }, "origin": { "ip": ip } });
+        ask(&rig, "/v1/TokenService/Rotate", asked).await;
+    }
+    let rig = Rig::start_in(rig.stop().await).await;
+    let (thefts, alice) = (json!({ "kind": "EVENT_KIND_THEFT" }), json!({ "subject": "alice" }));
+    let listed = browse(&rig, "ListEvents", thefts.clone()).await;
+    assert_eq!(column(&listed["events"], "subject"), ["alice"]);
+    let story = browse(&rig, "GetTimeline", alice.clone()).await;
+    let kinds = ["EVENT_KIND_SIGN_IN", "EVENT_KIND_REFRESH", "EVENT_KIND_THEFT"];
+    assert_eq!(column(&story["events"], "kind"), kinds);
+    assert_eq!(column(&story["events"], "ip"), ["", "198.51.100.1", "203.0.113.7"]);
+
+    assert_eq!(
+        ask(&rig, "/v1/SubjectService/EraseSubject", alice.clone()).await["nextPageToken"],
+        ""
+    );
+    assert_eq!(column(&browse(&rig, "ListEvents", thefts).await["events"], "subject"), [""]);
+    assert_eq!(browse(&rig, "GetTimeline", alice).await["events"], json!([]));
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_state_has_its_cause_and_each_revocation_is_listed_once() {
+    let rig = Rig::start().await;
+    for name in ["ann", "ben", "eve"] {
+        log_in(&rig, name, "web").await;
+    }
+    ask(&rig, "/v1/RevocationService/Suspend", json!({ "what": { "subject": "ben" } })).await;
+    for criteria in [json!({ "subject": "eve", "reason": "left" }), json!({ "ip": "10.0.0.0/8" })] {
+        ask(&rig, "/v1/RevocationService/RevokeWhere", criteria).await;
+    }
+    let logins = browse(&rig, "ListLogins", json!({ "kind": "LOGIN_KIND_FAMILY" })).await;
+    let states = ["LOGIN_STATE_REVOKED", "LOGIN_STATE_SUSPENDED", "LOGIN_STATE_ACTIVE"];
+    assert_eq!(column(&logins["items"], "state"), states);
+    assert_eq!(logins["items"][0]["cause"], "The user was logged out everywhere");
+    let ended = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_REVOCATION" })).await;
+    assert_eq!(column(&ended["events"], "ip"), ["10.0.0.0/8", ""]);
+    assert_eq!(column(&ended["events"], "reason"), ["", "left"]);
+    let held = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_SUSPENSION" })).await;
+    assert_eq!(column(&held["events"], "subject"), ["ben"]);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_apps_of_a_deleted_tenant_reach_no_other_one() {
+    let rig = Rig::start().await;
+    let create = async |name| {
+        call(rig.addr, "/admin/v1/TenantService/CreateTenant", &json!({ "tenant": name }))
+            .await
+            .status
+    };
+    assert_eq!(create("default").await, 200);
+    let (token, delete) =
+        (log_in(&rig, "alice", "web").await, "/admin/v1/TenantService/DeleteTenant");
+    assert_eq!(call(rig.addr, delete, &json!({ "tenant": TENANT })).await.status, 400);
+    ask(&rig, delete, json!({ "forever": true })).await;
+
+    let asked = json!({ "client": "web", "token": { "text": token } });
+    let rotated = ask(&rig, "/v1/TokenService/Rotate", asked).await;
+    assert_eq!(rotated["refusal"]["code"], "CODE_TENANT_UNKNOWN");
+    let mut redis = Redis::connect(&rig).await;
+    redis.ask(&["AUTH", TENANT, "any"]).await;
+    assert!(redis.ask(&["SET", "a", "1"]).await.contains("there is no tenant acme"));
+    assert_eq!(create(TENANT).await, 400);
+    rig.stop().await;
+}

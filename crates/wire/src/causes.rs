@@ -1,0 +1,66 @@
+//! Explains to people why a login has ended. The console and the command line use the same words.
+
+use jeton_core::command::{Criteria, Except};
+use jeton_core::reply::{RevocationCause, RevokedBy};
+
+/// What a revocation names, and what it spares.
+pub type RevocationScope<'a> = (&'a Criteria, &'a Except);
+
+/// A clause that can follow "because". It is more exact if the scope is still known.
+#[must_use]
+pub fn revocation(by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> String {
+    let cause = of_cause(by, scope.map(|(matching, _)| matching));
+    match scope.map(|(_, kept)| (kept.sessions.len(), kept.families.len())) {
+        None | Some((0, 0)) => cause.to_owned(),
+        Some((1, 0)) => format!("{cause}, except for one session"),
+        Some((0, 1)) => format!("{cause}, except for one login"),
+        Some((a, b)) => format!("{cause}, except for {} logins or sessions", a + b),
+    }
+}
+
+fn of_cause(by: &RevokedBy, matching: Option<&Criteria>) -> &'static str {
+    match by.cause {
+        _ if by.position.0 == 0 => "what it belongs to has expired",
+        RevocationCause::Family => "the login was revoked",
+        RevocationCause::Token => "its token was revoked, as apps do when their user logs out",
+        RevocationCause::Reuse => "a spent refresh token was presented again",
+        RevocationCause::Cutoff | RevocationCause::Predicate => {
+            matching.map_or("it was revoked together with other logins", of_criteria)
+        }
+        RevocationCause::Reauthentication => "the user had to log in again",
+        RevocationCause::CodeReplay => {
+            "its authorization code was presented again, so that it may have been stolen"
+        }
+        RevocationCause::Evicted => "a newer login took its place, since their number is limited",
+        RevocationCause::Session => "the session ended",
+        RevocationCause::AccessToken => "an access token was revoked",
+        RevocationCause::Suspension => match matching {
+            Some(Criteria { subject: Some(_), .. }) => "the user is suspended",
+            Some(Criteria { client: Some(_), .. }) => "the app is suspended",
+            Some(_) => "the whole tenant is suspended",
+            None => "it can be used again when the suspension is lifted",
+        },
+        _ => "it was revoked",
+    }
+}
+
+/// The same for a login that has expired.
+#[must_use]
+pub fn expiry(was_idle: bool) -> &'static str {
+    if was_idle { "it was not used in time" } else { "its lifetime was over" }
+}
+
+fn of_criteria(matching: &Criteria) -> &'static str {
+    let Criteria { subject, client, device, session, .. } = matching;
+    match (subject, client, device, session) {
+        _ if !matching.is_exact() => "all logins that matched a search were revoked",
+        (_, None, _, Some(_)) => "the session was revoked",
+        (_, Some(_), _, Some(_)) | (Some(_), Some(_), ..) => "the user was logged out of this app",
+        (Some(_), None, None, _) => "the user was logged out everywhere",
+        (Some(_), None, Some(_), _) => "the user was logged out on this device",
+        (None, None, Some(_), _) => "all users were logged out on this device",
+        (None, Some(_), Some(_), _) => "all users were logged out of this app on this device",
+        (None, Some(_), None, _) => "all users were logged out of this app",
+        (None, None, None, _) => "all users of the tenant were logged out",
+    }
+}
