@@ -135,6 +135,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
+    let nothing =
+        format!("Nothing matched. Check the spelling, and the tenant: it is {}.", tenant.id());
     let (mut printout, position, note) = if let Some(family) = args.what.family {
         outcome(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
@@ -154,13 +156,9 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             .json("predicate", predicate)
             .and(found.map(matched).unwrap_or_default())
             .and(exceptions_printout(&except))
-            .notes(found.filter(is_nothing).map(|_| {
-                format!(
-                    "Nothing matched. Check the spelling, and the tenant: it is {}.",
-                    tenant.id()
-                )
-            }));
-        (printout, revocation, DEAD)
+            .rows(not_kept(&args, &except).map(|it| ("not kept", format!("{it}: not active"))));
+        let is_idle = found.as_ref().is_some_and(is_nothing);
+        (printout, revocation, if is_idle { nothing.as_str() } else { DEAD })
     };
     if args.wait_all {
         printout =
@@ -248,6 +246,14 @@ fn matched(count: FullMatchCount) -> Printout {
         .json("redis_keys", redis_keys)
         .json("others_exact", others_exact);
     Printout::default().part("matched", counts)
+}
+
+/// The exceptions that were asked for, but that the cluster did not make.
+fn not_kept(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item = String> {
+    let families = args.except_family.iter().filter(|it| !kept.families.contains(it));
+    let is_kept = |id: &str| kept.sessions.iter().any(|it| it.as_str() == id);
+    let sessions = args.except_session.iter().filter(move |it| !is_kept(it));
+    families.map(ToString::to_string).chain(sessions.cloned())
 }
 
 /// Formats the exceptions.

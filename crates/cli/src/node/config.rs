@@ -95,8 +95,13 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
         true => ("GOOD", Exit::Ok),
         false => ("WRONG", Exit::Configuration),
     };
+    // A syntax error quotes the line of the file, and points into it.
+    let wrong = problems.iter().flat_map(|(_, message)| {
+        let margins = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
+        margins.zip(message.lines()).map(|(margin, line)| format!("{margin}{line}"))
+    });
     let rest = Printout::default()
-        .notes(problems.iter().map(|(_, message)| format!("Wrong: {message}")))
+        .notes(wrong)
         .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
     let problem = |(key, message)| Printout::default().json("key", key).json("message", message);
     let problems: Json = problems.into_iter().map(problem).collect();

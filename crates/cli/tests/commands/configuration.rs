@@ -54,6 +54,15 @@ async fn all_that_is_wrong_is_reported_with_the_code_of_a_server() {
 }
 
 #[tokio::test]
+async fn a_syntax_error_keeps_its_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = file(dir.path(), "jeton.toml", b"drain_ms = = 1\n");
+    let checked = command(&["config", "check", &path], &[]).output().await.unwrap();
+    let text = String::from_utf8(checked.stdout).unwrap();
+    assert!(text.contains("\n  1 | drain_ms = = 1\n") && !text.contains("\\n"), "{text}");
+}
+
+#[tokio::test]
 async fn a_server_says_what_an_env_file_left_in_a_value() {
     let dir = tempfile::tempdir().unwrap();
     let volume = dir.path().join("volume");

@@ -25,7 +25,7 @@ const ENDS: [(&str, &str, &str); 12] = [
         "--code-kind code --code SUBJECT --revoke-on-replay",
         "token create --tenant acme --subject SUBJECT --client web --code-kind code \
          --code SUBJECT --revoke-on-replay",
-        "the authorization code that it began with was presented again",
+        "its authorization code was presented again",
     ),
     (
         "",
