@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use anyhow::Result;
 use clap::ArgMatches;
-use jeton_client::{Consistency, Cut, Error};
+use jeton_client::{Cut, Error};
 
 use crate::admin::tenant::TenantCommand;
 use crate::args::{Cli, Command};
@@ -97,37 +97,14 @@ async fn of_revocation(args: &RevokeArgs) -> Result<Option<String>> {
     }
     revoke::check(what)?;
     let (found, words) = count(&args.connection, &args.tenant.tenant, &revoke::cut(args)).await?;
-    if let Some(missing) = inactive_exception(args).await? {
-        let warning = format!("There is no active {missing} to keep.");
-        return Ok(Some(format!("{warning} This ends {words}. It can't be undone.")));
-    }
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let mut sentences = revoke::exceptions::doubts(&tenant, args).await;
     let is_narrow = what.subject.is_some() || what.session.is_some() || what.grant.is_some();
-    let is_few = is_narrow && found < MANY;
-    Ok((!is_few).then(|| format!("This ends {words}. It can't be undone.")))
-}
-
-/// Finds an exception that would keep nothing, as after a typo.
-async fn inactive_exception(args: &RevokeArgs) -> Result<Option<String>> {
-    if args.except_session.is_empty() && args.except_family.is_empty() {
+    if is_narrow && found < MANY && sentences.is_empty() {
         return Ok(None);
     }
-    let tenant = connect::client(&args.connection).await?.tenant(&args.tenant.tenant)?;
-    let (now, timeout) = (Consistency::Linearizable, args.connection.timeout);
-    // If a read fails for another reason, the logout must still be possible.
-    let is_inactive = |has_ended| matches!(has_ended, Ok(true) | Err(Error::Refused(_)));
-    for session in &args.except_session {
-        let read = tenant.get_session(session, now, timeout).await;
-        if is_inactive(read.map(|it| it.value.dead.is_some())) {
-            return Ok(Some(format!("session {session}")));
-        }
-    }
-    for family in &args.except_family {
-        let read = tenant.get_family(*family, now, timeout).await;
-        if is_inactive(read.map(|it| it.value.dead.is_some())) {
-            return Ok(Some(format!("login {family}")));
-        }
-    }
-    Ok(None)
+    sentences.push(format!("This ends {words}. It can't be undone."));
+    Ok(Some(sentences.join(" ")))
 }
 
 async fn of_deletion(connection: &Connection, tenant: &str) -> Result<String> {

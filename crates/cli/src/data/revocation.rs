@@ -72,7 +72,7 @@ fn printout(view: RevocationProgress) -> Printout {
         .json("criteria", criteria)
         .and(exceptions_printout(&view.kept))
         .and(view.sweep.map(sweep).unwrap_or_default())
-        .note("In force since its position, whatever the sweep has marked.")
+        .note("It has been in full force since it was made.")
 }
 
 fn sweep(sweep: SweepProgress) -> Printout {

@@ -1,5 +1,7 @@
 //! `jeton revoke`: revokes everything that matches, in one step.
 
+pub mod exceptions;
+
 use clap::Args;
 use jeton_client::admin::Pending;
 use jeton_client::{
@@ -43,7 +45,8 @@ pub struct RevokeArgs {
     /// What to revoke.
     #[command(flatten)]
     pub what: RevokeCriteria,
-    /// Spare this family, if it is active: 32 hexadecimal digits. May be repeated.
+    /// Spare this family, if it is active and its session stays: 32 hexadecimal digits. May be
+    /// repeated.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
     #[arg(conflicts_with_all = ["family", "jti"])]
     pub except_family: Vec<FamilyId>,
@@ -144,8 +147,9 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
         outcome(tenant.revoke_access_token(jti, client, expires_at, timeout).await?)
     } else if args.dry_run {
         let found = tenant.count_all_matching(&cut(&args), timeout).await?;
-        format
-            .print(&Printout::result("DRY_RUN").and(matched(found)).note("Nothing was revoked."))?;
+        let doubts = exceptions::doubts(&tenant, &args).await;
+        let printout = Printout::result("DRY_RUN").and(matched(found)).notes(doubts);
+        format.print(&printout.note("Nothing was revoked."))?;
         return Ok(Exit::Ok);
     } else {
         let (revoked, found) = tenant.revoke_and_count_all(cut(&args), timeout).await?;
@@ -156,7 +160,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             .json("predicate", predicate)
             .and(found.map(matched).unwrap_or_default())
             .and(exceptions_printout(&except))
-            .rows(not_kept(&args, &except).map(|it| ("not kept", format!("{it}: not active"))));
+            .rows(not_kept(&args, &except).map(|it| ("not kept", it)));
         let is_idle = found.as_ref().is_some_and(is_nothing);
         (printout, revocation, if is_idle { nothing.as_str() } else { DEAD })
     };
@@ -215,7 +219,8 @@ fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
     (Printout::result(result).fact("position", position.to_string()), position, note)
 }
 
-fn is_nothing(count: &FullMatchCount) -> bool {
+/// Whether it is certain that nothing matches.
+pub fn is_nothing(count: &FullMatchCount) -> bool {
     count.exact
         && count.others_exact
         && count.families + count.sessions + count.records + count.redis_keys == 0

@@ -2,8 +2,9 @@
 //! tenants, and requires users to log in again.
 
 use clap::Args;
-use jeton_client::{ClientId, FamilyId, Held, SubjectId, Suspendable};
+use jeton_client::{ClientId, Cut, FamilyId, Held, SubjectId, Suspendable};
 
+use crate::data::revoke::is_nothing;
 use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
 use crate::input::parse::family_id;
@@ -103,8 +104,17 @@ impl SuspensionRoot {
 pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
     let what = args.what.root()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
-    let held = tenant.suspend(what, args.reason.as_deref(), args.connection.timeout).await?;
-    format.print(&printout("SUSPENDED", &held))?;
+    let timeout = args.connection.timeout;
+    let held = tenant.suspend(what.clone(), args.reason.as_deref(), timeout).await?;
+    let mut printout = printout("SUSPENDED", &held);
+    if let Suspendable::Subject(subject) = what
+        && let Ok(found) =
+            tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
+        && is_nothing(&found)
+    {
+        printout = printout.note("This user is logged in nowhere. Check the spelling.");
+    }
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }
 

@@ -64,6 +64,32 @@ async fn a_region_is_counted_revoked_and_followed_on_the_command_line() {
 }
 
 #[tokio::test]
+async fn likely_mistakes_of_a_logout_or_suspension_are_named() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    json("tenant create acme", &at).await;
+    json("session create --tenant acme --subject zoe z1", &at).await;
+    let (made, _) =
+        json("token create --tenant acme --subject zoe --client web --session z1", &at).await;
+    let family = made["family"].as_str().unwrap();
+    for (line, words, is_told) in [
+        ("revoke --dry-run --subject zoe --except-session z9", "no active session z9", true),
+        ("revoke --dry-run --subject bob --except-session z1", "belongs to zoe, not to bob", true),
+        ("revoke --dry-run --subject zoe --except-family ID", "add --except-session z1", true),
+        ("revoke --dry-run --subject zoe --except-family ID --except-session z1", "z1", false),
+        ("suspend --subject zeo", "Check the spelling", true),
+        ("suspend --subject zoe", "Check the spelling", false),
+        ("revoke --dry-run --subject zoe --except-session z1", "z1", false),
+        ("family list zoe", "--ended adds", true),
+        ("family list zoe --ended", "SUSPENDED", true),
+    ] {
+        let told = jeton(&format!("{} --tenant acme", line.replace("ID", family)), &at).await;
+        let text = String::from_utf8_lossy(&told.stdout);
+        assert_eq!((code(&told), text.contains(words)), (0, is_told), "{line}: {text}");
+    }
+}
+
+#[tokio::test]
 async fn addresses_and_regions_are_given_where_revocations_go_by_them() {
     let cluster = cluster(1).await;
     let at = cluster.endpoints().join(",");

@@ -105,7 +105,9 @@ pub async fn list(
         next = behind;
         if next.is_none() || listed.len() >= wanted as usize {
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
-            let page = Printout::listing("families", headings, listed);
+            let hint = (listed.is_empty() && !args.filter.ended)
+                .then_some("--ended adds the logins that have ended or are suspended.");
+            let page = Printout::listing("families", headings, listed).notes(hint);
             return Ok(page.next_page(next, position));
         }
     }
