@@ -17,6 +17,7 @@ pub(crate) mod transaction;
 pub(crate) mod unsupported;
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -136,6 +137,7 @@ impl Session {
         let (mut requests, mut arrived) = (Requests::default(), BytesMut::new());
         // The most that an incomplete request has taken of the current buffer.
         let mut input = self.server.pinned.claim(None);
+        let mut closed = pin!(closing.wait_for(|closing| *closing));
         while self.forward_messages(&mut out).await.is_ok() {
             let (mut taken, mut broken) = (Vec::new(), None);
             while taken.len() < REQUESTS_MAX {
@@ -159,7 +161,7 @@ impl Session {
                 }
                 let read = tokio::select! {
                     biased;
-                    _ = closing.wait_for(|closing| *closing) => return,
+                    _ = &mut closed => return,
                     read = out.connection.read_buf(&mut arrived) => read,
                     () = self.news() => continue,
                 };

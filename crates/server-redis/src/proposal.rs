@@ -1,5 +1,6 @@
 //! Proposes commands on keys as one entry.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use jeton_core::command::{Command, Operation, RedisCommand, RedisError, RequestName, RunKeys};
@@ -83,8 +84,7 @@ pub(crate) fn check_level(node: &Node, step: &RedisCommand) -> Result<(), RedisE
     is_known.then_some(()).ok_or(RedisError::BeyondLevel)
 }
 
-/// A random number.
+/// A random number for commands like SPOP. Every command draws one, so it takes no system call.
 pub(crate) fn random() -> u64 {
-    // Only the choice of commands like SPOP depends on it.
-    getrandom::u64().unwrap_or(0)
+    RandomState::new().hash_one(())
 }

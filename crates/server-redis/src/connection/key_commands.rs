@@ -266,7 +266,7 @@ impl Session {
         }
         let (keys, db) = (self.key_reader(tenant, "redis").await?, run.db);
         let look = |rows: &MeteredRows<'_, '_>, now| {
-            if !redis::holds(rows, now, tenant, db, &run.guards)? {
+            if !run.guards.is_empty() && !redis::holds(rows, now, tenant, db, &run.guards)? {
                 return Ok(None);
             }
             redis::answer(rows, now, tenant, db, &run.steps, run.whole).map(Some)
