@@ -49,7 +49,7 @@ export async function thefts({ tenant }) {
   return [
     heading(
       "Thefts",
-      "A refresh token works once, so a second use may be a thief's. Open a person to see where it came from.",
+      "A refresh token works once, so a second use may be a thief's. Open a person to compare it with their own devices.",
     ),
     element,
     first.releases.length > 0 && [h("h2", {}, "By app"), h("p.faint", {}, advice), releases],
@@ -59,7 +59,7 @@ export async function thefts({ tenant }) {
 /** @type {import("./main.js").TenantPage} */
 export async function revocations({ tenant }) {
   return [
-    heading("Revocations", "Logouts and other revocations stay in this list for at least a day."),
+    heading("Revocations", "Logouts and other revocations stay in this list for at least a day, even if they found no login to end."),
     (await events(tenant, "REVOCATION", "Nothing was revoked within the last day.")).element,
   ];
 }

@@ -103,7 +103,7 @@ async function look() {
   return [
     heading(
       "Cluster",
-      `These figures cover all tenants and nodes, as of ${exact(overview.atUnixMs)}.`,
+      `These figures cover all tenants, on the nodes that answered at ${exact(overview.atUnixMs)}.`,
     ),
     banner(tone(overview.severity), overview.summary, ...status.problems.map(problem)),
     status.unprotected.length > 0 &&

@@ -3,14 +3,18 @@
 mod list;
 
 use clap::Subcommand;
-use jeton_client::{Consistency, Position, RevocationProgress, SweepProgress};
+use jeton_client::{Consistency, Error, Position, Refusal, RevocationProgress, SweepProgress};
 
 use crate::data::revoke::exceptions_printout;
 use crate::input::connect;
 use crate::input::flags::InTenant;
+use crate::output::errors::ReplacementMessage;
 use crate::output::exit::Exit;
 use crate::output::numbers::counted;
 use crate::output::{Format, Printout};
+
+const NO_CRITERIA: &str = "no revocation by criteria, such as a user or an app, is kept at this \
+    position. For the end of one login or session, see jeton revocation list or jeton why USER";
 
 /// Works with revocations.
 #[derive(Debug, Subcommand)]
@@ -33,7 +37,14 @@ pub async fn run(args: InTenant<RevocationCommand>, format: Format) -> anyhow::R
         RevocationCommand::Show { revocation } => {
             let tenant = connect::tenant(&connection, &tenant).await?;
             let (revocation, newest) = (Position(revocation), Consistency::Linearizable);
-            printout(tenant.revocation(revocation, newest, connection.timeout).await?.value)
+            match tenant.revocation(revocation, newest, connection.timeout).await {
+                Err(error @ Error::Refused(Refusal::NotFound)) => {
+                    return Err(
+                        anyhow::Error::new(error).context(ReplacementMessage(NO_CRITERIA.into()))
+                    );
+                }
+                found => printout(found?.value),
+            }
         }
     })?;
     Ok(Exit::Ok)
@@ -66,7 +77,8 @@ fn printout(view: RevocationProgress) -> Printout {
     Printout::default()
         .fact("revocation", view.revocation.to_string())
         .json("at_unix_ms", view.at.0)
-        .fact("state", state)
+        .json("state", state)
+        .row("state", if view.sweep.is_some() { state } else { "DONE" })
         .row("criteria", in_words)
         .fact_if("reason", view.reason.as_deref())
         .json("criteria", criteria)

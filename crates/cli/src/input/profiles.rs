@@ -49,6 +49,10 @@ impl Profiles {
     pub fn load() -> Result<Self> {
         // After `sudo -u`, the home may be another user's, and closed.
         let Some(folder) = folder().filter(|it| it.exists()) else { return Ok(Self::default()) };
+        if !folder.is_dir() {
+            let problem = "is a file, but profiles need a directory there: move it away";
+            return Err(Usage::error(format!("{} {problem}", folder.display())));
+        }
         let path = folder.join(Self::FILE);
         let wrong =
             |why: String| Usage::error(format!("{}: {why}: correct or remove it", path.display()));

@@ -61,6 +61,7 @@ async fn a_region_is_counted_revoked_and_followed_on_the_command_line() {
     assert!(errors(&ambiguous).contains("10.0.0.0/8"), "{}", errors(&ambiguous));
     let nothing = jeton("revocation show --tenant acme 12", &at).await;
     assert_eq!(code(&nothing), 1, "{}", errors(&nothing));
+    assert!(errors(&nothing).contains("no revocation by criteria"), "{}", errors(&nothing));
 }
 
 #[tokio::test]

@@ -206,7 +206,7 @@ impl Problem {
             Self::MemberSilent { node, .. } => {
                 return format!(
                     "restart it, or check the network to it; if its host is lost for good, remove \
-                     it (jeton cluster remove {node})"
+                     it while a majority is up (jeton cluster remove {node})"
                 );
             }
             Self::DiskFull(_) => "free space on it, before it falls behind",

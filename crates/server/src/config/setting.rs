@@ -91,9 +91,9 @@ macro_rules! plain {
     )*};
 }
 plain! {
-    u64, "a whole number from 0", |value| value.as_integer()?.try_into().ok();
-    u32, "a whole number from 0", |value| value.as_integer()?.try_into().ok();
-    usize, "a whole number from 0", |value| value.as_integer()?.try_into().ok();
+    u64, "a whole number without a sign", |value| value.as_integer()?.try_into().ok();
+    u32, "a whole number without a sign", |value| value.as_integer()?.try_into().ok();
+    usize, "a whole number without a sign", |value| value.as_integer()?.try_into().ok();
     bool, "true or false", toml::Value::as_bool;
 }
 

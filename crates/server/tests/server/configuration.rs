@@ -94,8 +94,11 @@ fn an_unknown_key_is_named_with_its_place_and_its_neighbour() {
 #[test]
 fn values_of_the_wrong_type_say_what_they_must_be() {
     for (text, words) in [
-        ("drain_ms = \"soon\"", "must be a whole number from 0, but is the string \"soon\""),
-        ("drain_ms = -1", "must be a whole number from 0, but is the integer -1"),
+        (
+            "drain_ms = \"soon\"",
+            "must be a whole number without a sign, but is the string \"soon\"",
+        ),
+        ("drain_ms = -1", "must be a whole number without a sign, but is the integer -1"),
         ("drain_ms = 1.5", "a whole number"),
         ("client_listen = \"localhost\"", "an IP address and a port"),
         ("client_listen = 7401", "an IP address and a port"),

@@ -8,7 +8,7 @@ use crate::data::family;
 use crate::input::optional::with;
 use crate::input::parse::pair;
 use crate::output::exit::Usage;
-use crate::output::{Printout, duration};
+use crate::output::{Printout, duration, or_dash};
 
 /// Which families to select. If there are several criteria, all must match.
 #[derive(Debug, Args)]
@@ -116,7 +116,8 @@ pub async fn list(
 /// Formats a family, with the time after its last rotation at which it ends.
 fn printout(view: FamilyView) -> Printout {
     let idle_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
-    family::printout(view).row("idle", duration::show(idle_ms))
+    let idle = view.dead.is_none().then(|| duration::show(idle_ms));
+    family::printout(view).row("idle", or_dash(idle))
 }
 
 /// Returns the number of families.
