@@ -114,7 +114,8 @@ pub enum Command {
     Resume(suspend::ResumeArgs),
     /// Require a user to log in again.
     ///
-    /// This revokes what was made from earlier authentications.
+    /// This revokes what was made from earlier authentications. Logins without a session may stay
+    /// active: to end those, too, use `jeton revoke --subject`.
     Reauthenticate(suspend::ReauthenticateArgs),
     /// Use locks that expire by themselves.
     Lock(InTenant<lock::LockCommand>),

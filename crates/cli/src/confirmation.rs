@@ -103,7 +103,7 @@ async fn of_revocation(args: &RevokeArgs) -> Result<Option<String>> {
     if is_narrow && found < MANY && sentences.is_empty() {
         return Ok(None);
     }
-    sentences.push(format!("This ends {words}. It can't be undone."));
+    sentences.push(format!("This ends {words}, counting suspended ones. It can't be undone."));
     Ok(Some(sentences.join(" ")))
 }
 

@@ -39,6 +39,7 @@ mod confirmation;
 
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use jeton_core::release;
 
@@ -80,7 +81,14 @@ pub fn main() -> ExitCode {
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) if error.use_stderr() => return mistaken(print_parse_error(&error, format)),
+        Err(mut error) if error.use_stderr() => {
+            // The parser's own line shows every given flag as required, also those of a profile.
+            if error.get(ContextKind::Usage).is_some() {
+                let usage = words.command(&root).clone().render_usage();
+                error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
+            }
+            return mistaken(print_parse_error(&error, format));
+        }
         Err(error) => return print_parse_error(&error, format),
     };
     let warnings = environment::warnings(&root);

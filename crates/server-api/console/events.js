@@ -12,7 +12,7 @@ import { moment, name, number } from "./text.js";
  * @param {string} none
  */
 function events(tenant, kind, none) {
-  const nobody = kind === "THEFT" ? "no longer known" : "anyone";
+  const nobody = kind === "THEFT" ? "no longer known" : "everyone";
   return pagedTable(
     "ListEvents",
     { tenant, kind: `EVENT_KIND_${kind}` },
@@ -30,7 +30,7 @@ function events(tenant, kind, none) {
 
 /** @type {import("./main.js").TenantPage} */
 export async function thefts({ tenant }) {
-  const { element, first } = await events(tenant, "THEFT", "The history has no theft.");
+  const { element, first } = await events(tenant, "THEFT", "No theft is known.");
   const releases = table(
     {
       App: (it) => name(it.client),

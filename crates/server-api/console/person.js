@@ -180,7 +180,7 @@ function warnings({ suspension, lastTheft, loggedOutAtUnixMs }) {
         "warn",
         `Suspended since ${exact(suspension.atUnixMs)}`,
         suspension.reason && ["Reason: ", name(suspension.reason)],
-        "Suspended logins work again when the suspension is lifted. A logout ends them for ever.",
+        "Suspended logins work again when “jeton resume” lifts the suspension. A logout ends them for ever.",
       ),
     lastTheft &&
       banner(
@@ -192,8 +192,9 @@ function warnings({ suspension, lastTheft, loggedOutAtUnixMs }) {
           ` at ${exact(lastTheft.atUnixMs)}.`,
           !lastTheft.ip && " The authorization server didn't report the address.",
         ],
-        loggedOutAtUnixMs > 0 &&
-          `The person was then logged out everywhere, at ${exact(loggedOutAtUnixMs)}.`,
+        loggedOutAtUnixMs > 0
+          ? `The person was then logged out everywhere, at ${exact(loggedOutAtUnixMs)}.`
+          : "If that wasn't the person, log them out everywhere: the thief may have other logins, too.",
       ),
   ];
 }

@@ -54,7 +54,8 @@ fn of_criteria(matching: &Criteria) -> &'static str {
     let Criteria { subject, client, device, session, .. } = matching;
     match (subject, client, device, session) {
         _ if !matching.is_exact() => "all logins that matched a search were revoked",
-        (_, None, _, Some(_)) => "the session was revoked",
+        (Some(_), None, _, Some(_)) => "what the user had in one session was revoked",
+        (None, None, _, Some(_)) => "the session was revoked",
         (_, Some(_), _, Some(_)) | (Some(_), Some(_), ..) => "the user was logged out of this app",
         (Some(_), None, None, _) => "the user was logged out everywhere",
         (Some(_), None, Some(_), _) => "the user was logged out on this device",

@@ -8,7 +8,7 @@ use clap::Args;
 use jeton_client::admin::{Admin, ClusterStatus, Overview};
 use jeton_core::text::rounded_duration;
 
-use super::cluster::status::{self, ProblemReport, capitalized, member_state, role};
+use super::cluster::status::{self, ProblemReport, member_state, role};
 use crate::input::connect;
 use crate::input::flags::Connection;
 use crate::output::errors::full_message;
@@ -92,7 +92,7 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
         .note(format!("\n{}", overview.summary))
         .notes(active)
         .notes(traffic)
-        .notes(problems.map(|words| format!("\n{}", capitalized(&words))))
+        .notes(problems.map(|words| format!("\nNode {} reports: {words}", status.node_id)))
         .notes(status.unprotected.iter().map(|words| format!("Not protected: {words}")))
         .json("summary", overview.summary.as_str())
         .json("active_logins", overview.active_logins)

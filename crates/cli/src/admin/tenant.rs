@@ -10,7 +10,7 @@ use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::input::optional::with;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Json, Printout, duration};
+use crate::output::{Format, Json, Printout, duration, or_dash};
 
 const PAGE_ROWS: u32 = 500;
 /// Clients that people see with their logins: those with the most.
@@ -168,7 +168,13 @@ async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
         if next.is_none() {
             let headings =
                 ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
-            return Ok(Printout::listing("tenants", headings, tenants));
+            return Ok(Printout::listing("tenants", headings, tenants).legend(&[
+                ("KEY", "is the id of the key for new tokens"),
+                ("GRACE", "is how long a refresh may be repeated"),
+                ("IDLE", "is how long a login may stay unused"),
+                ("ROTATIONS", "limits the refreshes of one login"),
+                ("SHADOW", "means that thefts are reported, but end no login"),
+            ]));
         }
     }
 }
@@ -188,9 +194,9 @@ fn printout(view: TenantView) -> Printout {
     Printout::default()
         .fact("tenant", view.tenant.to_string())
         .fact("version", view.version)
-        .labelled("kid", "key", view.kid.0)
+        .labelled("kid", "key id", view.kid.0)
         .json("compromised_kids", compromised)
-        .duration("grace_default_ms", "grace", settings.grace_default.0)
+        .duration("grace_default_ms", "grace by default", settings.grace_default.0)
         .duration("family_lifetime_max_ms", "longest login", settings.family_lifetime_max.0)
         .duration("idle_default_ms", "idle lifetime", settings.idle_default.0)
         .duration("access_ttl_max_ms", "longest access token", settings.access_ttl_max.0)
@@ -198,10 +204,19 @@ fn printout(view: TenantView) -> Printout {
         .json("rotations_per_s", settings.rotations_per_s)
         .row("rotations of a family", limit)
         .labelled("shadow", "shadow mode", settings.shadow)
-        .labelled("families_max_soft", "families, soft quota", settings.families_max_soft)
-        .labelled("ancestors_max", "old opaque tokens kept", settings.ancestors_max)
+        .json("families_max_soft", settings.families_max_soft)
+        .row("families, soft quota", or_dash(Some(settings.families_max_soft).filter(|it| *it > 0)))
+        .json("ancestors_max", settings.ancestors_max)
+        .row(
+            "reuse is noticed for",
+            format!("the last {} opaque tokens of a login", settings.ancestors_max),
+        )
         .json("created_at_unix_ms", view.created_at.0)
         .part("logins", view.logins.map(logins))
+        .legend(&[(
+            "shadow mode",
+            "and the other settings are explained by jeton tenant set --help",
+        )])
 }
 
 /// Formats what is active in a tenant.

@@ -7,14 +7,14 @@ use jeton_client::{Consistency, Error, Position, Refusal, RevocationProgress, Sw
 
 use crate::data::revoke::exceptions_printout;
 use crate::input::connect;
-use crate::input::flags::InTenant;
+use crate::input::flags::{Connection, InTenant, TenantFlag};
 use crate::output::errors::ReplacementMessage;
 use crate::output::exit::Exit;
 use crate::output::numbers::counted;
 use crate::output::{Format, Printout};
 
-const NO_CRITERIA: &str = "no revocation by criteria, such as a user or an app, is kept at this \
-    position. For the end of one login or session, see jeton revocation list or jeton why USER";
+const UNKNOWN: &str = "no revocation is kept at this position. Check the tenant, and take a \
+    position from jeton revocation list";
 
 /// Works with revocations.
 #[derive(Debug, Subcommand)]
@@ -35,19 +35,27 @@ pub async fn run(args: InTenant<RevocationCommand>, format: Format) -> anyhow::R
     format.print(&match command {
         RevocationCommand::List(asked) => list::list(&asked, &connection, &tenant).await?,
         RevocationCommand::Show { revocation } => {
-            let tenant = connect::tenant(&connection, &tenant).await?;
-            let (revocation, newest) = (Position(revocation), Consistency::Linearizable);
-            match tenant.revocation(revocation, newest, connection.timeout).await {
-                Err(error @ Error::Refused(Refusal::NotFound)) => {
-                    return Err(
-                        anyhow::Error::new(error).context(ReplacementMessage(NO_CRITERIA.into()))
-                    );
-                }
-                found => printout(found?.value),
-            }
+            show(Position(revocation), &connection, &tenant).await?
         }
     })?;
     Ok(Exit::Ok)
+}
+
+/// Only revocations by criteria have a row of their own. The others are in the list.
+async fn show(
+    at: Position,
+    connection: &Connection,
+    tenant: &TenantFlag,
+) -> anyhow::Result<Printout> {
+    let client = connect::client(connection).await?;
+    let (name, timeout) = (&tenant.tenant, connection.timeout);
+    match client.tenant(name)?.revocation(at, Consistency::Linearizable, timeout).await {
+        Err(error @ Error::Refused(Refusal::NotFound)) => {
+            let unknown = anyhow::Error::new(error).context(ReplacementMessage(UNKNOWN.into()));
+            list::find(&client.admin(), name, at, timeout).await.ok_or(unknown)
+        }
+        found => Ok(printout(found?.value)),
+    }
 }
 
 /// Formats a revocation.
@@ -76,7 +84,7 @@ fn printout(view: RevocationProgress) -> Printout {
     };
     Printout::default()
         .fact("revocation", view.revocation.to_string())
-        .json("at_unix_ms", view.at.0)
+        .time("at_unix_ms", "time", view.at.0)
         .json("state", state)
         .row("state", if view.sweep.is_some() { state } else { "DONE" })
         .row("criteria", in_words)
@@ -90,7 +98,7 @@ fn printout(view: RevocationProgress) -> Printout {
 fn sweep(sweep: SweepProgress) -> Printout {
     let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep;
     let about = match rows_estimate {
-        0 => String::new(),
+        rows if rows <= looked || done_at.is_some() => String::new(),
         rows => format!(" of about {rows}"),
     };
     let progress = Printout::default()

@@ -20,9 +20,9 @@ use crate::output::{Format, Printout, duration, time};
 const LONG_EXPIRED: UnixMs = UnixMs(1_000_000_000_000);
 
 const NOTES: &str = "\
-All criteria must match. Every node refuses what was made before the printed position.
---region, --ip, --attribute and --created-before revoke the families and sessions that match there,
-and what is bound to those sessions. A sweep marks them later: see jeton revocation show.";
+All criteria must match. Logins that begin afterwards stay active.
+--region, --ip, --attribute and --created-before end the logins and sessions that match at this
+moment, with everything that belongs to those sessions.";
 
 /// The arguments of `jeton revoke`.
 #[derive(Debug, Args)]
@@ -149,7 +149,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
         let found = tenant.count_all_matching(&cut(&args), timeout).await?;
         let doubts = exceptions::doubts(&tenant, &args).await;
         let printout = Printout::result("DRY_RUN").and(matched(found)).notes(doubts);
-        format.print(&printout.note("Nothing was revoked."))?;
+        format.print(&printout.note("Nothing was revoked. Suspended logins count, too."))?;
         return Ok(Exit::Ok);
     } else {
         let (revoked, found) = tenant.revoke_and_count_all(cut(&args), timeout).await?;

@@ -242,7 +242,12 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
         next = read.value.next;
         if next.is_none() || listed.len() >= args.limit as usize {
             let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
-            let page = Printout::listing("sessions", headings, listed);
+            let hint = (listed.is_empty() && !args.ended)
+                .then_some("--ended adds the sessions that have ended or are suspended.");
+            let page = Printout::listing("sessions", headings, listed).notes(hint).legend(&[
+                ("CLIENTS", "counts the apps that were used in it"),
+                ("VERSION", "grows when its data changes"),
+            ]);
             return format.print(&page.next_page(next, read.position));
         }
     }
@@ -264,9 +269,9 @@ fn printout(view: SessionView) -> Printout {
         .fact("version", view.version)
         .fact("clients", view.clients)
         .json("created_position", view.created.to_string())
-        .json("created_at_unix_ms", view.created_at.0)
+        .time("created_at_unix_ms", "signed in", view.created_at.0)
         .fact("authenticated_at_position", authenticated_at)
-        .json("touched_at_unix_ms", view.touched_at.0)
+        .time("touched_at_unix_ms", "last used", view.touched_at.0)
         .json("expires_at_unix_ms", view.expires_at.0)
         .json("idle_expires_at_unix_ms", view.idle_expires_at.0)
         .row("signed in by", or_dash((!methods.is_empty()).then(|| methods.join(", "))))

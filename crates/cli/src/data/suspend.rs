@@ -112,7 +112,8 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
             tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
         && is_nothing(&found)
     {
-        printout = printout.note("This user is logged in nowhere. Check the spelling.");
+        printout = printout
+            .note("This user is logged in nowhere. Check the spelling if that surprises you.");
     }
     format.print(&printout)?;
     Ok(Exit::Ok)
@@ -137,13 +138,28 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
 }
 
 fn printout(result: &'static str, held: &Held) -> Printout {
-    Printout::result(result)
+    let in_words = match result {
+        _ if held.already => "UNCHANGED",
+        "REQUIRED" => "MUST LOG IN AGAIN",
+        other => other,
+    };
+    Printout::default()
+        .json("result", result)
+        .row("result", in_words)
         .json("already", held.already)
         .fact("position", held.position.to_string())
         .note(match (result, held.already) {
             ("REQUIRED", _) => {
-                "Sessions and tokens from earlier logins are revoked. Web sessions in records may \
-                 stay: jeton revoke --subject ends those, too."
+                "The user's sessions have ended, with the logins that belong to them. Logins \
+                 without a session, and web sessions, may stay active. To end everything, use \
+                 jeton revoke --subject."
+            }
+            ("RESUMED", true) => {
+                "There was no such suspension, so nothing has changed. Logins that are still \
+                 suspended have another one: see jeton revocation list --suspensions"
+            }
+            ("RESUMED", false) => {
+                "This suspension has ended on every node. Any others stay in force."
             }
             (_, true) => "That was already the case: nothing has changed.",
             (_, false) => "In force on every node, from this position on.",

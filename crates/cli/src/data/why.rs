@@ -1,6 +1,8 @@
 //! `jeton why`: explains why a user was logged out, from what the cluster still knows, and from the
 //! nodes' history of logins: when and from where they were used.
 
+mod suspensions;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
@@ -113,11 +115,18 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         Err(error) if history.events.is_empty() => return Err(error.into()),
         known => known.unwrap_or_default(),
     };
-    let is_unknown = logins.is_empty() && history.events.is_empty();
-    let hint =
-        is_unknown.then(|| format!("Check the spelling, and the tenant: it is {}.", tenant.id()));
+    let subject = if let WhoseLogins::Subject(subject) = &whose { Some(&**subject) } else { None };
+    let mut notes =
+        suspensions::notes(&client.admin(), tenant.id().as_str(), subject, &logins, timeout).await;
+    if logins.is_empty() && history.events.is_empty() && notes.is_empty() {
+        notes.push(format!(
+            "Sessions without refresh tokens are in jeton session list --ended. Otherwise check \
+             the spelling, including capital letters, and the tenant: it is {}.",
+            tenant.id()
+        ));
+    }
     let criteria = criteria(&tenant, &logins, timeout).await;
-    format.print(&explained(logins, &history, &criteria, trouble).notes(hint))?;
+    format.print(&explained(logins, &history, &criteria, trouble).notes(notes))?;
     Ok(Exit::Ok)
 }
 
@@ -245,9 +254,7 @@ fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCr
             let given = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
             let at = time::show(by.at.0);
             if by.cause == RevocationCause::Suspension {
-                return format!(
-                    "{whose} has been suspended since {at}.{given} jeton resume ends that."
-                );
+                return format!("{whose} has been suspended since {at}.{given}");
             }
             let (why, advice) =
                 cause(by, events, criteria.get(&by.position).and_then(Option::as_ref));
@@ -257,7 +264,14 @@ fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCr
                 }
                 _ => &why,
             };
-            format!("{whose} ended at {at}, because {why}.{given}{advice}")
+            let grace = match (by.cause, login.grace.0) {
+                (RevocationCause::Reuse, 0) => {
+                    " It was created with a grace of 0, so no repeat was allowed.".to_owned()
+                }
+                (RevocationCause::Reuse, ms) => format!(" Its grace was {}.", duration::show(ms)),
+                _ => String::new(),
+            };
+            format!("{whose} ended at {at}, because {why}.{given}{grace}{advice}")
         }
         Some(Refusal::Expired { .. }) => {
             let idle = login.idle_expires_at.0;
@@ -330,8 +344,9 @@ fn cause(
         let why = format!(
             "a spent refresh token was presented again{presented}, so that it may have been stolen"
         );
-        let advice = " If it was a false alarm, for example an app that was ended during a \
-                      refresh, give its logins more grace: jeton token create --help";
+        let advice = " After a theft, log the user out everywhere with jeton revoke --subject. If \
+                      the app itself has repeated a refresh, your authorization server should give \
+                      new logins more grace.";
         return (why, advice.to_owned());
     }
     let advice = made

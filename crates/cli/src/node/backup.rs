@@ -115,9 +115,11 @@ pub enum BackupCommand {
         #[command(flatten)]
         credentials: CredentialArgs,
     },
-    /// Return a tenant's deleted records to the running cluster that made the backup. Only records
-    /// without an end, roots or a family return, such as clients, even if they were ended on
-    /// purpose: look first with --dry-run. Logins and revocations stay as they are.
+    /// Return a tenant's deleted records to the running cluster that made the backup.
+    ///
+    /// Only records that never expire and belong to no user or login return, such as registered
+    /// clients, even if they were deleted on purpose: look first with --dry-run. Logins and
+    /// revocations stay as they are.
     RestoreTenant {
         /// The backup; - is standard input.
         #[arg(value_name = "FILE")]
@@ -140,8 +142,8 @@ pub enum BackupCommand {
 /// What people call the rows of a kind. Only JSON has the other kinds.
 fn label_of(kind: &str) -> Option<&'static str> {
     Some(match kind {
-        "family" => "logins",
-        "session" => "sessions",
+        "family" => "logins, active or not",
+        "session" => "sessions, active or not",
         "record" => "records",
         "redis_key" => "Redis keys",
         _ => return None,
@@ -284,7 +286,7 @@ async fn create(
     drop(bar);
     let verified = match target {
         Destination::File(incoming) => {
-            progress(&format!("{} bytes are here: reading them again", incoming.bytes()));
+            progress(&format!("{} bytes have arrived: verifying them", incoming.bytes()));
             incoming.finish(keys)?
         }
         Destination::Pipe(outgoing) => outgoing.finish()?,

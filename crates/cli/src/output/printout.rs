@@ -16,6 +16,8 @@ pub struct Printout {
     headings: Vec<&'static str>,
     /// The first cell is the row's label.
     rows: Vec<Vec<String>>,
+    /// Headings or labels, and what they mean.
+    legend: &'static [(&'static str, &'static str)],
     notes: Vec<String>,
 }
 
@@ -158,6 +160,12 @@ impl Printout {
         self
     }
 
+    /// Explains headings or labels below the table. Only a terminal shows that, and only for the
+    /// ones that the table names.
+    pub fn legend(self, legend: &'static [(&'static str, &'static str)]) -> Self {
+        Self { legend, ..self }
+    }
+
     /// Adds any number of such lines.
     pub fn notes<T: Into<String>>(self, notes: impl IntoIterator<Item = T>) -> Self {
         notes.into_iter().fold(self, Self::note)
@@ -215,7 +223,11 @@ impl Printout {
             true => "There are none.\n".to_owned(),
             false => table::render(&self.headings, &self.rows, screen),
         };
-        self.notes.iter().fold(table, |text, note| text + &screen.fit(note) + "\n")
+        let shown =
+            self.legend.iter().filter(|it| screen.columns.is_some() && table.contains(it.0));
+        let legend: Vec<String> = shown.map(|(word, means)| format!("{word} {means}.")).collect();
+        let legend = (!legend.is_empty()).then(|| format!("\n{}", legend.join(" ")));
+        legend.iter().chain(&self.notes).fold(table, |text, note| text + &screen.fit(note) + "\n")
     }
 }
 

@@ -61,7 +61,11 @@ async fn a_region_is_counted_revoked_and_followed_on_the_command_line() {
     assert!(errors(&ambiguous).contains("10.0.0.0/8"), "{}", errors(&ambiguous));
     let nothing = jeton("revocation show --tenant acme 12", &at).await;
     assert_eq!(code(&nothing), 1, "{}", errors(&nothing));
-    assert!(errors(&nothing).contains("no revocation by criteria"), "{}", errors(&nothing));
+    assert!(errors(&nothing).contains("no revocation is kept"), "{}", errors(&nothing));
+    json("session create s --subject yan --tenant acme", &at).await;
+    let (ended, _) = json("session end s --tenant acme", &at).await;
+    let show = format!("revocation show --tenant acme {}", ended["position"].as_str().unwrap());
+    assert_eq!(json(&show, &at).await.0["subject"], "yan");
 }
 
 #[tokio::test]

@@ -156,3 +156,17 @@ async fn the_history_of_a_login_is_known_while_one_node_has_it() {
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("No node has the whole history"), "{text}");
 }
+
+#[tokio::test]
+async fn a_suspension_is_named_with_the_command_that_lifts_it() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    json("tenant create default", &at).await;
+    json("token create --subject bob --client web", &at).await;
+    json("suspend --subject o'hara;", &at).await;
+    json("suspend --client web", &at).await;
+    for (user, flag) in [("o'hara;", r"--subject='o'\''hara;'"), ("bob", "--client web")] {
+        let text = String::from_utf8(jeton(&format!("why {user}"), &at).await.stdout).unwrap();
+        assert!(text.contains(flag) && text.matches("jeton resume").count() == 1, "{text}");
+    }
+}

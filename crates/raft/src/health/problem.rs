@@ -205,8 +205,8 @@ impl Problem {
             Self::ClockSkewed { .. } | Self::MemberClock { .. } => "check its time service",
             Self::MemberSilent { node, .. } => {
                 return format!(
-                    "restart it, or check the network to it; if its host is lost for good, remove \
-                     it while a majority is up (jeton cluster remove {node})"
+                    "restart it, or check the network to its peer address; if its host is lost for \
+                     good, remove it while a majority is up (jeton cluster remove {node})"
                 );
             }
             Self::DiskFull(_) => "free space on it, before it falls behind",

@@ -5,7 +5,8 @@ use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
+use jeton_client::Error;
 use jeton_client::admin::{Admin, AuditLine};
 use jeton_core::audit::ChainId;
 use jeton_core::ids::Mac;
@@ -91,7 +92,13 @@ impl LogSource {
             }
             Self::Member(_, address) => {
                 let admin = connect::client(&connection.only(address)).await?.admin();
-                let mut parts = admin.audit_log(connection.timeout).await?;
+                let mut parts = match admin.audit_log(connection.timeout).await {
+                    // The node was just reached, and the caller names it. Only the reason is new.
+                    Err(Error::Unavailable { why }) => {
+                        bail!("{}", why.split_once(": ").map_or(&*why, |(_, reason)| reason))
+                    }
+                    parts => parts?,
+                };
                 let mut rest: Vec<u8> = Vec::new();
                 while let Some(part) = parts.next().await? {
                     rest.extend_from_slice(&part);

@@ -21,7 +21,8 @@ pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::
         next = page.next_page_token;
         if next.is_empty() {
             let headings = ["LOCK", "HOLDER", "ENDS IN", "WAITERS", "FENCE"];
-            return Ok(Printout::listing("locks", headings, locks));
+            return Ok(Printout::listing("locks", headings, locks)
+                .legend(&[("FENCE", "is a number that grows with each new holder")]));
         }
     }
 }

@@ -1,7 +1,10 @@
 //! `jeton revocation list`: the newest revocations or thefts, or the suspensions in force.
 
+use std::time::Duration;
+
 use clap::Args;
-use jeton_client::admin::{EventKind, EventSummary};
+use jeton_client::Position;
+use jeton_client::admin::{Admin, EventKind, EventSummary};
 
 use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
@@ -47,11 +50,29 @@ pub(super) async fn list(
         .then_some("A logout is listed even if it found no login to end.");
     let events = events.into_iter().take(limit).map(printout);
     Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
+        .legend(&[("POSITION", "is its place in the order of all writes")])
         .json("more", has_more)
         .json("gap", gap.clone())
         .notes(unmatched)
         .notes(has_more.then_some("There are more: raise --limit."))
         .notes(gap))
+}
+
+/// The revocation at a position; `None` if the list doesn't have it, or the caller can't read that.
+pub(super) async fn find(
+    admin: &Admin,
+    tenant: &str,
+    at: Position,
+    timeout: Duration,
+) -> Option<Printout> {
+    let mut next = String::new();
+    loop {
+        let page = admin.list_events(tenant, EventKind::Revocation, &next, timeout).await.ok()?;
+        if let Some(event) = page.events.into_iter().find(|event| event.position <= at.0) {
+            return (event.position == at.0).then(|| printout(event));
+        }
+        next = known(page.next_page_token)?;
+    }
 }
 
 fn known(text: String) -> Option<String> {

@@ -66,7 +66,7 @@ impl FilterArgs {
             (None, None, None, None) => match &self.grant {
                 Some(grant) => Families::of_grant(grant),
                 None => {
-                    let problem = "name a subject, client, device, session or grant";
+                    let problem = "name a user, or give --client, --device, --session or --grant";
                     return Err(Usage::error(problem));
                 }
             },
@@ -107,7 +107,10 @@ pub async fn list(
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
             let hint = (listed.is_empty() && !args.filter.ended)
                 .then_some("--ended adds the logins that have ended or are suspended.");
-            let page = Printout::listing("families", headings, listed).notes(hint);
+            let page = Printout::listing("families", headings, listed).notes(hint).legend(&[
+                ("GENERATION", "counts the refreshes"),
+                ("IDLE", "is how long the login may stay unused"),
+            ]);
             return Ok(page.next_page(next, position));
         }
     }
@@ -132,7 +135,7 @@ pub async fn count(
     let least = if at_least { "at least " } else { "" };
     Ok(Printout::default()
         .json("families", families)
-        .row("families", format!("{least}{families}"))
+        .row(if args.ended { "families" } else { "active families" }, format!("{least}{families}"))
         .json("at_least", at_least)
         .json("position", read.position.to_string()))
 }

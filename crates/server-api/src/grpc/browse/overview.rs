@@ -124,7 +124,11 @@ fn member_state(
 fn health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
     use pb::Severity::{Critical, Unspecified, Warning};
     let has = |is: fn(&Problem) -> bool| status.problems.iter().any(is);
-    if !members.iter().any(|it| it.counted && it.severity() != Critical) {
+    let none_serves = !members.iter().any(|it| it.counted && it.severity() != Critical);
+    let voters = || status.members.iter().zip(members).filter(|(member, _)| member.voter);
+    if none_serves && voters().filter(|(_, it)| it.counted).count() * 2 <= voters().count() {
+        (Critical, "Logins, refreshes and logouts fail here: no majority of the nodes is in reach.")
+    } else if none_serves {
         (Critical, "Logins, refreshes and logouts fail here, and at every node within reach.")
     } else if has(|it| matches!(it, Problem::WritesRefused(_))) {
         (Critical, "New logins and refreshes fail: the cluster refuses writes.")

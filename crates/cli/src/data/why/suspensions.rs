@@ -1,0 +1,65 @@
+//! Names the suspensions that keep a user out, and the command that lifts each.
+
+use std::time::Duration;
+
+use jeton_client::admin::{Admin, EventKind, EventSummary};
+use jeton_client::{FamilyView, Refusal, RevocationCause};
+
+/// Pages of the tenant's suspensions that are searched.
+const PAGES_MAX: usize = 100;
+
+/// A sentence for each suspension of a user, of their logins, or of the apps of those.
+pub async fn notes(
+    admin: &Admin,
+    tenant: &str,
+    subject: Option<&str>,
+    logins: &[FamilyView],
+    timeout: Duration,
+) -> Vec<String> {
+    let Some(all) = in_force(admin, tenant, timeout).await else { return Vec::new() };
+    let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
+    let of_roots = all.iter().filter_map(|it| match (&*it.subject, &*it.client) {
+        ("", "") => Some(("The whole tenant is suspended", "--tenant-wide".to_owned())),
+        ("", client) => logins
+            .iter()
+            .any(|login| login.client.as_str() == client)
+            .then(|| ("An app is suspended", format!("--client{}", value(client)))),
+        (user, _) => (subject == Some(user)).then(|| {
+            ("The user is suspended, and can't log in", format!("--subject{}", value(user)))
+        }),
+    });
+    let of_logins = logins.iter().filter_map(|login| {
+        let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { return None };
+        let is_own = by.cause == RevocationCause::Suspension
+            && login.parent.is_none()
+            && all.iter().all(|it| it.position != by.position.0);
+        is_own.then(|| ("A single login is suspended", format!("--family {}", login.family)))
+    });
+    let sentence = |(what, flag)| {
+        format!("\n{what}. To lift that, run: jeton resume --tenant{} {flag}", value(tenant))
+    };
+    of_roots.chain(of_logins).map(sentence).collect()
+}
+
+/// `None`: there are too many, or the caller may not list them.
+async fn in_force(admin: &Admin, tenant: &str, timeout: Duration) -> Option<Vec<EventSummary>> {
+    let (mut all, mut next) = (Vec::new(), String::new());
+    for _ in 0..PAGES_MAX {
+        let page = admin.list_events(tenant, EventKind::Suspension, &next, timeout).await.ok()?;
+        all.extend(page.events);
+        next = page.next_page_token;
+        if next.is_empty() {
+            return Some(all);
+        }
+    }
+    None
+}
+
+/// A name as the value of a flag. It stays text when the command is pasted into a shell.
+fn value(name: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "@._-".contains(it);
+    match name.chars().all(is_plain) && !name.starts_with('-') {
+        true => format!(" {name}"),
+        false => format!("='{}'", name.replace('\'', r"'\''")),
+    }
+}
