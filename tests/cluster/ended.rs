@@ -53,6 +53,11 @@ walks! {
 }
 
 #[tokio::test]
+async fn with_local_checks_every_end_waits_for_a_silent_member() -> Result<()> {
+    walk::walk_with_local_checks(binary()?).await
+}
+
+#[tokio::test]
 async fn it_stays_ended_after_an_upgrade() -> Result<()> {
     let Some(released) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
     walk(Event::Upgrade, released).await

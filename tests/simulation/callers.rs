@@ -43,7 +43,7 @@ fn config(nodes: impl IntoIterator<Item = usize>) -> Config {
 }
 
 /// A client, as soon as one of these nodes answers.
-async fn connect(nodes: impl IntoIterator<Item = usize> + Clone) -> Result<Client> {
+pub async fn connect(nodes: impl IntoIterator<Item = usize> + Clone) -> Result<Client> {
     let until = now() + PATIENCE;
     loop {
         match Client::connect(config(nodes.clone())).await {
@@ -83,10 +83,15 @@ impl Callers {
 
     /// Everything, from the first call to the last verdict.
     pub async fn perform(&self) -> Result<()> {
+        if self.cluster.local_checks {
+            return tokio::select! {
+                biased;
+                done = invariants::local_checks::holds(self) => done,
+                never = self.follow_leader() => match never {},
+            };
+        }
         let players = (0..KINDS).map(|kind| self.play(kind));
         let players = async { join_all(players).await.into_iter().collect::<Result<Vec<()>>>() };
-        let operator =
-            async { if self.cluster.changes { self.change_members().await } else { Ok(()) } };
         let meanwhile = try_join3(
             invariants::times::holds(self),
             invariants::listings::holds(self),
@@ -94,7 +99,7 @@ impl Callers {
         );
         tokio::select! {
             biased;
-            done = try_join3(players, operator, meanwhile) => drop(done?),
+            done = try_join3(players, self.change_members(), meanwhile) => drop(done?),
             never = self.follow_leader() => match never {},
         }
         invariants::liveness::holds(self).await?;
@@ -168,8 +173,11 @@ impl Callers {
         (1..=self.cluster.voters + 1).find(|node| peer_address(*node).to_string() == peer)
     }
 
-    /// Adds the spare node, hands leadership over, and removes another one.
-    async fn change_members(&self) -> Result<()> {
+    /// If the seed has a spare node: adds it, hands leadership over, and removes another one.
+    pub async fn change_members(&self) -> Result<()> {
+        if !self.cluster.changes {
+            return Ok(());
+        }
         let spare = self.cluster.voters + 1;
         let address = peer_address(spare).to_string();
         let until = now() + PATIENCE * 4;

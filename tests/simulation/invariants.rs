@@ -6,6 +6,7 @@ pub mod late_copies;
 pub mod latency;
 pub mod listings;
 pub mod liveness;
+pub mod local_checks;
 pub mod replicas;
 pub mod rivals;
 pub mod times;

@@ -42,7 +42,9 @@ const SEED: &str = "JETON_SIMULATION_SEED";
 const FAULT: &str = "JETON_SIMULATION_FAULT";
 /// Short seeds that the tests always run. Each planted fault must fail one of them.
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
-/// So many of them run twice.
+/// The same for local checks and their faults.
+const LOCAL_SEEDS: [u64; 3] = [1_000_014, 1_000_000, 1_000_001];
+/// So many of the short seeds run twice.
 const REPEATED: usize = 2;
 
 /// One test, as other test programs call it.
@@ -115,7 +117,8 @@ fn checks() -> Result<Vec<Check>> {
     let found = found.map(|line| line.parse().with_context(|| format!("no seed: {line}")));
     let found: Vec<u64> = found.collect::<Result<_>>()?;
     let always = (0..).zip(SEEDS).map(|(at, seed)| Check::Seed { seed, repeat: at < REPEATED });
-    let found = found.into_iter().map(|seed| Check::Seed { seed, repeat: false });
+    let found =
+        found.into_iter().chain(LOCAL_SEEDS).map(|seed| Check::Seed { seed, repeat: false });
     let planted = Fault::ALL.iter().map(|fault| Check::Planted(*fault));
     Ok(planted.chain(always).chain(found).collect())
 }
@@ -140,12 +143,19 @@ impl Check {
                 Ok(report)
             }
             Self::Planted(fault) => {
-                for seed in SEEDS {
+                let seeds: &[u64] = match fault {
+                    Fault::ShortWait
+                    | Fault::UnlistedEnd
+                    | Fault::ForgottenMember
+                    | Fault::ForgottenSetting => &LOCAL_SEEDS,
+                    _ => &SEEDS,
+                };
+                for &seed in seeds {
                     if let Err(why) = simulate(seed, Some(fault))? {
                         return Ok(format!("seed {seed}: {}", reason(&why)));
                     }
                 }
-                bail!("the seeds {SEEDS:?} don't find it")
+                bail!("the seeds {seeds:?} don't find it")
             }
         }
     }

@@ -56,6 +56,8 @@ pub struct Cluster {
     pub changes: bool,
     /// Whether all members know the commands of the Redis protocol.
     pub keys: bool,
+    /// Whether callers test local checks, instead of the plays.
+    pub local_checks: bool,
     /// Calls of the plays, at least. Each kind of play has one object or more.
     pub operations: usize,
 }
@@ -64,6 +66,8 @@ pub struct Cluster {
 #[derive(Default)]
 struct WrongClock {
     ahead_ms: AtomicI64,
+    /// How much slower its uptime runs than the timers of all nodes.
+    slow_percent: u32,
     /// Since when the process stands still. It sees no later time until it goes on.
     still_since: Mutex<Option<Duration>>,
 }
@@ -81,7 +85,7 @@ impl Clock for WrongClock {
     }
 
     fn uptime(&self) -> Duration {
-        Duration::from_secs(1_000) + self.now()
+        Duration::from_secs(1_000) + self.now() * (100 - self.slow_percent) / 100
     }
 }
 
@@ -101,11 +105,11 @@ pub fn peer_address(number: usize) -> SocketAddr {
 }
 
 impl Machine {
-    pub fn new(number: usize, level: Level) -> Rc<Self> {
+    pub fn new(number: usize, level: Level, slow_percent: u32) -> Rc<Self> {
         Rc::new(Self {
             number,
             disk: MemDisk::new(),
-            clock: Arc::default(),
+            clock: Arc::new(WrongClock { slow_percent, ..WrongClock::default() }),
             level: Cell::new(level),
             slow_ms: Rc::default(),
             is_down: Cell::new(false),

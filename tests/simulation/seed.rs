@@ -25,6 +25,8 @@ use crate::{work, world};
 const QUIET: Duration = Duration::from_secs(3);
 /// Seeds below this are short: tests run them.
 const SHORT: u64 = 100;
+/// Seeds from this on test local checks.
+const LOCAL_CHECKS: u64 = 1_000_000;
 /// A simulation that takes longer hangs.
 const LONGEST: Duration = Duration::from_secs(1_800);
 /// Futures of unoptimized servers are large.
@@ -80,11 +82,12 @@ fn simulate(seed: u64) -> Result<Report> {
         regions: None,
         changes: chance(25),
         keys: true,
+        local_checks: seed >= LOCAL_CHECKS,
         operations: if seed < SHORT { 0 } else { 2_000 },
     };
     // Some members may run an older release.
     let older = Level(choose(|rng| rng.random_range(0..Level::KNOWN.0)));
-    let old_percent = if chance(30) { 50 } else { 0 };
+    let old_percent = if chance(30) && !cluster.local_checks { 50 } else { 0 };
     cluster.keys = old_percent == 0 || older >= Level::OF_KEYS;
     cluster.regions = has_regions.then(Regions::chosen);
     let tick_ms = if has_regions { 2 } else { (delay_ms / 5).clamp(1, 5) };
@@ -101,7 +104,8 @@ fn simulate(seed: u64) -> Result<Report> {
     let nodes = cluster.voters + usize::from(cluster.changes);
     let machines = (1..=nodes).map(|number| {
         let is_old = number <= cluster.voters && chance(old_percent);
-        Machine::new(number, if is_old { older } else { Level::KNOWN })
+        let slow_percent = if cluster.local_checks && chance(70) { 5 } else { 0 };
+        Machine::new(number, if is_old { older } else { Level::KNOWN }, slow_percent)
     });
     let machines: Vec<_> = machines.collect();
     for machine in &machines {
@@ -125,7 +129,8 @@ fn simulate(seed: u64) -> Result<Report> {
         faults.turn(&mut sim)?;
     }
     let Counts { crashes, partitions, .. } = faults.counts;
-    ensure!(seed < SHORT || crashes > 0 && partitions > 0, "too little has failed");
+    let is_long = (SHORT..LOCAL_CHECKS).contains(&seed);
+    ensure!(!is_long || crashes > 0 && partitions > 0, "too little has failed");
     Ok(Report {
         seed,
         took: now(),

@@ -1,7 +1,8 @@
 //! What the cluster stores about its callers: identities, OAuth clients, the names in members'
-//! certificates, and the progress of the audit logs.
+//! certificates, the progress of the audit logs, and where their checks are answered.
 
 pub mod audit;
 pub mod identity;
+pub mod local_checks;
 pub mod member_name;
 pub mod oauth_client;

@@ -55,6 +55,7 @@ use crate::limits::BATCH_COMMANDS_MAX;
 pub use access::TrackAccessToken;
 pub use admin::audit::NoteAudit;
 pub use admin::identity::SetIdentity;
+pub use admin::local_checks::SetLocalChecks;
 pub use admin::member_name::NameMember;
 pub use admin::oauth_client::SetOauthClient;
 pub use check::{Violation, attributes};
@@ -261,6 +262,8 @@ pub enum Operation {
     RunKeys(Box<RunKeys>),
     /// Ends a tenant for ever, and removes some of its rows.
     DeleteTenant(DeleteTenant),
+    /// Sets what nodes check from their own rows.
+    SetLocalChecks(SetLocalChecks),
 }
 
 impl Operation {

@@ -154,6 +154,8 @@ pub const PRECONDITIONS_MAX: usize = 8;
 pub const PRECONDITION_NAME_BYTES_MAX: usize = 64;
 /// Record kinds of one tenant that have settings of their own.
 pub const RECORD_KINDS_MAX: usize = 256;
+/// Kinds of records that nodes check locally.
+pub const LOCAL_KINDS_MAX: usize = 64;
 /// Longest lifetime of a record that expires at all.
 pub const RECORD_LIFETIME_MAX: DurationMs = FAMILY_LIFETIME_MAX;
 /// How long a record with roots can be kept after its expiry. Cutoffs stay in force for longer than

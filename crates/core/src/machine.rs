@@ -4,7 +4,7 @@
 //! is in rows. The store saves the rows and counters of an entry together. So after a crash, both
 //! match the same entry. Applying the later entries again gives the same rows, replies and digest.
 
-use crate::admin::{audit, identity, member_name, oauth_client};
+use crate::admin::{audit, identity, local_checks, member_name, oauth_client};
 use crate::budget::{Budget, Work};
 use crate::command::{Command, Entry, Operation, RequestName};
 use crate::context::level::{self, BeyondLevel, Level};
@@ -200,6 +200,7 @@ fn apply_command<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> Rows
         Operation::RaiseLevel(level) => raise_level(ctx, *level),
         Operation::SetClockBack(command) => clock_correction::set_clock_back(ctx, *command),
         Operation::SetIdentity(command) => identity::set(ctx, command),
+        Operation::SetLocalChecks(command) => local_checks::set(ctx, command),
         Operation::NameMember(command) => member_name::set(ctx, command),
         Operation::NoteAudit(command) => audit::note(ctx, command),
         Operation::SetOauthClient(command) => oauth_client::set(ctx, command),
@@ -336,6 +337,7 @@ fn perform<T: Tables>(
         | Operation::RaiseLevel(_)
         | Operation::SetClockBack(_)
         | Operation::SetIdentity(_)
+        | Operation::SetLocalChecks(_)
         | Operation::NameMember(_)
         | Operation::NoteAudit(_)
         | Operation::SetOauthClient(_)

@@ -63,6 +63,14 @@ faults! {
     IgnoredPromise,
     /// A leader that is deposed just after its election leaves the next one to the timers.
     IdleWinner,
+    /// An end waits for a silent member as if all clocks ran equally fast.
+    ShortWait,
+    /// A login that evicts another one doesn't count as an end.
+    UnlistedEnd,
+    /// Ends don't wait for a member that was just removed, and still answers checks.
+    ForgottenMember,
+    /// Ends stop waiting as soon as local checks are turned off.
+    ForgottenSetting,
 }
 
 #[cfg(feature = "planted-faults")]

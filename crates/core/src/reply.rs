@@ -234,6 +234,11 @@ pub enum Done {
     SignalSent,
     /// Commands on keys were run.
     KeysRan(Box<KeysRan>),
+    /// The setting for local checks is in force as of this reply's position.
+    LocalChecksSet {
+        /// It was the same before: nothing changed.
+        already: bool,
+    },
 }
 
 /// Why a command was refused.

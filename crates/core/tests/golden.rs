@@ -831,6 +831,21 @@ fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
 }
 
 #[test]
+fn the_setting_for_local_checks_keeps_its_bytes() {
+    let (mut machine, mut tables, mut lines) = (Machine::new(), MemTables::new(), Vec::new());
+    let [first, second] = ["session", "at"].map(|kind| RecordKind::new(kind).unwrap());
+    let all =
+        [SetLocalChecks::Off, SetLocalChecks::On(vec![first]), SetLocalChecks::AddKind(second)];
+    for (at, set) in all.into_iter().enumerate() {
+        let (index, entry) = (LogIndex(at as u64 + 1), entry(at, Operation::SetLocalChecks(set)));
+        machine.apply(&mut tables, index, &entry, &mut Ignored(Vec::new())).unwrap();
+        lines.push((format!("entry {at}"), hex::encode(&codec::encode_entry(&entry))));
+    }
+    lines.extend(tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))));
+    golden("local-checks.txt", &lines);
+}
+
+#[test]
 fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
     let (mut machine, mut tables, mut index) = (Machine::new(), MemTables::new(), 0);
     let mut apply = |tables: &mut MemTables, after_s, operation| {

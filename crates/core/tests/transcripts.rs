@@ -219,4 +219,5 @@ transcripts! {
     keys_are_watched_and_flushed: "keys are watched and flushed.txt",
     keys_belong_to_a_subject: "keys belong to a subject.txt",
     a_service_asks_for_more: "a service asks for more.txt",
+    local_checks_are_turned_on_and_off: "local checks are turned on and off.txt",
 }

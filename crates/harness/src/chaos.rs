@@ -27,16 +27,17 @@ use anyhow::{Context as _, Result, ensure};
 use futures::future::{Either, join_all, select};
 use jeton_client::{Client, Tenant};
 use parking_lot::Mutex;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{Rng as _, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use fault::Fault;
 
+use crate::checked_login::{CheckedLogin, Way};
 use crate::cluster::{Cluster, ClusterSpec, Host};
 use crate::distances::RoundTrips;
-use crate::plays::{KINDS, Setup, play_with};
+use crate::plays::{KINDS, SESSIONS, Setup, play_with};
 use crate::recorder::Recorder;
 use crate::redis_apps;
 use crate::scratch::Scratch;
@@ -52,6 +53,8 @@ use tool::ToolFailed;
 
 /// Time limit for all calls to one object, over several faults.
 const OBJECT_WITHIN: Duration = Duration::from_secs(180);
+/// A check waits so long that a paused node answers it when it goes on.
+const CHECKED_WITHIN: Duration = Duration::from_secs(10);
 /// Time between checks whether all nodes are upgraded.
 const POLL: Duration = Duration::from_millis(100);
 /// Small logs and many base files, so that nodes restart from all of them.
@@ -79,6 +82,8 @@ pub struct Plan {
     pub nodes: usize,
     /// The distances between them.
     pub round_trips: Option<RoundTrips>,
+    /// Whether the cluster checks locally.
+    pub local_checks: bool,
     /// Seed of all random choices.
     pub seed: u64,
     /// How long faults go on. It takes longer if a kind has not happened by then.
@@ -226,6 +231,10 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let mut cluster = Cluster::start(spec)?;
     log(&format!("{} nodes start, data in {}", plan.nodes, dir.display()));
     cluster.wait_ready(HEALED_WITHIN).await?;
+    if plan.local_checks {
+        wait_for_level(&cluster).await?;
+        cluster.client(0)?.admin().enable_local_checks(&[], &[], HEALED_WITHIN).await?;
+    }
 
     let run = Run {
         plan,
@@ -320,7 +329,10 @@ impl Run<'_> {
         let tenants: Vec<Tenant> =
             clients.iter().map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
         let nodes = cluster.endpoints();
-        let players = (0..=WEB_APPS).map(|kind| self.play(kind, &clients, &tenants, &nodes));
+        // Only ends in the first second of a fault can meet a stale node, so many are under way.
+        let more = Way::ALL.iter().filter(|_| self.plan.local_checks).map(|_| SESSIONS);
+        let players =
+            (0..=WEB_APPS).chain(more).map(|kind| self.play(kind, &clients, &tenants, &nodes));
         let faults = async {
             let happened = self.faults(cluster, log).await;
             self.over.store(true, Relaxed);
@@ -352,6 +364,7 @@ impl Run<'_> {
                         redis_apps::run(nodes, tenant, object, &AtomicUsize::new(0)).await
                     }
                     WEB_APPS => WebApp { clients, redis_nodes, tenant }.run(object).await,
+                    SESSIONS if self.plan.local_checks => end_a_login(clients, object).await,
                     _ => play_with(kind, Setup { tenants, rest: Duration::ZERO }, object).await,
                 }
             });
@@ -442,6 +455,16 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
+
+/// Logs a user in, ends that login through two nodes, and checks it at all of them.
+async fn end_a_login(clients: &[Client], object: u64) -> Result<usize> {
+    let mut rng = StdRng::seed_from_u64(object);
+    let way = Way::ALL[object as usize % Way::ALL.len()];
+    let enders: Vec<Client> = clients.choose_multiple(&mut rng, 2).cloned().collect();
+    let login = CheckedLogin::new(&enders[0], TENANTS[0].name, object, way).await?;
+    sleep(Duration::from_millis(rng.random_range(100..1_000))).await;
+    login.end_and_check(&enders, clients, CHECKED_WITHIN).await
 }
 
 /// Waits until everything that all members know is in use.

@@ -174,6 +174,12 @@ impl Cluster {
         Ok(self.nodes.len() - 1)
     }
 
+    /// Holds back all messages between one node and the others. Its callers still reach it.
+    pub fn cut_off(&self, node: Option<usize>) -> Result<()> {
+        self.relays.as_ref().context("the nodes have no distances")?.cut_off.send_replace(node);
+        Ok(())
+    }
+
     fn start_node(
         &mut self,
         client_address: SocketAddr,

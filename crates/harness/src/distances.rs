@@ -26,11 +26,11 @@ use rustix::thread::move_into_link_name_space;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The longest round trip that `timing = "regions"` allows for.
-const ROUND_TRIP_MAX_MS: u64 = 200;
+/// `timing = "regions"` allows for 200 ms between voters. A learner may be further away.
+const ROUND_TRIP_MAX_MS: u64 = 300;
 /// Bytes that a relay reads at once, and how many such pieces may be on their way.
 const PIECE_BYTES: usize = 64 * 1024;
 const PIECES_MAX: usize = 1_024;
@@ -83,11 +83,18 @@ pub(crate) struct Relays {
     /// The process id of each node.
     pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
     running: Vec<oneshot::Sender<()>>,
+    /// The node whose messages wait, in both directions.
+    pub cut_off: watch::Sender<Option<usize>>,
 }
 
 impl Relays {
     pub fn new(round_trips: RoundTrips) -> Self {
-        Self { round_trips, pids: Arc::default(), running: Vec::new() }
+        Self {
+            round_trips,
+            pids: Arc::default(),
+            running: Vec::new(),
+            cut_off: watch::Sender::default(),
+        }
     }
 
     /// Starts the relay of the next node, which listens at `inner` in this network.
@@ -100,7 +107,8 @@ impl Relays {
     ) -> Result<()> {
         let network = network.map(File::open).transpose().context("can't open a node's network")?;
         let (round_trips, pids) = (self.round_trips.clone(), Arc::clone(&self.pids));
-        let relay = Relay { node: self.running.len(), inner, round_trips, pids };
+        let cut_off = self.cut_off.subscribe();
+        let relay = Relay { node: self.running.len(), inner, round_trips, pids, cut_off };
         self.pids.lock().push(pid);
         let ((running, dropped), (bound, listens)) =
             (oneshot::channel(), std::sync::mpsc::channel());
@@ -133,6 +141,7 @@ struct Relay {
     inner: SocketAddr,
     round_trips: RoundTrips,
     pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
+    cut_off: watch::Receiver<Option<usize>>,
 }
 
 impl Relay {
@@ -159,7 +168,9 @@ impl Relay {
         caller.set_nodelay(true).and(node.set_nodelay(true))?;
         let ((calls, to_caller), (answers, to_node)) = (caller.into_split(), node.into_split());
         let delay = (round_trip / 2).saturating_sub(TIMERS_LATE);
-        tokio::try_join!(carry(calls, to_node, delay), carry(answers, to_caller, delay)).map(drop)
+        let link = Link { delay, ends: [from, self.node], cut_off: self.cut_off };
+        tokio::try_join!(carry(calls, to_node, link.clone()), carry(answers, to_caller, link))
+            .map(drop)
     }
 }
 
@@ -180,8 +191,17 @@ fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
     Some(targets.any(|target| sockets.iter().any(|socket| target == Path::new(socket))))
 }
 
+/// The way between two nodes.
+#[derive(Clone)]
+struct Link {
+    delay: Duration,
+    ends: [usize; 2],
+    cut_off: watch::Receiver<Option<usize>>,
+}
+
 /// Passes bytes on after a delay, until their sender ends.
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) -> io::Result<()> {
+async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) -> io::Result<()> {
+    let Link { delay, ends, mut cut_off } = link;
     let (sent, mut arriving) = mpsc::channel(PIECES_MAX);
     let read = async move {
         let mut buffer = vec![0; PIECE_BYTES];
@@ -195,6 +215,8 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration)
             if due > Instant::now() {
                 sleep_until(due).await;
             }
+            let is_whole = |cut: &Option<usize>| cut.is_none_or(|node| !ends.contains(&node));
+            cut_off.wait_for(is_whole).await.map_err(io::Error::other)?;
             to.write_all(&bytes).await?;
         }
         to.shutdown().await
@@ -215,7 +237,7 @@ mod tests {
 
     #[test]
     fn round_trips_that_make_no_regions_are_refused() {
-        for (text, why) in [("65,80", "each pair"), ("", "not a number"), ("201", "0 to 200")] {
+        for (text, why) in [("65,80", "each pair"), ("", "not a number"), ("301", "0 to 300")] {
             assert!(text.parse::<RoundTrips>().unwrap_err().contains(why), "{text}");
         }
     }

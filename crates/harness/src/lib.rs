@@ -33,6 +33,7 @@ pub mod cluster;
 pub mod survey;
 
 // What callers do.
+pub mod checked_login;
 pub mod plays;
 pub mod redis_apps;
 mod redis_caller;

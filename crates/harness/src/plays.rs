@@ -29,6 +29,8 @@ use crate::linear::{Linearizability, Operation, Recording, check};
 
 /// How many kinds of objects there are.
 pub const KINDS: usize = 6;
+/// The kind whose reads are not linearizable with local checks.
+pub const SESSIONS: usize = 3;
 /// How long one call may take, over elections too.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Callers of one object.
@@ -56,7 +58,7 @@ pub async fn play_with(kind: usize, setup: Setup<'_>, object: u64) -> Result<usi
         0 => family(setup, object).await,
         1 => lock(setup, object).await,
         2 => record(setup, object).await,
-        3 => session(setup, object).await,
+        SESSIONS => session(setup, object).await,
         4 => subject(setup, object).await,
         _ => watch(setup, object).await,
     }

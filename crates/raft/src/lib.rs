@@ -75,6 +75,7 @@ pub use node::start::has_place;
 pub use node::{Node, Starting};
 #[doc(hidden)]
 pub use peer::fuzzing;
+pub use read::local_checks::{LocalCheckStatus, LocalChecks, MemberWaits};
 pub use read::{Consistency, ReadPoint};
 pub use replica::seams::{Incoming, Seams};
 pub use store::state_machine::EventSink;

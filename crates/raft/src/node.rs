@@ -51,6 +51,7 @@ use crate::maintenance::compaction::Compaction;
 use crate::membership::Membership;
 use crate::membership::introductions::Introductions;
 use crate::peer::member_names::MemberNames;
+use crate::read::local_checks::LocalChecks;
 use crate::read::{Consistency, ReadPoint, Reads, relay};
 use crate::replica::Replica;
 use crate::replica::distances::FAR;
@@ -260,6 +261,12 @@ impl Node {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
         Box::pin(self.inner.parts.reads.read_point(consistency, deadline))
+    }
+
+    /// Finds points for checks that take no round.
+    #[must_use]
+    pub fn local_checks(&self) -> &LocalChecks {
+        self.inner.parts.writes.local_checks()
     }
 
     /// Returns the cluster's time, also on a node that can't keep up.

@@ -11,6 +11,7 @@
 //! sends five rounds a second, so that such reads don't have to wait.
 
 pub(crate) mod confirm_leader;
+pub(crate) mod local_checks;
 mod read_index;
 pub(crate) mod relay;
 mod wait_for_all;

@@ -14,6 +14,7 @@ mod serving;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::clock::{self, Jump};
@@ -257,6 +258,11 @@ impl Replica {
     /// The time on this node's host.
     pub(crate) fn wall_clock(&self) -> UnixMs {
         self.clock.wall()
+    }
+
+    /// See [`Clock::uptime`].
+    pub(crate) fn uptime(&self) -> Duration {
+        self.clock.uptime()
     }
 
     /// The time of the state machine, as far as this node has applied.

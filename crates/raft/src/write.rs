@@ -20,10 +20,12 @@ use jeton_core::ids::TenantId;
 use jeton_core::read::{DecodedTenants, RotationRead};
 use jeton_core::reply::{Refusal, Reply};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::read::Reads;
+use crate::read::local_checks::LocalChecks;
 use crate::replica::Replica;
 use crate::time::standstills::SOCKETS_READ_WITHIN;
 use crate::types::errors::ProposeError;
@@ -44,6 +46,9 @@ const PATIENCE_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct Writes {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
+    local_checks: Arc<LocalChecks>,
+    /// Replies may arrive on a thread that has no runtime.
+    runtime: Handle,
     space: Arc<DiskSpace>,
     queue: CommandQueue,
     open_batches: OpenBatches,
@@ -72,6 +77,8 @@ impl Writes {
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
+            local_checks: LocalChecks::new(replica, reads),
+            runtime: Handle::current(),
             space: Arc::clone(space),
             queue: CommandQueue::beside_state(replica.config().state_memory_bytes),
             open_batches: OpenBatches::default(),
@@ -88,6 +95,10 @@ impl Writes {
 
     pub(crate) fn space(&self) -> &Arc<DiskSpace> {
         &self.space
+    }
+
+    pub(crate) fn local_checks(&self) -> &LocalChecks {
+        &self.local_checks
     }
 
     /// Routes a client's command that arrived at this node at `received`.
@@ -143,12 +154,33 @@ impl Writes {
         matches!(command.operation, Operation::Resume(_)) && waited() > patience.min(PATIENCE_MIN)
     }
 
-    /// Answers a command, and releases the equal rotations that waited for it.
+    /// Answers a command with this node's own result. An end first waits for local checks.
     fn answer(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
+        self.release_equals(&waiting, result.is_ok());
+        let awaited = |reply| self.local_checks.awaited_by(&waiting.command.operation, reply);
+        let Some(position) = result.as_ref().ok().and_then(awaited) else {
+            return waiting.answer(result);
+        };
+        let local_checks = Arc::clone(&self.local_checks);
+        self.runtime.spawn(async move {
+            let waited = timeout_at(waiting.deadline, local_checks.wait(position)).await;
+            waiting
+                .answer(waited.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result));
+        });
+    }
+
+    /// Answers a command with the leader's result, which has waited there.
+    fn pass_on(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
+        self.release_equals(&waiting, result.is_ok());
+        waiting.answer(result);
+    }
+
+    /// Releases the equal rotations that waited for a command.
+    fn release_equals(&self, waiting: &PendingCommand, has_reply: bool) {
         if let Some(key) = &waiting.group {
             let group = self.queue.group(key);
             if !group.is_empty() {
-                if result.is_ok() {
+                if has_reply {
                     self.collapsed.fetch_add(group.len() as u64, Ordering::Relaxed);
                     self.settle(group);
                 } else {
@@ -159,7 +191,6 @@ impl Writes {
                 }
             }
         }
-        waiting.answer(result);
     }
 
     fn answer_all(&self, commands: impl IntoIterator<Item = PendingCommand>, error: ProposeError) {

@@ -83,7 +83,9 @@ pub struct Read {
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// The answer reflects everything that was acknowledged anywhere before the call.
+    /// The answer reflects everything that was acknowledged anywhere before the call. In a cluster
+    /// with local checks, "active" may miss an end whose call has not returned yet. A bound of zero
+    /// rules that out.
     #[default]
     Linearizable,
     /// The answer reflects at least this position.

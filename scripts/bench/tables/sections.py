@@ -172,6 +172,12 @@ def regions(session: Session) -> str:
     return f"{table(head, rows)}\n\n{outages}"
 
 
+def checks_at_nodes(session: Session) -> str:
+    regions = "bench local-checks --round-trips 65,80,140,210,210,210 --turns 2"
+    commands = [f"{regions} --rate 1", f"{regions} --rate 1000", "bench local-checks --seconds 2"]
+    return "\n\n".join(session.printout(f"jeton {words}") for words in commands)
+
+
 def revocation(session: Session) -> str:
     run = session.jeton("bench revoke --warmup 5 --seconds 5")
     rows = [
@@ -232,6 +238,7 @@ SECTIONS: dict[str, Callable[[Session], str]] = {
     "settings": settings,
     "failover": failover,
     "regions": regions,
+    "checks_at_nodes": checks_at_nodes,
     "revocation": revocation,
     "local_checks": local_checks,
     "status_lists": status_lists,

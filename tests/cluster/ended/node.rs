@@ -123,6 +123,25 @@ impl Node {
         Ok(())
     }
 
+    /// Adds a learner, and kills it.
+    pub async fn add_silent_learner(&self) -> Result<()> {
+        let (data, client, peer) = (self.file("learner"), free_port()?, free_port()?);
+        let flags = [
+            ["--data-dir", text(&data)],
+            ["--client-listen", &client],
+            ["--peer-listen", &peer],
+            ["--log-segment-bytes", "4194304"],
+            ["--bootstrap-expect", "0"],
+        ];
+        let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
+        let (binary, log) = (self.binary.clone(), self.file("learner.log"));
+        let mut learner = Process::start(ProcessSpec { binary, args, log, network: None })?;
+        let admin = self.client().admin();
+        let is_added = async || Ok(admin.add_member(&peer, false, PATIENCE).await.is_ok());
+        until("the learner is added", is_added).await?;
+        learner.kill().await.map(drop)
+    }
+
     pub fn log_tail(&self) -> String {
         self.process.as_ref().map(|process| process.log_tail(20)).unwrap_or_default()
     }

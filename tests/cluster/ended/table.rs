@@ -255,6 +255,7 @@ fn role(kind: RowKind) -> Role {
         Row::deleted_tenant => Role::KeepsEnded(&[RevokeTenant]),
         Row::redis_flush => Role::KeepsEnded(&[Flush]),
         Row::level
+        | Row::local_checks
         | Row::tenant_keys
         | Row::clock_jump
         | Row::record_kind

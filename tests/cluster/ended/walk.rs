@@ -38,6 +38,27 @@ pub async fn walk(event: Event, first: PathBuf) -> Result<()> {
     Ok(())
 }
 
+/// Walks the table with local checks. A member is silent, so every way must wait until that
+/// member's local answers have run out. Only Redis is never answered locally.
+pub async fn walk_with_local_checks(binary: PathBuf) -> Result<()> {
+    let node = Node::new(binary).await?;
+    node.client().admin().enable_local_checks(&["token".into()], &[], PATIENCE).await?;
+    let mut pairs =
+        try_join_all(Way::ALL.iter().map(|way| Pair::log_in(&node, *way, LIFETIME))).await?;
+    node.add_silent_learner().await?;
+    let cells = pairs.iter_mut().map(async |pair| {
+        let (way, begun) = (pair.way, Instant::now());
+        pair.victim.end(&node, way).await?;
+        let has_waited = begun.elapsed() >= Duration::from_millis(1_100);
+        ensure!(has_waited || matches!(way, Way::DeleteKey | Way::Flush), "{way:?} doesn't wait");
+        pair.replace_bystander(&node).await?;
+        pair.wrong_cells(&node, Event::LateWrite).await
+    });
+    let wrong = try_join_all(cells).await?.concat();
+    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    Ok(())
+}
+
 async fn wrong_cells(node: &mut Node, event: Event) -> Result<Vec<String>> {
     // With a day, access tokens outlive their logins and the rows of those.
     let lifetime = if event == Event::DaysPass { DAY } else { LIFETIME };
@@ -74,6 +95,11 @@ impl Pair {
     async fn end(&mut self, node: &Node) -> Result<()> {
         self.ending = Instant::now();
         self.victim.end(node, self.way).await.with_context(|| format!("{:?}", self.way))?;
+        self.replace_bystander(node).await
+    }
+
+    /// Logs in another bystander if the end has hit the first one, too.
+    async fn replace_bystander(&mut self, node: &Node) -> Result<()> {
         if self.way.hits_everybody() {
             let tenant = &self.victim.tenant;
             self.bystander = User::log_in(node, tenant, "later", "10.0.0.3", LIFETIME).await?;

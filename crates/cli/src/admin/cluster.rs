@@ -2,6 +2,7 @@
 
 mod bundle;
 mod check;
+mod local_checks;
 mod manual;
 pub(super) mod status;
 
@@ -75,6 +76,9 @@ pub enum ClusterCommand {
         #[arg(value_name = "NODE")]
         node: Option<u64>,
     },
+    /// Let each node check tokens and sessions by itself, or stop that.
+    #[command(subcommand)]
+    LocalChecks(local_checks::LocalChecksCommand),
     /// Write a checkpoint on the node at the endpoint now.
     Checkpoint {
         /// Also write a base file, and remove older files with the data of erased subjects.
@@ -123,6 +127,9 @@ pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Res
         ClusterCommand::TransferLeader { node } => {
             let leader = admin().await?.transfer_leader(node, timeout).await?;
             Printout::result("TRANSFERRED").labelled("leader_id", "leader", leader)
+        }
+        ClusterCommand::LocalChecks(set) => {
+            local_checks::set(&admin().await?, set, timeout).await?
         }
         ClusterCommand::Checkpoint { base } => {
             let written = admin().await?.checkpoint(base, timeout).await?;

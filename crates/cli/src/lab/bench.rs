@@ -9,6 +9,7 @@ mod fill;
 mod flood;
 mod footprint;
 mod load;
+mod local_checks;
 mod nodes;
 mod operations;
 mod order;
@@ -74,6 +75,8 @@ pub enum BenchCommand {
     /// Measure what each kind of call costs in each region, with round trips of your choice
     /// between the nodes.
     Regions(regions::RegionsArgs),
+    /// Compare checks, logins and logouts at each node with and without local checks.
+    LocalChecks(local_checks::LocalChecksArgs),
     /// Measure checks of access tokens in a resource server's local view of revocations, compared
     /// with a plain hash map.
     Check(check::CheckArgs),
@@ -98,6 +101,7 @@ pub async fn run(args: BenchArgs, format: Format) -> anyhow::Result<Exit> {
             BenchCommand::Revoke(revoke) => revoke::run(revoke, format).await,
             BenchCommand::Flood(flood) => flood::run(flood, format).await,
             BenchCommand::Regions(regions) => regions::run(regions, format).await,
+            BenchCommand::LocalChecks(checks) => local_checks::run(checks, format).await,
             BenchCommand::Check(check) => check::run(check, format).await,
             BenchCommand::StatusList(list) => status_list::run(list, format).await,
         }

@@ -67,6 +67,10 @@ pub struct ChaosArgs {
     /// Put the nodes into regions with these round trips, as `jeton bench regions` does.
     #[arg(long, value_name = "MS,…")]
     pub round_trips: Option<RoundTrips>,
+    /// Turn local checks on, and check at every node that a login has ended as soon as the call
+    /// that ends it has returned.
+    #[arg(long, conflicts_with = "from")]
+    pub local_checks: bool,
     /// Number of concurrent callers.
     #[arg(long, value_name = "COUNT", default_value_t = 32)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -106,6 +110,7 @@ pub async fn run(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         from: args.from.map(program).transpose()?,
         nodes: usize::from(args.nodes),
         round_trips: args.round_trips,
+        local_checks: args.local_checks,
         seed,
         duration: Duration::from_secs(args.seconds),
         callers: args.callers as usize,
@@ -201,6 +206,7 @@ mod tests {
             from: None,
             nodes: 3,
             round_trips: None,
+            local_checks: false,
             seed: 7,
             duration: Duration::from_secs(1),
             callers: 1,

@@ -16,6 +16,7 @@ mod audit;
 mod backup;
 mod browse;
 mod identities;
+mod local_checks;
 mod logins;
 mod oauth_clients;
 mod settings;

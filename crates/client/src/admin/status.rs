@@ -69,6 +69,8 @@ pub struct ClusterStatus {
     pub clock_jump: DurationMs,
     /// What every caller that can reach the node may do or read, in words.
     pub unprotected: Vec<String>,
+    /// If local checks are on: the kinds of records that they cover.
+    pub local_checks: Option<Vec<String>>,
 }
 
 /// The state of a node.
@@ -194,6 +196,7 @@ impl ClusterStatus {
             clock_ahead_ms: status.cluster_clock_ahead_ms,
             clock_jump: DurationMs(status.clock_jump_ms),
             unprotected: status.unprotected,
+            local_checks: status.local_checks.map(|checks| checks.record_kinds),
         })
     }
 }

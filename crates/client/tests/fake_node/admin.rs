@@ -150,6 +150,13 @@ impl ClusterService for FakeAdmin {
         not_here()
     }
 
+    async fn set_local_checks(
+        &self,
+        _: Request<pb::SetLocalChecksRequest>,
+    ) -> Result<Response<pb::SetLocalChecksResponse>, Status> {
+        not_here()
+    }
+
     async fn set_clock_back(
         &self,
         _: Request<pb::SetClockBackRequest>,

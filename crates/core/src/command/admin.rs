@@ -2,5 +2,6 @@
 
 pub(crate) mod audit;
 pub(crate) mod identity;
+pub(crate) mod local_checks;
 pub(crate) mod member_name;
 pub(crate) mod oauth_client;

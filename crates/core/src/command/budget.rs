@@ -81,6 +81,7 @@ impl Operation {
             | Self::SetOauthClient(_)
             | Self::SetIssuer(_)
             | Self::SetStream(_)
+            | Self::SetLocalChecks(_)
             | Self::NameMember(_)
             | Self::NoteAudit(_)
             | Self::RaiseLevel(_) => Work::COMMAND,

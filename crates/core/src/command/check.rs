@@ -103,6 +103,7 @@ impl Operation {
             | Self::SweepRevocation(_)
             | Self::RaiseLevel(_)
             | Self::SetClockBack(_)
+            | Self::SetLocalChecks(_)
             | Self::NameMember(_)
             | Self::NoteAudit(_)
             | Self::DeleteTenant(_)

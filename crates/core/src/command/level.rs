@@ -76,7 +76,7 @@ impl Operation {
             | Self::TrackAccessToken(_)
             | Self::SendSignal(_) => Level::OF_SIGNALS,
             Self::UpdateRecord(_) | Self::RevokeGrant(_) => Level::OF_GRANTS,
-            Self::DeleteTenant(_) => Level::OF_BUDGETS,
+            Self::DeleteTenant(_) | Self::SetLocalChecks(_) => Level::OF_BUDGETS,
             Self::RunKeys(it) => it.level(),
             Self::CreateFamily(it) => of_grace(it.grace),
             Self::UpdateFamily(it) => of_grace(it.grace),

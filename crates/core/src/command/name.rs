@@ -52,6 +52,7 @@ impl Operation {
             Self::NoteAudit(_) => "note_audit",
             Self::SetOauthClient(_) => "set_oauth_client",
             Self::DeleteTenant(_) => "delete_tenant",
+            Self::SetLocalChecks(_) => "set_local_checks",
             Self::EraseSubject(_) => "erase_subject",
             Self::SetIssuer(_) => "set_issuer",
             Self::SetStream(_) => "set_stream",

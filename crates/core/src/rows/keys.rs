@@ -166,6 +166,10 @@ pub(crate) fn level() -> [u8; 3] {
     [kind::LEVEL, 0, 0]
 }
 
+pub(crate) fn local_checks() -> [u8; 3] {
+    [kind::LOCAL_CHECKS, 0, 0]
+}
+
 pub(crate) fn clock_jump() -> [u8; 3] {
     [kind::CLOCK_JUMP, 0, 0]
 }

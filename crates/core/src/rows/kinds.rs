@@ -92,6 +92,10 @@ macro_rules! every_kind {
             0x12 DELETED_TENANT deleted_tenant [tenant] [crate::tenant::DeletedTenant]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::tenant_deletion::visit]
+            /// What nodes check locally. Pinned.
+            0x13 LOCAL_CHECKS local_checks [no_tenant]
+                [crate::admin::local_checks::LocalCheckSetting]
+                clock [stays "no instant"] person [nobody] backup [kept] due [never]
 
             /// A family of refresh tokens.
             0x40 FAMILY family [tenant, family] [own crate::family::FamilyRow]

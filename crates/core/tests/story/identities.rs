@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jeton_core::command::{
     DeleteTenant, EraseSubject, KeyMaterial, NameMember, NoteAudit, Operation, SetIdentity,
-    SetOauthClient,
+    SetLocalChecks, SetOauthClient,
 };
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role};
 use jeton_core::ids::{ClientId, IdentityName, Mac, RecordKind, SubjectId, TenantId, UnixMs};
@@ -36,6 +36,7 @@ pub fn operation(words: &Words, tenant: &TenantId) -> Option<Operation> {
             place: words.get("place").map(|_| SubjectCursor::default()),
             rows_max: 1_000,
         })),
+        "local-checks" => Operation::SetLocalChecks(local_checks(words)),
         "member" => Operation::NameMember(NameMember {
             member: words.noun().parse().unwrap(),
             name: words.get("name").map(Arc::from),
@@ -95,5 +96,17 @@ fn oauth_client(words: &Words) -> OauthClient {
         introspect: reach("introspect"),
         access_token_kind: words.get("access").map(|kind| RecordKind::new(kind).unwrap()),
         secrets: keys(secrets),
+    }
+}
+
+/// `off`, `add kinds=a`, `on kinds=a,b`, or `on count=65`.
+fn local_checks(words: &Words) -> SetLocalChecks {
+    let named = words.get("kinds").into_iter().flat_map(|all| all.split(',')).map(str::to_owned);
+    let counted = (0..words.number("count").unwrap_or(0)).map(|number| number.to_string());
+    let mut kinds = named.chain(counted).map(|name| RecordKind::new(&name).unwrap());
+    match words.noun() {
+        "on" => SetLocalChecks::On(kinds.collect()),
+        "add" => SetLocalChecks::AddKind(kinds.next().unwrap()),
+        _ => SetLocalChecks::Off,
     }
 }

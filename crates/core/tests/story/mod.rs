@@ -39,6 +39,7 @@
 //! scenes every entry is also replayed from its bytes on a second machine, rotations are judged by
 //! the read side first, and the digest is computed anew.
 
+mod ends;
 mod identities;
 mod locks;
 mod reads;
@@ -489,7 +490,7 @@ impl<S: Store> Story<S> {
         assert_eq!(meta.rows, digests.fold(0_u128, u128::wrapping_add), "the digest follows");
         if let Some(RotationRead::Settled(reply)) = &judged {
             assert_eq!(reply.outcome, answers.replies[0].outcome, "reads and apply agree");
-            assert_eq!(before, Some(rows), "what reads may answer changes nothing");
+            assert_eq!(before.as_ref(), Some(&rows), "what reads may answer changes nothing");
             assert!(answers.events.is_empty(), "what reads may answer raises nothing");
         }
 
@@ -498,6 +499,7 @@ impl<S: Store> Story<S> {
             self.shown.reply(command, Position::new(0, index, 0), reply);
             self.learn(reply, words, command);
             words::reply(&mut out, reply);
+            out += &ends::judge(&rows, command, reply, &answers.events);
         }
         if matches!(judged, Some(RotationRead::Settled(_))) {
             out.insert_str(0, "without an entry: ");

@@ -14,6 +14,7 @@ use super::HealthMonitor;
 use super::backlog::Backlog;
 use super::problem::{self, Problem};
 use crate::peer::handler::MemberHealth;
+use crate::read::local_checks::LocalCheckStatus;
 use crate::types::durations::Stages;
 use crate::types::node_health::Health;
 use crate::types::trouble::Trouble;
@@ -118,6 +119,8 @@ pub struct Status {
     pub read_rounds: u64,
     /// Since the start: duration of the stages of operations.
     pub stages: Stages,
+    /// What this node checks from its own rows.
+    pub local_checks: LocalCheckStatus,
 }
 
 /// A member as this node sees it.
@@ -178,6 +181,7 @@ impl HealthMonitor {
         let changing = keys.filter(|change| !change.is_complete());
         let [batches, commands, collapsed] = self.writes.counts();
         let (bases, base_time) = self.compaction.bases_built();
+        let local_checks = self.writes.local_checks().status();
         let mut status = Status {
             cluster: self.replica.cluster(),
             node: self.replica.id(),
@@ -223,6 +227,7 @@ impl HealthMonitor {
             base_time,
             read_rounds: self.reads.rounds(),
             stages: self.replica.stages().clone(),
+            local_checks,
         };
         status.problems = problem::find_problems(&status, self.replica.config());
         let report = self.describe.get().map(|describe| describe(&status));

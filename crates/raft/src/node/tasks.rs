@@ -13,7 +13,7 @@ use crate::membership::certificate_names;
 use crate::peer::join_handler::JoinHandler;
 
 /// The tasks, in the order in which they start. Boxed, they are one kind of task.
-const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 26] = [
+const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 28] = [
     |it| heartbeats::run(&it.replica).boxed(),
     |it| failover::run(&it.replica, &it.monitor).boxed(),
     |it| it.writes.run_batcher().boxed(),
@@ -40,6 +40,8 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 26] = [
     |it| it.replica.run_measuring().boxed(),
     |it| it.replica.run_promised().boxed(),
     |it| placement::run(&it.replica, &it.transfer).boxed(),
+    |it| it.writes.local_checks().run_rounds().boxed(),
+    |it| it.writes.local_checks().run_questions().boxed(),
 ];
 
 /// Starts the task that follows consensus, and then all others.

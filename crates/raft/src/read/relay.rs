@@ -6,8 +6,6 @@
 //! crate doesn't know their content: `jeton_server` encodes and decodes the bytes, and the
 //! receiving node passes them to its [`RelayHandler`](crate::RelayHandler).
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
@@ -48,7 +46,7 @@ pub(crate) async fn ask_others(
     read: Bytes,
     deadline: Instant,
 ) -> Vec<(NodeId, Option<Bytes>)> {
-    let membership = Arc::clone(&replica.progress().membership.lock());
+    let membership = replica.progress().members();
     let others = membership.membership().nodes().filter(|(node, _)| **node != replica.id());
     join_all(others.map(async |(node, member)| {
         let answered =

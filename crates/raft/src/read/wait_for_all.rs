@@ -29,7 +29,8 @@ impl Reads {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    async fn applied_at(
+    /// Waits until one member has applied a position. `false`: it has not said so in time.
+    pub(super) async fn applied_at(
         &self,
         node: NodeId,
         member: &Member,

@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use jeton_core::budget::Work;
 use jeton_core::codec;
-use jeton_core::command::{Command, Entry as CoreEntry};
+use jeton_core::command::{Command, Entry as CoreEntry, Operation};
 use jeton_core::ids::{DurationMs, LeaseMs, LogIndex, Position, SubjectId, TenantId};
+use jeton_core::local_checks::LocalCheckSetting;
 use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::planted::Fault;
 use jeton_core::reply::{Event, KeyNotice, LeaseNotice, LoginEvent, Replies, Reply, StateDigest};
@@ -140,8 +141,26 @@ impl Applier {
         self.membership = form.membership().map_err(io::Error::other)?;
         self.membership_bytes = form.membership;
         self.leased_in = form.leased_in;
-        *self.progress.membership.lock() = Arc::new(self.membership.clone());
+        self.publish_members(self.membership.log_id() != self.progress.members().log_id());
+        self.publish_checks()?;
         self.publish(self.applied.map_or(0, |id| id.index()));
+        Ok(())
+    }
+
+    fn publish_members(&self, may_lack_one: bool) {
+        if may_lack_one {
+            self.progress.checks.send_modify(|checks| checks.removed_at = Some(Instant::now()));
+        }
+        *self.progress.membership.lock() = Arc::new(self.membership.clone());
+    }
+
+    /// Publishes the setting for local checks that the visible rows have.
+    fn publish_checks(&self) -> io::Result<()> {
+        let setting = LocalCheckSetting::of(&self.state.view()).map_err(io::Error::other)?;
+        if setting != self.progress.checks.borrow().setting {
+            let now = Some(Instant::now());
+            self.progress.checks.send_modify(|it| (it.setting, it.changed_at) = (setting, now));
+        }
         Ok(())
     }
 
@@ -186,6 +205,9 @@ impl Applier {
             watch.end_entry(entry.log_id.index());
         }
         changes.commit(marker);
+        if out.sets_checks {
+            self.publish_checks()?;
+        }
         Ok(self.publish_entry(entry.log_id, out))
     }
 
@@ -231,8 +253,9 @@ impl Applier {
             Payload::Blank => {}
             Payload::Membership(membership) => {
                 self.membership_bytes = encode_membership(membership);
+                let removes = self.membership.nodes().any(|it| membership.get_node(it.0).is_none());
                 self.membership = StoredMembership::new(Some(id), membership.clone());
-                *self.progress.membership.lock() = Arc::new(self.membership.clone());
+                self.publish_members(removes);
             }
             Payload::Normal(proposal) => {
                 let mut core = decoded(proposal)?;
@@ -261,6 +284,8 @@ impl Applier {
                     Err(_) => return Err(self.failure(id, &core, "a rule panicked")),
                 }
                 out.commands = core.commands.len();
+                let mut operations = core.commands.iter().map(|command| &command.operation);
+                out.sets_checks = operations.any(|it| matches!(it, Operation::SetLocalChecks(_)));
             }
         }
         self.applied = Some(id);
@@ -402,6 +427,8 @@ struct EntryOutput {
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
     began: Option<Instant>,
+    /// Whether it may have changed the setting for local checks. No short entry does.
+    sets_checks: bool,
     /// Whether there were events.
     raised: bool,
     /// Whether the events were reported before.

@@ -9,6 +9,7 @@ use jeton_core::reply::StateDigest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::applied_checks::AppliedChecks;
 use super::awaited_replies::AwaitedReplies;
 use super::follower_waiters::FollowerWaiters;
 use super::levels::Levels;
@@ -46,6 +47,8 @@ pub(crate) struct Progress {
     pub(crate) levels: Levels,
     /// The members as of the last applied entry.
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
+    /// It changes before `membership` and `applied` do.
+    pub(crate) checks: watch::Sender<AppliedChecks>,
     /// Whether anything waits for followers of this node to apply.
     pub(crate) waited: Arc<FollowerWaiters>,
     /// The replies that callers of this node wait for, while another node leads.
@@ -61,6 +64,11 @@ impl Progress {
     pub(crate) fn has(&self, wanted: ConfirmedIndex, applied: u64) -> bool {
         let replaced = || wanted.term > 0 && self.term.load(Ordering::Acquire) > wanted.term;
         applied >= wanted.index || replaced()
+    }
+
+    /// The members as of the last applied entry.
+    pub(crate) fn members(&self) -> Arc<StoredMembership> {
+        Arc::clone(&self.membership.lock())
     }
 
     /// Notes that something ends at `due`.

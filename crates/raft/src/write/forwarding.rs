@@ -7,6 +7,7 @@
 //! A distant follower may [compute a reply itself](crate::store::awaited_replies) before that.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -49,15 +50,21 @@ struct PendingForwards {
 }
 
 impl PendingForwards {
-    /// Answers a command with the reply that this node has computed.
+    /// Answers a command with the reply that this node has computed, unless the leader holds its
+    /// own back for local checks.
     fn reply_early(&self, tag: u64, reply: Reply) {
-        let Some(waiting) = self.waiting.lock().remove(&tag) else { return };
+        let Some(writes) = self.writes.upgrade() else { return };
+        let is_free = |it: &PendingCommand| {
+            writes.local_checks.awaited_by(&it.command.operation, &reply).is_none()
+        };
+        let waiting = match self.waiting.lock().entry(tag) {
+            Entry::Occupied(waiting) if is_free(waiting.get()) => waiting.remove(),
+            _ => return,
+        };
         if cfg!(debug_assertions) {
             self.computed.lock().insert(tag, reply.clone());
         }
-        if let Some(writes) = self.writes.upgrade() {
-            writes.answer(waiting, Ok(reply));
-        }
+        writes.answer(waiting, Ok(reply));
     }
 }
 
@@ -144,7 +151,7 @@ impl ForwardAnswers for PendingForwards {
                 if let Err(ProposeError::Rejected { why }) = &result {
                     tracing::warn!(%why, "the leader rejected a command");
                 }
-                writes.answer(waiting, result);
+                writes.pass_on(waiting, result);
             }
         }
     }

@@ -120,6 +120,7 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.admin.v1.ClusterService/TransferLeader", OPERATE),
     ("/jeton.admin.v1.ClusterService/Checkpoint", OPERATE),
     ("/jeton.admin.v1.ClusterService/SetClockBack", OPERATE),
+    ("/jeton.admin.v1.ClusterService/SetLocalChecks", OPERATE),
     ("/jeton.admin.v1.ClusterService/GetDiagnostics", OPERATE),
     ("/jeton.admin.v1.BackupService/CreateBackup", Everywhere(&[Backup])),
     ("/jeton.admin.v1.AccessService/SetIdentity", OPERATE),

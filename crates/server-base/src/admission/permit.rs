@@ -82,7 +82,7 @@ impl Permit {
     }
 
     /// Submits a command whose reply nobody waits for.
-    pub(crate) fn submit_and_forget(&self, node: &Node, command: Command, deadline: Instant) {
+    pub fn submit_and_forget(&self, node: &Node, command: Command, deadline: Instant) {
         let (sink, _) = ReplyWaiter::new(self.caller);
         self.submit(node, Submission { command, received: Instant::now(), deadline, tag: 0, sink });
     }

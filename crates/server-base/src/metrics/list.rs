@@ -107,6 +107,17 @@ metrics! {
     Counter FAILURES = "jeton_failures_total", ["reason"], "operations";
     /// Operations that wait for their answer at this node.
     Gauge OUTSTANDING = "jeton_operations_outstanding", [], "operations";
+    /// Whether local checks are on: 1, or 0.
+    Gauge LOCAL_CHECKS = "jeton_local_checks", [], "none",
+        |status| u8::from(status.local_checks.setting.is_on);
+    /// Checks of tokens and sessions while local checks are on, by how this node has answered them:
+    /// `locally`, or after a `round`.
+    Counter CHECKS = "jeton_checks_total", ["answered"], "checks";
+    /// Waits of revocations for local checks, by their slowest member. Simultaneous revocations
+    /// share a wait. Mostly the leader counts them.
+    Counter END_WAITS = "jeton_revocation_waits_total", ["member"], "waits";
+    /// The time of these waits.
+    Counter END_WAIT_TIME = "jeton_revocation_wait_seconds_total", ["member"], "seconds";
     /// Responses of the HTTP interface, by the class of their status: `2xx` to `5xx`.
     Counter HTTP_RESPONSES = "jeton_http_responses_total", ["class"], "responses";
     /// Operations refused by this node because the caller or its tenant had reached one of the

@@ -29,6 +29,14 @@ pub(super) fn show(page: &mut Page, status: &Status) {
         &list::SWEEP_BACKLOG,
         backlogs.map(|(sweep, age)| (sweep.to_owned(), age.as_secs_f64())),
     );
+    let checks = &status.local_checks;
+    page.by(
+        &list::CHECKS,
+        [("locally", checks.answered_locally), ("round", checks.answered_by_round)],
+    );
+    let waits = || checks.waits.by_member.iter().map(|(node, waits)| (node.to_string(), waits));
+    page.by(&list::END_WAITS, waits().map(|(node, (count, _))| (node, count)));
+    page.by(&list::END_WAIT_TIME, waits().map(|(node, (_, time))| (node, time.as_secs_f64())));
     page.begin(&list::STAGE_TIME);
     let Stages { log, commit, read } = &status.stages;
     for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use jeton_core::command::{Command, Operation, Presented, RevokeToken};
-use jeton_core::ids::TenantId;
+use jeton_core::ids::{Position, TenantId};
 use jeton_core::read;
 use jeton_core::reply::{Done, Refusal, Reply};
 use jeton_raft::ReplySink;
@@ -27,7 +27,7 @@ use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::{Failure, check, reply};
 use prost::Message as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::codegen::http::Extensions;
 
 use crate::access::{self, CATCH_UP, Caller};
@@ -39,7 +39,7 @@ use crate::limits::LimitRefusal;
 use crate::operations::lock_waiters::{AcquireName, AcquireReplies, LockWaiters};
 use crate::operations::mac_keys::{MacCheck, MacKeys};
 use crate::operations::pending::{Followup, Pending};
-use crate::operations::reads::{PendingRead, Reader, relayed};
+use crate::operations::reads::{PendingRead, Reader, local, relayed};
 use crate::operations::response_queue::{Gauge, Ready, Replied, ResponseQueue, Slot, result_of};
 use crate::operations::responses::{self, ResponseWriter, WriteResult};
 use crate::operations::{caep, minting, revocation_counts};
@@ -214,12 +214,13 @@ impl Dispatcher {
         let pending = Pending { minted, ..call.pending(Arc::clone(tenant), permit) };
         let relayed =
             self.services.node.lags().then(|| relayed::handed_on(request.clone(), deadline));
+        let may_be_check = local::may_be_check(&request);
         match operation::decode(Some(request))? {
             CheckedRequest::Read(read) => {
                 let slot = caller.open(pending);
                 let fresh = read.consistency == decode::Consistency::Linearizable;
                 let relayed = relayed.filter(|_| fresh);
-                asking.push(PendingRead { read, relayed, kind, slot, deadline });
+                asking.push(PendingRead { read, relayed, may_be_check, kind, slot, deadline });
             }
             CheckedRequest::Write(write) => {
                 if let Operation::SendSignal(signal) = &write.command.operation {
@@ -255,7 +256,18 @@ impl Dispatcher {
             let caught_up = catch_up(&this.services.node, call.deadline).await;
             match caught_up.and_then(|_| this.refusal_of(&write, &tenant)) {
                 Ok(None) => this.submit(&permit, write.command, slot, call),
-                Ok(Some(refusal)) => call.caller.complete(slot, this.refuse(call.kind, refusal)),
+                Ok(Some(refusal)) => {
+                    let mut response = this.refuse(call.kind, refusal);
+                    // It may be a reference token whose deletion is still on its way to some nodes.
+                    if let Ok(Response::RevokeToken(revoked)) = &response {
+                        let checks = this.services.node.local_checks();
+                        let waited = checks.wait_for_end(Position(revoked.position));
+                        if timeout_at(call.deadline, waited).await.is_err() {
+                            response = Err(failures::overdue());
+                        }
+                    }
+                    call.caller.complete(slot, response);
+                }
                 Err(failure) => call.caller.complete(slot, Err(failure)),
             }
         });

@@ -1,6 +1,7 @@
 //! Answers the reads of one message. Reads with the same consistency share one barrier. After it,
 //! they are answered from this node's own rows.
 
+pub(crate) mod local;
 pub(crate) mod queries;
 pub mod relayed;
 pub(crate) mod rows;
@@ -40,6 +41,8 @@ pub(crate) struct PendingRead {
     pub(crate) read: Read,
     /// The encoded operation, if the leader must answer it.
     pub(crate) relayed: Option<Bytes>,
+    /// See [`local::may_be_check`].
+    pub(crate) may_be_check: bool,
     pub(crate) kind: Kind,
     pub(crate) slot: Slot,
     pub(crate) deadline: Instant,
@@ -67,6 +70,13 @@ enum ReadPlan<'a> {
 impl Reader {
     /// Answers all reads of a message.
     pub(crate) async fn answer(&self, mut asking: Vec<PendingRead>, caller: &Arc<ResponseQueue>) {
+        if self.keys.node.local_checks().setting(|setting| setting.is_on) {
+            for read in std::mem::take(&mut asking) {
+                if !(read.may_be_check && self.check_locally(&read, caller).await) {
+                    asking.push(read);
+                }
+            }
+        }
         let relayed = asking.extract_if(.., |asking| asking.relayed.is_some());
         let relayed: Vec<_> = relayed.map(|asking| self.relay(asking, caller)).collect();
         let mut groups = Vec::new();
@@ -106,13 +116,7 @@ impl Reader {
                     break;
                 }
                 looked_at += 1;
-                let reads = PacedReads {
-                    pacer: &self.pacer,
-                    node: &self.keys.node,
-                    tenant: &asking.read.tenant,
-                    caller: caller.who.number(),
-                    kind: asking.kind.label(),
-                };
+                let reads = self.paced(asking, caller);
                 let answer = match reads.turn(asking.deadline).await {
                     Ok(_turn) => self.answer_one(asking, reads, point, caller),
                     Err(failure) => ReadPlan::Now(Err(failure.into())),
@@ -148,6 +152,16 @@ impl Reader {
             };
             join3(join_all(later), join_all(pages), rest).await;
         })
+    }
+
+    fn paced<'a>(&'a self, asking: &'a PendingRead, caller: &ResponseQueue) -> PacedReads<'a> {
+        PacedReads {
+            pacer: &self.pacer,
+            node: &self.keys.node,
+            tenant: &asking.read.tenant,
+            caller: caller.who.number(),
+            kind: asking.kind.label(),
+        }
     }
 
     /// Answers one read. All kinds of queries are listed here, and only here.

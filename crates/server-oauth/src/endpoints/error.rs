@@ -146,7 +146,7 @@ impl From<Failure> for OAuthError {
             | Code::DeadlineExceeded
             | Code::ResourceExhausted
             | Code::Cancelled => {
-                let words = "no quorum answered in time: try again, here or at another node";
+                let words = "too few nodes answered in time: try again, here or at another node";
                 (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
             }
             _ => {

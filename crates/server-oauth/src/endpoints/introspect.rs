@@ -39,6 +39,12 @@ pub(super) async fn introspect(asked: &ClientRequest) -> Result<Response, OAuthE
 /// What the caller may know of the token. `None`: it is not active.
 async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let token = asked.token()?;
+    // Only a round shows that there is no record, but an active signed token needs none.
+    if token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(asked, token))
+        && let Some(members) = signed_tokens::introspected(asked).await?
+    {
+        return Ok(Some(members));
+    }
     if let Some(token) = &token
         && let Some(reference) = reference_tokens::find(asked, token).await?
     {
@@ -58,7 +64,10 @@ async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
 /// The signed answer (RFC 9701 §5). `None`: the tenant has no issuer.
 async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
     let node = &asked.endpoints.dispatcher.services().node;
-    let now = catch_up(node, asked.deadline).await?;
+    let now = match node.local_checks().point(None) {
+        Some(point) => point.now,
+        None => catch_up(node, asked.deadline).await?,
+    };
     let kept = read_state(node, |rows, _| issuer::of(rows, &asked.tenant))?;
     let Some(kept) = kept else { return Ok(None) };
     let claims = json!({

@@ -11,8 +11,11 @@
 //! `client_id` (but sealed, for instance), it is no token.
 
 use bytes::Bytes;
+use jeton_core::command::{Command, Operation, SetLocalChecks};
 use jeton_core::ids::{KeyDigest, RecordKind};
 use jeton_core::read;
+use jeton_core::reply::Refusal;
+use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::failures::unreadable;
 use jeton_server_base::calls::local_state::cluster_time;
 use jeton_wire::pb::v1;
@@ -56,16 +59,43 @@ pub(super) async fn find_suspended(
     asked: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Result<Option<Reference>, OAuthError> {
-    let kind = asked.client.access_token_kind.as_ref();
-    let kind = kind.and_then(|kind| RecordKind::new(kind).ok());
-    let key = token.opaque_digest[..].try_into().ok().map(KeyDigest);
-    let Some((kind, key)) = kind.zip(key) else { return Ok(None) };
+    let Some((kind, key)) = record_name(asked, token) else { return Ok(None) };
     let node = &asked.endpoints.dispatcher.services().node;
     // The leader may have answered the first question, as this node lags. Then it has no newer row.
     let now = cluster_time(node, asked.deadline).await?;
     let found = node.ask(|rows, _| read::record_to_delete(rows, now, &asked.tenant, &kind, &key));
     let Ok(found) = found.map_err(|error| unreadable(&error))? else { return Ok(None) };
     Reference::of(get_record::reply(v1::ReadMark::default(), found))
+}
+
+/// Whether this node checks locally, and has no record for the token.
+pub(super) fn is_absent_locally(asked: &ClientRequest, token: &v1::PresentedToken) -> bool {
+    let node = &asked.endpoints.dispatcher.services().node;
+    let Some(point) = node.local_checks().point(None) else { return false };
+    let Some((kind, key)) = record_name(asked, token) else { return false };
+    let found = node.ask(|rows, _| read::record(rows, point.now, &asked.tenant, &kind, &key));
+    matches!(found, Ok(Err(Refusal::NotFound)))
+}
+
+fn record_name(
+    asked: &ClientRequest,
+    token: &v1::PresentedToken,
+) -> Option<(RecordKind, KeyDigest)> {
+    let kind = RecordKind::new(asked.client.access_token_kind.as_ref()?).ok()?;
+    Some((kind, KeyDigest(token.opaque_digest[..].try_into().ok()?)))
+}
+
+/// Extends local checks to a kind that holds reference tokens. The cluster can't know all such
+/// kinds beforehand, because clients may be in a node's own settings.
+fn check_locally_from_now_on(asked: &ClientRequest, kind: &str) {
+    let node = &asked.endpoints.dispatcher.services().node;
+    if let Ok(kind) = RecordKind::new(kind)
+        && node.local_checks().setting(|setting| setting.would_add(&kind))
+    {
+        let operation = Operation::SetLocalChecks(SetLocalChecks::AddKind(kind));
+        let command = Command { tenant: None, request: None, operation };
+        Permit::of_node().submit_and_forget(node, command, asked.deadline);
+    }
 }
 
 impl Reference {
@@ -98,6 +128,7 @@ impl Reference {
         if !claims.are_shown(&client, asked).await? {
             return Ok(None);
         }
+        check_locally_from_now_on(asked, &record.kind);
         let created_s = record.created_at_unix_ms / 1_000;
         claims.0.entry("iat").or_insert_with(|| json!(created_s));
         let ends_s = record.expires_at_unix_ms.map(|ends_ms| ends_ms / 1_000);

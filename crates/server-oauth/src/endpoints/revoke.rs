@@ -28,15 +28,19 @@ use super::signed_tokens::{self, Denied};
 use super::{ClientRequest, reference_tokens};
 
 pub(super) async fn revoke(asked: &ClientRequest) -> Result<Response, OAuthError> {
-    let was_kept = match asked.token()? {
-        Some(token) => revoke_kept(asked, token).await?,
-        None => false,
+    let token = asked.token()?;
+    let kept = async {
+        let Some(token) = token else { return Ok(false) };
+        revoke_kept(asked, token).await
     };
+    // Opaque tokens that are stored here may also be signed, and look like a JWT. With local
+    // checks each revocation waits, so neither comes after the other.
+    let (was_kept, denied) = tokio::join!(kept, signed_tokens::revoke(asked));
+    let was_kept = was_kept?;
     if !was_kept && asked.is_pasted() {
         return Err(OAuthError::pasted());
     }
-    // Opaque tokens that are stored here may also be signed, and look like a JWT.
-    match signed_tokens::revoke(asked).await? {
+    match denied? {
         Denied::MayLive if !was_kept => Err(OAuthError::signed_token()),
         Denied::Foreign if !was_kept => Err(asked.refuse_foreign_token()),
         _ => Ok(NEVER_KEPT.into_response()),

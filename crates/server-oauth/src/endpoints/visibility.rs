@@ -1,6 +1,7 @@
 //! Which access tokens a client may introspect, and what it sees of them (RFC 7662 §2.2).
 
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
+use jeton_raft::LocalChecks;
 use jeton_server_base::calls::local_state::cluster_time;
 use serde_json::{Value, json};
 
@@ -14,6 +15,12 @@ impl Claims {
             return Ok(true);
         }
         let node = &asked.endpoints.dispatcher.services().node;
+        if let Some(point) = node.local_checks().point(None)
+            && self.is_current_at(point.now)
+            && self.is_current_at(point.now.plus(LocalChecks::NEAR_END))
+        {
+            return Ok(true);
+        }
         Ok(self.is_current_at(cluster_time(node, asked.deadline).await?))
     }
 

@@ -60,7 +60,7 @@ const OVERVIEW: [[&str; 5]; 9] = [
 const FROM_NOW: &str = "dateTimeFromNow";
 
 /// The rows of the dashboard, and what the names of their metrics go on with behind `jeton_`.
-const ROWS: [(&str, &[&str]); 5] = [
+const ROWS: [(&str, &[&str]); 6] = [
     ("Operations", &["operation", "rotations", "failures", "events", "http", "redis", "trace"]),
     (
         "Callers",
@@ -82,6 +82,7 @@ const ROWS: [(&str, &[&str]); 5] = [
         "Cluster",
         &["ready", "problems", "raft", "level", "member", "clock", "cluster", "start", "build"],
     ),
+    ("Local checks", &["local_checks", "checks", "revocation_wait"]),
     ("Commands", &["batches", "commands", "stage", "read"]),
     ("Storage", &["log", "disk", "sweep", "overlay", "checkpoint", "base", "backup"]),
 ];

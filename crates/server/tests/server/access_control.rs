@@ -122,6 +122,7 @@ const METHODS: &[(&str, &str)] = &[
     ("jeton.admin.v1.ClusterService.TransferLeader", "o"),
     ("jeton.admin.v1.ClusterService.Checkpoint", "o"),
     ("jeton.admin.v1.ClusterService.SetClockBack", "o"),
+    ("jeton.admin.v1.ClusterService.SetLocalChecks", "o"),
     ("jeton.admin.v1.ClusterService.GetDiagnostics", "o"),
     ("jeton.admin.v1.BackupService.CreateBackup", "b"),
     ("jeton.admin.v1.AccessService.SetIdentity", "o"),

@@ -22,6 +22,7 @@ mod hostile;
 mod json;
 mod late_calls;
 mod limits;
+mod local_checks;
 mod locks;
 mod logins;
 #[path = "../../examples/reference/monitoring.rs"]

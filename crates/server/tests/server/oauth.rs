@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use crate::rig::{CLIENT, Holder, Rig, TENANT, config, creation, refused, rotated, soon, tenant};
 use crate::web::{Answer, request, send};
 
-const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
+pub const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 pub const REVOKE: &str = "/oauth2/revoke";
 pub const INTROSPECT: &str = "/oauth2/introspect";
 

@@ -59,7 +59,7 @@ impl Signer {
 }
 
 /// A server that knows these keys, saved as an editor of Windows would.
-async fn start(signers: &[&Signer]) -> (Rig, TempDir) {
+pub async fn start(signers: &[&Signer]) -> (Rig, TempDir) {
     start_for(signers, None).await
 }
 

@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
-use crate::rig::{PATIENCE, config, soon};
+use crate::rig::{PATIENCE, Rig, config, soon};
 use crate::web::get;
 
 /// A server with `bootstrap_expect` 0 over an empty directory.
@@ -27,6 +27,16 @@ struct Alone {
     stop: oneshot::Sender<()>,
     running: JoinHandle<Result<(), RunError>>,
     _dir: tempfile::TempDir,
+}
+
+/// Adds a learner to a server's cluster, and stops it.
+pub async fn add_silent_learner(rig: &Rig) {
+    let peer = jeton_harness::ports::free_address().expect("a free port");
+    let Alone { stop, running, _dir, .. } = Alone::start_with(|it| it.peer_listen = peer).await;
+    let add = admin::AddMemberRequest { peer_address: peer.to_string(), voter: false };
+    ClusterServiceClient::new(rig.channel.clone()).add_member(soon(add)).await.expect("added");
+    drop(stop);
+    running.await.expect("no panic").expect("an orderly stop");
 }
 
 impl Alone {

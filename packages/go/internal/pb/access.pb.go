@@ -334,7 +334,7 @@ type CheckAccessRequest struct {
 	Tenant string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	// The claims of 1 to 256 access tokens.
 	Tokens []*AccessClaims `protobuf:"bytes,2,rep,name=tokens,proto3" json:"tokens,omitempty"`
-	// How fresh the answer must be. Unset: linearizable.
+	// How fresh the answer must be. Unset: linearizable, unless local checks cover it.
 	Consistency   *Consistency `protobuf:"bytes,3,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

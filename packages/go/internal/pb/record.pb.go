@@ -817,7 +817,7 @@ type GetRecordRequest struct {
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The record's key: 16 bytes.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// How fresh the answer must be. Unset: linearizable.
+	// How fresh the answer must be. Unset: linearizable, unless local checks cover it.
 	Consistency *Consistency `protobuf:"bytes,4,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	// Instead of `key`, an index key (16 bytes): returns the newest record that has it. At most 1,000
 	// records may have it.

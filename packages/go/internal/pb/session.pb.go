@@ -873,7 +873,7 @@ type GetSessionRequest struct {
 	Tenant string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	// The session's id: 1 to 256 bytes.
 	Session string `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
-	// How fresh the answer must be. Unset: linearizable.
+	// How fresh the answer must be. Unset: linearizable, unless local checks cover it.
 	Consistency   *Consistency `protobuf:"bytes,3,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -6,6 +6,7 @@ use std::time::Duration;
 use jeton_client::admin::{ClusterStatus, Member, MemberReport, NodeState, Problem};
 use jeton_core::text::rounded_duration;
 
+use super::local_checks;
 use super::manual::page;
 use crate::output::{Json, Printout, or_dash};
 
@@ -88,6 +89,10 @@ pub fn printout(status: ClusterStatus) -> Printout {
             .json("files_to_replace", member.report.files_to_replace)
             .json("disk_free_bytes", member.report.disk_free_bytes)
             .json("backup_at_unix_ms", member.report.backup_at_unix_ms)
+            .json("checks_local", member.report.checks_local)
+            .json("checks_by_round", member.report.checks_by_round)
+            .json("awaited_node_id", member.report.awaited_node_id)
+            .json("awaited_ms", member.report.awaited_ms)
             .json("leader_priority", member.leader_priority)
             .json("round_trips", round_trips.collect::<Json>())
     });
@@ -119,6 +124,8 @@ pub fn printout(status: ClusterStatus) -> Printout {
         .json("clock_jump_ms", status.clock_jump.0)
         .json("level", status.level)
         .json("unprotected", status.unprotected)
+        .json("local_checks", status.local_checks.is_some())
+        .json("local_record_kinds", status.local_checks.unwrap_or_default())
         .json("members", members.collect::<Json>())
         .json("digests", digests.collect::<Json>())
 }
@@ -251,9 +258,15 @@ fn member_table(status: &ClusterStatus) -> Printout {
     let sentence = |problem: &Problem| ProblemReport::from(problem.clone()).sentence();
     let not_ready = own.first().map(|it| sentence(it)).or_else(|| status.not_ready.clone());
     printout
+        .legend(&[
+            ("BEHIND", "counts the log entries that a node lacks"),
+            ("CLOCK", "is its distance from the other nodes' time"),
+            ("LEVEL", "is the newest version of the data format that it knows"),
+        ])
         .note(format!(
-            "\ncluster {}, term {}; * answered: applied {} of {}, position {}, version {}; \
-             level {} in force",
+            "\nCluster {} is in election term {}. The node with * has answered: it has applied {} \
+             of {} log entries, up to the write at position {}, and runs {}. The data format has \
+             level {} in force.",
             or_dash(status.cluster.as_ref()),
             status.term,
             status.applied_index,
@@ -264,6 +277,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
         ))
         .notes(round_trips(&status.members))
         .notes(priorities(&status.members))
+        .notes(local_checks::notes(status))
         .notes(level_waits(status))
         .notes(not_ready.map(|why| format!("Not ready: {why}")))
         .notes(others.into_iter().map(|it| capitalized(&sentence(it))))

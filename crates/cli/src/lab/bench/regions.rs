@@ -24,7 +24,7 @@ use crate::output::{Format, Json, Printout, say};
 use visit::{CALLS, Region};
 
 /// Time for the nodes to measure their distances and open their streams.
-const WARMUP: Duration = Duration::from_secs(2);
+pub(super) const WARMUP: Duration = Duration::from_secs(2);
 
 /// The arguments of `jeton bench regions`.
 #[derive(Debug, Clone, Args)]
@@ -91,7 +91,7 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
 }
 
 /// The first node under which calls at all nodes take the least time.
-fn centre(trips: &RoundTrips, nodes: usize) -> usize {
+pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
     let calls = |leader: &usize| {
         let mut all: Vec<Duration> = (0..nodes).map(|node| trips.between(*leader, node)).collect();
         all.sort_unstable();
@@ -101,7 +101,7 @@ fn centre(trips: &RoundTrips, nodes: usize) -> usize {
 }
 
 /// Makes a node the leader.
-async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
+pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
     let (id, until) = (cluster.status(node).await?.node_id, Instant::now() + PATIENCE);
     loop {
         let leader: &Client = cluster.client(cluster.leader(PATIENCE).await?)?;
@@ -137,7 +137,7 @@ async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Du
 }
 
 /// The time within which this percentage of the sorted `times` lies.
-fn percentile(times: &[Duration], percent: usize) -> Duration {
+pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
     times.get(times.len() * percent / 100).copied().unwrap_or_default()
 }
 

@@ -21,6 +21,7 @@ use tonic::Code;
 use tracing::error;
 
 use crate::grpc::admin::address::address_problem;
+use crate::grpc::admin::local_checks::{self, set_local_checks};
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 /// How often a learner that is catching up is checked.
@@ -34,6 +35,7 @@ pub fn methods(table: MethodTable, recent_log: fn() -> String) -> MethodTable {
     let table = table.method(promote_member).method(remove_member).method(transfer_leader);
     table
         .method(set_clock_back)
+        .method(set_local_checks)
         .method(checkpoint)
         .method(move |call| get_diagnostics(call, recent_log))
 }
@@ -48,6 +50,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
     });
     let (base_index, base_bytes) = status.base.unwrap_or_default();
     let unprotected = call.services.metrics.missing_protections();
+    let checks = &status.local_checks.setting;
     Ok(pb::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&status.cluster.0),
         node_id: status.node,
@@ -81,6 +84,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         clock_jump_ms: status.clock_jump.0,
         problems: status.problems.iter().map(problem).collect(),
         unprotected: unprotected.iter().map(|(_, words)| (*words).to_owned()).collect(),
+        local_checks: checks.is_on.then(|| local_checks::shown(&checks.kinds)),
     })
 }
 
@@ -241,6 +245,8 @@ fn problem(problem: &Problem) -> pb::Problem {
 pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     let backup = services.metrics.backup_ms.load(Ordering::Relaxed);
+    let checks = Some(&status.local_checks).filter(|checks| checks.setting.is_on);
+    let awaited = checks.and_then(|checks| checks.waits.latest);
     pb::MemberReport {
         up_ms: Some(status.up.as_millis() as u64),
         cpu_ms: Some(cpu.as_millis() as u64),
@@ -248,6 +254,10 @@ pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
         files_to_replace: Some(status.files_to_replace as u64),
         disk_free_bytes: status.disk_free,
         backup_at_unix_ms: Some(backup).filter(|at| *at > 0),
+        checks_local: checks.map(|checks| checks.answered_locally),
+        checks_by_round: checks.map(|checks| checks.answered_by_round),
+        awaited_node_id: awaited.map(|(node, _)| node),
+        awaited_ms: awaited.map(|(_, took)| took.as_millis() as u64),
     }
 }
 

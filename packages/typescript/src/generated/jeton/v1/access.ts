@@ -71,7 +71,7 @@ export interface CheckAccessRequest {
   tenant: string;
   /** The claims of 1 to 256 access tokens. */
   tokens: AccessClaims[];
-  /** How fresh the answer must be. Unset: linearizable. */
+  /** How fresh the answer must be. Unset: linearizable, unless local checks cover it. */
   consistency: Consistency | undefined;
 }
 

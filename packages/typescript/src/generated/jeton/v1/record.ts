@@ -218,7 +218,7 @@ export interface GetRecordRequest {
   kind: string;
   /** The record's key: 16 bytes. */
   key: Uint8Array;
-  /** How fresh the answer must be. Unset: linearizable. */
+  /** How fresh the answer must be. Unset: linearizable, unless local checks cover it. */
   consistency:
     | Consistency
     | undefined;

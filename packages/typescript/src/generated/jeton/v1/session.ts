@@ -200,7 +200,7 @@ export interface GetSessionRequest {
   tenant: string;
   /** The session's id: 1 to 256 bytes. */
   session: string;
-  /** How fresh the answer must be. Unset: linearizable. */
+  /** How fresh the answer must be. Unset: linearizable, unless local checks cover it. */
   consistency: Consistency | undefined;
 }
 

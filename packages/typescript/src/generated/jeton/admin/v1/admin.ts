@@ -160,6 +160,8 @@ export interface GetStatusResponse {
    * machine without TLS or access control. Empty: nothing.
    */
   unprotected: string[];
+  /** What nodes check locally. Unset: local checks are off. */
+  localChecks: LocalChecks | undefined;
 }
 
 /** A problem of a node or its cluster. */
@@ -268,7 +270,23 @@ export interface MemberReport {
     | bigint
     | undefined;
   /** When its newest backup was made. Unset: it has made none since it started. */
-  backupAtUnixMs?: bigint | undefined;
+  backupAtUnixMs?:
+    | bigint
+    | undefined;
+  /** While local checks are on: the checks that it has answered by itself since its start. */
+  checksLocal?:
+    | bigint
+    | undefined;
+  /** The same for the checks that took a round. */
+  checksByRound?:
+    | bigint
+    | undefined;
+  /** The slowest member that its latest revocation has waited for. */
+  awaitedNodeId?:
+    | bigint
+    | undefined;
+  /** How long that revocation has waited. */
+  awaitedMs?: bigint | undefined;
 }
 
 /** Digest of the whole state of a node at a position. */
@@ -365,6 +383,33 @@ export interface SetClockBackRequest {
 export interface SetClockBackResponse {
   /** How far the clock was set back. */
   byMs: bigint;
+}
+
+/** See ClusterService.SetLocalChecks. */
+export interface SetLocalChecksRequest {
+  /** Whether nodes check locally from now on. Required. */
+  enabled?:
+    | boolean
+    | undefined;
+  /**
+   * More kinds of records that hold access tokens or sessions, beside those of the adapters. They
+   * replace the ones of earlier calls. At most 64 kinds in all.
+   */
+  recordKinds: string[];
+  /** Kinds of the adapters whose reads shall go on taking a round. */
+  exceptRecordKinds: string[];
+}
+
+/** See ClusterService.SetLocalChecks. */
+export interface SetLocalChecksResponse {
+  /** What nodes check locally now. Unset: local checks are off. */
+  localChecks: LocalChecks | undefined;
+}
+
+/** What nodes check from their own rows, beside CheckAccess and GetSession. */
+export interface LocalChecks {
+  /** The kinds of records, in all tenants. */
+  recordKinds: string[];
 }
 
 /**
@@ -988,6 +1033,7 @@ function createBaseGetStatusResponse(): GetStatusResponse {
     clockJumpMs: 0n,
     problems: [],
     unprotected: [],
+    localChecks: undefined,
   };
 }
 
@@ -1151,6 +1197,9 @@ export const GetStatusResponse: MessageFns<GetStatusResponse> = {
     }
     for (const v of message.unprotected) {
       writer.uint32(258).string(v!);
+    }
+    if (message.localChecks !== undefined) {
+      LocalChecks.encode(message.localChecks, writer.uint32(266).fork()).join();
     }
     return writer;
   },
@@ -1422,6 +1471,14 @@ export const GetStatusResponse: MessageFns<GetStatusResponse> = {
             }
 
             message.unprotected.push(reader.string());
+            continue;
+          }
+          case 33: {
+            if (tag !== 266) {
+              break;
+            }
+
+            message.localChecks = LocalChecks.decode(reader, reader.uint32());
             continue;
           }
         }
@@ -1838,6 +1895,10 @@ function createBaseMemberReport(): MemberReport {
     filesToReplace: undefined,
     diskFreeBytes: undefined,
     backupAtUnixMs: undefined,
+    checksLocal: undefined,
+    checksByRound: undefined,
+    awaitedNodeId: undefined,
+    awaitedMs: undefined,
   };
 }
 
@@ -1875,6 +1936,30 @@ export const MemberReport: MessageFns<MemberReport> = {
         throw new globalThis.Error("value provided for field message.backupAtUnixMs of type uint64 too large");
       }
       writer.uint32(48).uint64(message.backupAtUnixMs);
+    }
+    if (message.checksLocal !== undefined) {
+      if (BigInt.asUintN(64, message.checksLocal) !== message.checksLocal) {
+        throw new globalThis.Error("value provided for field message.checksLocal of type uint64 too large");
+      }
+      writer.uint32(56).uint64(message.checksLocal);
+    }
+    if (message.checksByRound !== undefined) {
+      if (BigInt.asUintN(64, message.checksByRound) !== message.checksByRound) {
+        throw new globalThis.Error("value provided for field message.checksByRound of type uint64 too large");
+      }
+      writer.uint32(64).uint64(message.checksByRound);
+    }
+    if (message.awaitedNodeId !== undefined) {
+      if (BigInt.asUintN(64, message.awaitedNodeId) !== message.awaitedNodeId) {
+        throw new globalThis.Error("value provided for field message.awaitedNodeId of type uint64 too large");
+      }
+      writer.uint32(72).uint64(message.awaitedNodeId);
+    }
+    if (message.awaitedMs !== undefined) {
+      if (BigInt.asUintN(64, message.awaitedMs) !== message.awaitedMs) {
+        throw new globalThis.Error("value provided for field message.awaitedMs of type uint64 too large");
+      }
+      writer.uint32(80).uint64(message.awaitedMs);
     }
     return writer;
   },
@@ -1938,6 +2023,38 @@ export const MemberReport: MessageFns<MemberReport> = {
             }
 
             message.backupAtUnixMs = reader.uint64() as bigint;
+            continue;
+          }
+          case 7: {
+            if (tag !== 56) {
+              break;
+            }
+
+            message.checksLocal = reader.uint64() as bigint;
+            continue;
+          }
+          case 8: {
+            if (tag !== 64) {
+              break;
+            }
+
+            message.checksByRound = reader.uint64() as bigint;
+            continue;
+          }
+          case 9: {
+            if (tag !== 72) {
+              break;
+            }
+
+            message.awaitedNodeId = reader.uint64() as bigint;
+            continue;
+          }
+          case 10: {
+            if (tag !== 80) {
+              break;
+            }
+
+            message.awaitedMs = reader.uint64() as bigint;
             continue;
           }
         }
@@ -2666,6 +2783,166 @@ export const SetClockBackResponse: MessageFns<SetClockBackResponse> = {
             }
 
             message.byMs = reader.uint64() as bigint;
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
+function createBaseSetLocalChecksRequest(): SetLocalChecksRequest {
+  return { enabled: undefined, recordKinds: [], exceptRecordKinds: [] };
+}
+
+export const SetLocalChecksRequest: MessageFns<SetLocalChecksRequest> = {
+  encode(message: SetLocalChecksRequest, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.enabled !== undefined) {
+      writer.uint32(8).bool(message.enabled);
+    }
+    for (const v of message.recordKinds) {
+      writer.uint32(18).string(v!);
+    }
+    for (const v of message.exceptRecordKinds) {
+      writer.uint32(26).string(v!);
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): SetLocalChecksRequest {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseSetLocalChecksRequest();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 8) {
+              break;
+            }
+
+            message.enabled = reader.bool();
+            continue;
+          }
+          case 2: {
+            if (tag !== 18) {
+              break;
+            }
+
+            message.recordKinds.push(reader.string());
+            continue;
+          }
+          case 3: {
+            if (tag !== 26) {
+              break;
+            }
+
+            message.exceptRecordKinds.push(reader.string());
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
+function createBaseSetLocalChecksResponse(): SetLocalChecksResponse {
+  return { localChecks: undefined };
+}
+
+export const SetLocalChecksResponse: MessageFns<SetLocalChecksResponse> = {
+  encode(message: SetLocalChecksResponse, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.localChecks !== undefined) {
+      LocalChecks.encode(message.localChecks, writer.uint32(10).fork()).join();
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): SetLocalChecksResponse {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseSetLocalChecksResponse();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 10) {
+              break;
+            }
+
+            message.localChecks = LocalChecks.decode(reader, reader.uint32());
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
+function createBaseLocalChecks(): LocalChecks {
+  return { recordKinds: [] };
+}
+
+export const LocalChecks: MessageFns<LocalChecks> = {
+  encode(message: LocalChecks, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    for (const v of message.recordKinds) {
+      writer.uint32(10).string(v!);
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): LocalChecks {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseLocalChecks();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 10) {
+              break;
+            }
+
+            message.recordKinds.push(reader.string());
             continue;
           }
         }

@@ -1,0 +1,70 @@
+//! `jeton cluster local-checks`, and what the status says about them.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use jeton_client::admin::{Admin, ClusterStatus, Member};
+
+use crate::output::Printout;
+
+/// Changes the cluster's setting.
+#[derive(Debug, Subcommand)]
+pub enum LocalChecksCommand {
+    /// Turn local checks on. Revocations then wait for all members, at most 1.1 s.
+    On {
+        /// Also check records of these kinds locally, beside the adapters' sessions and access
+        /// tokens. Each call replaces the kinds of the one before.
+        #[arg(long = "kind", value_name = "KIND", value_delimiter = ',')]
+        kinds: Vec<String>,
+        /// Leave out these kinds of the adapters, such as sessions that most requests change.
+        #[arg(long = "except-kind", value_name = "KIND", value_delimiter = ',')]
+        except: Vec<String>,
+    },
+    /// Turn local checks off. Every check then asks a majority.
+    Off,
+}
+
+pub async fn set(
+    admin: &Admin,
+    command: LocalChecksCommand,
+    timeout: Duration,
+) -> anyhow::Result<Printout> {
+    let LocalChecksCommand::On { kinds, except } = command else {
+        admin.disable_local_checks(timeout).await?;
+        return Ok(Printout::result("OFF").note("Every check asks a majority again."));
+    };
+    let trimmed = |all: Vec<String>| Vec::from_iter(all.iter().map(|it| it.trim().to_owned()));
+    let kinds = admin.enable_local_checks(&trimmed(kinds), &trimmed(except), timeout).await?;
+    let note = "Each node checks access tokens, sessions and these records by itself. Revocations \
+                wait for all members, and for 1.1 s while one is away.";
+    let printout = Printout::result("ON").row("kinds of records", kinds.join(", "));
+    Ok(printout.json("record_kinds", kinds).note(note))
+}
+
+/// Says how many checks are answered locally, and which members make revocations wait.
+pub fn notes(status: &ClusterStatus) -> Vec<String> {
+    if status.local_checks.is_none() {
+        return Vec::new();
+    }
+    let shares: Vec<String> = status.members.iter().filter_map(share).collect();
+    let shares = match shares.is_empty() {
+        true => "Local checks are on, and nothing was checked yet".to_owned(),
+        false => format!("Checks answered locally: {}", shares.join(", ")),
+    };
+    let away = status.members.iter().filter(|member| member.silent.is_some());
+    let away: Vec<String> = away.map(|member| format!("node {}", member.node_id)).collect();
+    let waits = status.members.iter().find(|member| member.leader).and_then(|leader| {
+        if !away.is_empty() {
+            return Some(format!("Each revocation waits 1.1 s for {}", away.join(" and ")));
+        }
+        let (node, ms) = leader.report.awaited_node_id.zip(leader.report.awaited_ms)?;
+        Some(format!("The latest revocation waited {ms} ms for node {node}"))
+    });
+    [shares].into_iter().chain(waits).collect()
+}
+
+fn share(member: &Member) -> Option<String> {
+    let (local, by_round) = member.report.checks_local.zip(member.report.checks_by_round)?;
+    let percent = (local * 100).checked_div(local + by_round)?;
+    Some(format!("{percent} % at node {}", member.node_id))
+}

@@ -1,0 +1,76 @@
+//! The cluster's setting for local checks. While it is on, a node may say from its own rows that a
+//! token or session is active. In return, [replies that report an end](end_of) wait for all nodes.
+//!
+//! No rule depends on the setting. It is a row so that it has a place in the order of the log.
+
+mod ends;
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::read_row;
+use crate::command::SetLocalChecks;
+use crate::context::Context;
+use crate::error::Outcome;
+use crate::ids::{Position, RecordKind};
+use crate::limits::LOCAL_KINDS_MAX;
+use crate::reply::{Done, Refusal};
+use crate::rows::keys;
+use crate::tables::{ReadTables, Tables, TablesError};
+
+pub use ends::end_of;
+
+/// What nodes check locally.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct LocalCheckSetting {
+    /// Whether they check anything locally.
+    pub is_on: bool,
+    /// The kinds of records that hold access tokens or sessions, in all tenants. Sorted.
+    pub kinds: Vec<RecordKind>,
+    /// The position of the last change; 0 if there was none.
+    pub changed: Position,
+}
+
+impl LocalCheckSetting {
+    /// Returns the setting of a state.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below failed.
+    pub fn of(tables: &impl ReadTables) -> Result<Self, TablesError> {
+        Ok(read_row(tables, &keys::local_checks())?.unwrap_or_default())
+    }
+
+    /// Whether it covers the records of a kind or, without one, access tokens and sessions.
+    #[must_use]
+    pub fn covers(&self, kind: Option<&RecordKind>) -> bool {
+        self.is_on && kind.is_none_or(|kind| self.kinds.contains(kind))
+    }
+
+    /// Whether [`SetLocalChecks::AddKind`] would add this kind.
+    #[must_use]
+    pub fn would_add(&self, kind: &RecordKind) -> bool {
+        self.is_on && !self.kinds.contains(kind) && self.kinds.len() < LOCAL_KINDS_MAX
+    }
+}
+
+pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetLocalChecks) -> Outcome {
+    let old = LocalCheckSetting::of(ctx.tables)?;
+    let (is_on, mut kinds) = match command {
+        SetLocalChecks::Off => (false, Vec::new()),
+        SetLocalChecks::On(kinds) if kinds.len() > LOCAL_KINDS_MAX => {
+            return Err(Refusal::limit("LOCAL_KINDS_MAX", LOCAL_KINDS_MAX).into());
+        }
+        SetLocalChecks::On(kinds) => (true, kinds.clone()),
+        SetLocalChecks::AddKind(kind) if old.would_add(kind) => {
+            (true, old.kinds.iter().chain([kind]).cloned().collect())
+        }
+        SetLocalChecks::AddKind(_) => (old.is_on, old.kinds.clone()),
+    };
+    kinds.sort_unstable();
+    kinds.dedup();
+    let already = (is_on, &kinds) == (old.is_on, &old.kinds);
+    if !already {
+        let new = LocalCheckSetting { is_on, kinds, changed: ctx.position };
+        ctx.write(keys::local_checks().to_vec(), &new)?;
+    }
+    Ok(Done::LocalChecksSet { already })
+}

@@ -1,0 +1,41 @@
+//! Compares the list of ends with what the rules do, in every story.
+
+use jeton_core::command::Command;
+use jeton_core::local_checks::{LocalCheckSetting, end_of};
+use jeton_core::reply::{Done, Event, EventKind, Reply};
+use jeton_core::{codec, inspect};
+
+/// A reply must wait if its command has raised a revocation. While local checks are on, this
+/// returns a line for each reply that waits.
+pub fn judge(
+    rows: &[(impl AsRef<[u8]>, bytes::Bytes)],
+    command: &Command,
+    reply: &Reply,
+    events: &[Event],
+) -> String {
+    let row = rows.iter().find(|(key, _)| inspect::kind_name(key.as_ref()) == "local_checks");
+    let setting: LocalCheckSetting =
+        row.map(|(_, value)| codec::decode(value, value.len()).unwrap()).unwrap_or_default();
+    let end = end_of(&command.operation, reply, &|kind| setting.covers(Some(kind)));
+    let revokes = events.iter().any(|it| it.position == reply.position && is_revocation(&it.kind));
+    // A sweep only repeats what is in force. A login that reports no eviction has revoked only
+    // families that had expired, and their tokens are not checked locally.
+    let is_upkeep = command.operation.name().starts_with("sweep")
+        || matches!(&reply.outcome, Ok(Done::FamilyCreated(it)) if it.evicted.is_empty());
+    assert!(!revokes || is_upkeep || end == Some(reply.position), "{command:?} must wait");
+    if setting.is_on && end.is_some() { "  waits for all nodes\n" } else { "" }.to_owned()
+}
+
+fn is_revocation(event: &EventKind) -> bool {
+    matches!(
+        event,
+        EventKind::FamilyRevoked { .. }
+            | EventKind::Cutoff { .. }
+            | EventKind::KeyCompromised { .. }
+            | EventKind::Reauthentication { .. }
+            | EventKind::SessionEnded { .. }
+            | EventKind::Suspended { .. }
+            | EventKind::AccessTokenRevoked { .. }
+            | EventKind::Predicate { .. }
+    )
+}

@@ -1,0 +1,159 @@
+//! Local checks: a node says from its own rows that a token or session is active.
+//!
+//! It may do so for [`FRESH_FOR`] after it has *sent* a round whose index it has applied. The reply
+//! to an end [waits](ends) until each member has applied it, or until that time has passed:
+//!
+//! ```text
+//!  a member    round sent ├───────── answers locally, 1 s ─────────┤
+//!  the leader       end committed ├──────────── waits, at most 1.1 s ────────────┤ replies
+//! ```
+//!
+//! A round that is sent after the commit sees the end, and every earlier one has run out by the
+//! reply. So no node grants or remembers anything, and a new leader has nothing to wait for.
+
+mod ends;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use jeton_core::ids::{DurationMs, Position, RecordKind, UnixMs};
+use jeton_core::local_checks::LocalCheckSetting;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::read::{ReadPoint, Reads};
+use crate::replica::Replica;
+use crate::types::NodeId;
+
+/// How long a round allows local answers.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+/// Several rounds may be late or lost before checks notice it.
+const ROUND_EVERY: Duration = Duration::from_millis(200);
+
+/// Decides when this node may answer checks by itself, and how long ends wait for the other nodes.
+pub struct LocalChecks {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    /// The uptime at which the newest applied round was sent, and the cluster's time in it.
+    round: Mutex<Option<(Duration, UnixMs)>>,
+    /// The highest position that an end has waited for.
+    wanted: watch::Sender<Position>,
+    /// No local answer of any node misses this position any more.
+    everywhere: watch::Sender<Position>,
+    answered_locally: AtomicU64,
+    answered_by_round: AtomicU64,
+    waits: Mutex<MemberWaits>,
+}
+
+/// The setting for local checks, and what it has done at this node since its start.
+#[derive(Debug, Clone, Default)]
+pub struct LocalCheckStatus {
+    /// As far as this node has applied.
+    pub setting: LocalCheckSetting,
+    /// Checks that this node has answered from its own rows.
+    pub answered_locally: u64,
+    /// Checks that took a round although the setting covers them.
+    pub answered_by_round: u64,
+    /// The members that ends have waited for.
+    pub waits: MemberWaits,
+}
+
+/// Each wait counts for its slowest member. Simultaneous ends share a wait.
+#[derive(Debug, Clone, Default)]
+pub struct MemberWaits {
+    /// The number and the total time of the waits for each member.
+    pub by_member: BTreeMap<NodeId, (u64, Duration)>,
+    /// The member and the time of the latest one.
+    pub latest: Option<(NodeId, Duration)>,
+}
+
+impl LocalChecks {
+    /// The cluster's time may be ahead of a local point's. So what expires within this time of the
+    /// point must take a round.
+    pub const NEAR_END: DurationMs = DurationMs::from_secs(2);
+
+    pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            reads: Arc::clone(reads),
+            round: Mutex::default(),
+            wanted: watch::Sender::default(),
+            everywhere: watch::Sender::default(),
+            answered_locally: AtomicU64::default(),
+            answered_by_round: AtomicU64::default(),
+            waits: Mutex::default(),
+        })
+    }
+
+    /// Looks at the setting that this node has applied.
+    pub fn setting<T>(&self, look: impl FnOnce(&LocalCheckSetting) -> T) -> T {
+        look(&self.replica.progress().checks.borrow().setting)
+    }
+
+    /// Returns a point at which this node may answer "active" now: about a record of this kind or,
+    /// without one, about an access token or a session.
+    #[must_use]
+    pub fn point(&self, kind: Option<&RecordKind>) -> Option<ReadPoint> {
+        // The round comes first, so that the setting and the members are at least as new as it is.
+        let (sent, stamp) = (*self.round.lock())?;
+        let age = self.replica.uptime().saturating_sub(sent);
+        let may_answer = age < FRESH_FOR
+            && self.setting(|setting| setting.covers(kind))
+            && self
+                .replica
+                .progress()
+                .members()
+                .membership()
+                .get_node(&self.replica.id())
+                .is_some()
+            && self.replica.not_serving().is_none();
+        may_answer.then(|| self.reads.point(stamp, Some(age)))
+    }
+
+    /// Counts a check that the setting covers.
+    pub fn count(&self, is_local: bool) {
+        let count = if is_local { &self.answered_locally } else { &self.answered_by_round };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn status(&self) -> LocalCheckStatus {
+        LocalCheckStatus {
+            setting: self.setting(Clone::clone),
+            answered_locally: self.answered_locally.load(Ordering::Relaxed),
+            answered_by_round: self.answered_by_round.load(Ordering::Relaxed),
+            waits: self.waits.lock().clone(),
+        }
+    }
+
+    /// Sends rounds while the setting is on, so that even the first check finds a fresh one.
+    pub(crate) async fn run_rounds(&self) {
+        let mut checks = self.replica.progress().checks.subscribe();
+        while checks.wait_for(|checks| checks.setting.is_on).await.is_ok() {
+            let (mut rounds, mut next) = (FuturesUnordered::new(), Instant::now());
+            while self.setting(|setting| setting.is_on) {
+                tokio::select! {
+                    biased;
+                    Some(()) = rounds.next() => {}
+                    () = sleep_until(next) => {
+                        rounds.push(self.refresh());
+                        next = Instant::now() + ROUND_EVERY;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn refresh(&self) {
+        // Unlike `Instant`, the uptime includes a suspension of the machine.
+        let sent = self.replica.uptime();
+        if let Ok(round) = self.reads.confirmed_round(Instant::now() + FRESH_FOR).await {
+            let mut newest = self.round.lock();
+            *newest = (*newest).max(Some((sent, round.index.stamp)));
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! `ClusterService.SetLocalChecks`.
+
+use std::collections::BTreeSet;
+
+use jeton_core::command::{Operation, SetLocalChecks};
+use jeton_core::ids::RecordKind;
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::{Violation, check};
+
+use crate::grpc::method_table::{Call, MethodResult};
+
+/// The kinds in which the adapters keep access tokens and web sessions. Kinds that a refresh or a
+/// rate limiter rewrites are missing on purpose: each such write would wait like a revocation.
+const ADAPTERS_KINDS: [&str; 9] = [
+    "auth-js:session",
+    "authlib/access",
+    "mcp/access",
+    "oidc:AccessToken",
+    "oidc:ClientCredentials",
+    "opstorage/access",
+    "session",
+    "spring:access-token",
+    "web/session",
+];
+
+pub(super) async fn set_local_checks(
+    call: Call<pb::SetLocalChecksRequest>,
+) -> MethodResult<pb::SetLocalChecksResponse> {
+    let kinds = kinds(&call.asked)?;
+    let local_checks = kinds.as_deref().map(shown);
+    let set = Operation::SetLocalChecks(kinds.map_or(SetLocalChecks::Off, SetLocalChecks::On));
+    call.permit.execute_operation(&call.services.node, set, call.until).await?;
+    Ok(pb::SetLocalChecksResponse { local_checks })
+}
+
+pub(super) fn shown(kinds: &[RecordKind]) -> pb::LocalChecks {
+    pb::LocalChecks { record_kinds: kinds.iter().map(ToString::to_string).collect() }
+}
+
+/// The kinds that a request stands for; `None` if it turns local checks off.
+fn kinds(asked: &pb::SetLocalChecksRequest) -> Result<Option<Vec<RecordKind>>, Violation> {
+    let pb::SetLocalChecksRequest { enabled, record_kinds, except_record_kinds } = asked;
+    if !check::required("enabled", *enabled)? {
+        return match record_kinds.is_empty() && except_record_kinds.is_empty() {
+            true => Ok(None),
+            false => Err(Violation::new("enabled", "is false: then name no kinds of records")),
+        };
+    }
+    if let Some(other) =
+        except_record_kinds.iter().find(|it| !ADAPTERS_KINDS.contains(&it.as_str()))
+    {
+        let problem = format!("{other:?} is none of {}", ADAPTERS_KINDS.join(", "));
+        return Err(Violation::new("except_record_kinds", problem));
+    }
+    let mut names: BTreeSet<&str> = record_kinds.iter().map(String::as_str).collect();
+    names.extend(ADAPTERS_KINDS);
+    names.retain(|name| !except_record_kinds.iter().any(|except| except == name));
+    let kinds = names.into_iter().map(RecordKind::new).collect::<Result<_, _>>();
+    kinds.map(Some).map_err(|wrong| Violation::new("record_kinds", wrong.to_string()))
+}

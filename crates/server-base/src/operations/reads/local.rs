@@ -1,0 +1,98 @@
+//! Answers checks without a round, if the cluster allows that and the answer is "active".
+
+use jeton_core::access::AccessClaims;
+use jeton_core::command::RecordName;
+use jeton_core::ids::RecordKind;
+use jeton_core::read;
+use jeton_core::reply::Refusal;
+use jeton_raft::LocalChecks;
+use jeton_wire::pb::v1::access::Verdict;
+use jeton_wire::pb::v1::get_record_response::Outcome as RecordOutcome;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::query::Query;
+use jeton_wire::session::get_session;
+
+use super::rows::{ReadError, RowReader};
+use super::{PendingRead, Reader, queries};
+use crate::operations::response_queue::ResponseQueue;
+
+/// Whether a request may be a check. One that names a consistency gets that one.
+pub(crate) fn may_be_check(request: &Request) -> bool {
+    let consistency = match request {
+        Request::CheckAccess(it) => it.consistency,
+        Request::GetSession(it) => it.consistency,
+        Request::GetRecord(it) => it.consistency,
+        _ => return false,
+    };
+    consistency.is_none_or(|it| it.level.is_none())
+}
+
+impl Reader {
+    /// Answers a read if this node may do so by itself. Returns whether it has.
+    pub(super) async fn check_locally(&self, asking: &PendingRead, caller: &ResponseQueue) -> bool {
+        let kind = match &asking.read.query {
+            // With no claim, client libraries ask for the cluster's position.
+            Query::Access(tokens) if !tokens.contains(&AccessClaims::default()) => None,
+            Query::Session(_) => None,
+            // By an index key, even the creation of a record would end an answer.
+            Query::Record { kind, by: RecordName::Key(_) } => Some(kind),
+            _ => return false,
+        };
+        let checks = self.keys.node.local_checks();
+        if !checks.setting(|setting| setting.covers(kind)) {
+            return false;
+        }
+        let response = self.if_active(asking, kind, caller).await;
+        checks.count(response.is_some());
+        response.map(|response| caller.complete(asking.slot, Ok(response))).is_some()
+    }
+
+    /// Everything but "active" is left to a round, errors too.
+    async fn if_active(
+        &self,
+        asking: &PendingRead,
+        kind: Option<&RecordKind>,
+        caller: &ResponseQueue,
+    ) -> Option<Response> {
+        let point =
+            self.keys.node.local_checks().point(kind).filter(|_| !caller.unread.is_full())?;
+        let rows = RowReader::new(self.paced(asking, caller), &point, asking.deadline);
+        let (tenant, soon) = (rows.tenant, point.now.plus(LocalChecks::NEAR_END));
+        match &asking.read.query {
+            Query::Access(tokens) => {
+                // A cap revokes expired families without reporting that, so nothing waits for it.
+                for family in tokens.iter().filter_map(|token| token.family) {
+                    match rows.look_in_turn(|it| read::family(it, soon, tenant, family)).await {
+                        Ok(later) if later.dead.is_none() => {}
+                        Err(ReadError::Refused(Refusal::NotFound)) => {}
+                        _ => return None,
+                    }
+                }
+                let response = queries::check_many(rows, tokens).await.ok()?;
+                let Response::CheckAccess(checked) = &response else { return None };
+                let mut verdicts = checked.answers.iter().map(|answer| &answer.verdict);
+                verdicts.all(|it| matches!(it, Some(Verdict::Active(_)))).then_some(response)
+            }
+            Query::Session(id) => {
+                let look = rows.look_in_turn(|tables| {
+                    let at = |time| read::session(tables, time, tenant, id);
+                    Ok((at(rows.now)?, at(soon)?))
+                });
+                let (session, later) = look.await.ok()?;
+                let session =
+                    Some(session).filter(|it| it.dead.is_none() && later.dead.is_none())?;
+                get_session::reply(rows.read, session).ok().map(Response::GetSession)
+            }
+            Query::Record { kind, by: by @ RecordName::Key(key) } => {
+                let later = rows.look_in_turn(|it| read::record(it, soon, tenant, kind, key));
+                later.await.ok().filter(|later| !later.expired)?;
+                let response = queries::record(&rows, kind, by).ok()?;
+                let Response::GetRecord(found) = &response else { return None };
+                let Some(RecordOutcome::Record(record)) = &found.outcome else { return None };
+                record.consumed_at_unix_ms.is_none().then_some(response)
+            }
+            _ => None,
+        }
+    }
+}
