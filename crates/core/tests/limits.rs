@@ -334,6 +334,18 @@ fn the_newest_is_found_among_a_thousand() {
 }
 
 #[test]
+fn local_checks_cover_at_most_64_kinds() {
+    let mut state = State::new();
+    let kind = |n: usize| RecordKind::new(&n.to_string()).unwrap();
+    let mut set = |set| state.ask(Operation::SetLocalChecks(set));
+    let on = |count| SetLocalChecks::On((0..count).map(kind).collect());
+    assert_eq!(blamed(&set(on(LOCAL_KINDS_MAX + 1))), Some("LOCAL_KINDS_MAX"));
+    set(on(LOCAL_KINDS_MAX)).unwrap();
+    let one_more = set(SetLocalChecks::AddKind(kind(LOCAL_KINDS_MAX)));
+    assert_eq!(one_more, Ok(Done::LocalChecksSet { already: true }));
+}
+
+#[test]
 fn a_tenant_has_256_kinds_with_settings_which_can_still_be_changed() {
     let mut state = State::new();
     for n in 0..RECORD_KINDS_MAX {

@@ -59,7 +59,10 @@ export async function thefts({ tenant }) {
 /** @type {import("./main.js").TenantPage} */
 export async function revocations({ tenant }) {
   return [
-    heading("Revocations", "Logouts and other revocations stay in this list for at least a day, even if they found no login to end."),
+    heading(
+      "Revocations",
+      "Logouts and other revocations stay in this list for at least a day, even if they found no login to end.",
+    ),
     (await events(tenant, "REVOCATION", "Nothing was revoked within the last day.")).element,
   ];
 }

@@ -138,8 +138,11 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
-    let nothing =
-        format!("Nothing matched. Check the spelling, and the tenant: it is {}.", tenant.id());
+    let nothing = format!(
+        "Nothing matched. It may have ended before, which jeton why USER shows. Check the spelling \
+         otherwise, and the tenant: it is {}.",
+        tenant.id()
+    );
     let (mut printout, position, note) = if let Some(family) = args.what.family {
         outcome(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
@@ -230,8 +233,9 @@ pub fn is_nothing(count: &FullMatchCount) -> bool {
 pub fn in_words(count: &FullMatchCount) -> String {
     let (about, least) = if count.exact { ("", "") } else { ("about ", "at least ") };
     let bound = if count.others_exact { "" } else { "at least " };
+    let such = if count.records > 0 { " (such as web sessions and codes)" } else { "" };
     format!(
-        "{about}{}, {least}{}, {bound}{} and {bound}{}",
+        "{about}{}, {least}{}, {bound}{}{such} and {bound}{}",
         counted(count.families, "login"),
         counted(count.sessions, "session"),
         counted(count.records, "record"),

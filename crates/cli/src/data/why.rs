@@ -344,9 +344,9 @@ fn cause(
         let why = format!(
             "a spent refresh token was presented again{presented}, so that it may have been stolen"
         );
-        let advice = " After a theft, log the user out everywhere with jeton revoke --subject. If \
-                      the app itself has repeated a refresh, your authorization server should give \
-                      new logins more grace.";
+        let advice = " If logins from before a theft are still active, end them with jeton revoke. \
+                      If the app itself has repeated a refresh, your authorization server should \
+                      give new logins more grace.";
         return (why, advice.to_owned());
     }
     let advice = made

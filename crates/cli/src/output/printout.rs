@@ -161,7 +161,7 @@ impl Printout {
     }
 
     /// Explains headings or labels below the table. Only a terminal shows that, and only for the
-    /// ones that the table names.
+    /// ones that it has room for.
     pub fn legend(self, legend: &'static [(&'static str, &'static str)]) -> Self {
         Self { legend, ..self }
     }
@@ -223,8 +223,9 @@ impl Printout {
             true => "There are none.\n".to_owned(),
             false => table::render(&self.headings, &self.rows, screen),
         };
+        let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
         let shown =
-            self.legend.iter().filter(|it| screen.columns.is_some() && table.contains(it.0));
+            self.legend.iter().filter(|it| screen.columns.is_some() && labels.contains(it.0));
         let legend: Vec<String> = shown.map(|(word, means)| format!("{word} {means}.")).collect();
         let legend = (!legend.is_empty()).then(|| format!("\n{}", legend.join(" ")));
         legend.iter().chain(&self.notes).fold(table, |text, note| text + &screen.fit(note) + "\n")

@@ -48,12 +48,15 @@ pub(super) async fn list(
     let has_more = events.len() > limit;
     let unmatched = (kind == EventKind::Revocation && !events.is_empty())
         .then_some("A logout is listed even if it found no login to end.");
+    let others = (kind == EventKind::Revocation)
+        .then_some("--suspensions and --thefts show the other lists.");
     let events = events.into_iter().take(limit).map(printout);
     Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
         .legend(&[("POSITION", "is its place in the order of all writes")])
         .json("more", has_more)
         .json("gap", gap.clone())
         .notes(unmatched)
+        .notes(others)
         .notes(has_more.then_some("There are more: raise --limit."))
         .notes(gap))
 }

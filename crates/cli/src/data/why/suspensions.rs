@@ -5,6 +5,8 @@ use std::time::Duration;
 use jeton_client::admin::{Admin, EventKind, EventSummary};
 use jeton_client::{FamilyView, Refusal, RevocationCause};
 
+use crate::output::time;
+
 /// Pages of the tenant's suspensions that are searched.
 const PAGES_MAX: usize = 100;
 
@@ -18,22 +20,28 @@ pub async fn notes(
 ) -> Vec<String> {
     let Some(all) = in_force(admin, tenant, timeout).await else { return Vec::new() };
     let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
-    let of_roots = all.iter().filter_map(|it| match (&*it.subject, &*it.client) {
-        ("", "") => Some(("The whole tenant is suspended", "--tenant-wide".to_owned())),
-        ("", client) => logins
-            .iter()
-            .any(|login| login.client.as_str() == client)
-            .then(|| ("An app is suspended", format!("--client{}", value(client)))),
-        (user, _) => (subject == Some(user)).then(|| {
-            ("The user is suspended, and can't log in", format!("--subject{}", value(user)))
-        }),
+    let of_roots = all.iter().filter_map(|it| {
+        let (what, flag) = match (&*it.subject, &*it.client) {
+            ("", "") => ("The whole tenant", "--tenant-wide".to_owned()),
+            ("", app) if logins.iter().any(|login| login.client.as_str() == app) => {
+                ("An app", format!("--client{}", value(app)))
+            }
+            (user, _) if subject == Some(user) => ("The user", format!("--subject{}", value(user))),
+            _ => return None,
+        };
+        let since = time::show(it.at_unix_ms);
+        let reason = if it.reason.is_empty() { "none was given" } else { &it.reason };
+        let what = format!("{what} was suspended at {since}, so logins fail. Reason: {reason}");
+        Some((what, flag))
     });
     let of_logins = logins.iter().filter_map(|login| {
         let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { return None };
         let is_own = by.cause == RevocationCause::Suspension
             && login.parent.is_none()
             && all.iter().all(|it| it.position != by.position.0);
-        is_own.then(|| ("A single login is suspended", format!("--family {}", login.family)))
+        is_own.then(|| {
+            ("A single login is suspended".to_owned(), format!("--family {}", login.family))
+        })
     });
     let sentence = |(what, flag)| {
         format!("\n{what}. To lift that, run: jeton resume --tenant{} {flag}", value(tenant))
