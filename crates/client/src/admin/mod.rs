@@ -45,7 +45,7 @@ pub use logins::{LoginHistory, MemberHistory, WhoseLogins};
 pub use oauth_clients::OauthClient;
 pub use settings::SettingsChange;
 pub use signals::{Delivery, DeliveryProblem, Issuer, IssuerChange, SigningKey, Stream};
-pub use status::{ClusterStatus, Member, MemberReport, NodeState, Problem};
+pub use status::{ClusterStatus, Member, MemberChecks, MemberReport, NodeState, Problem};
 pub use subjects::{Erased, KeptRow, SubjectPage};
 pub use tenants::TenantPage;
 pub use wait_for_all::Pending;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jeton_core::ids::{ClusterId, DurationMs, Position, UnixMs};
 use jeton_wire::pb::admin_v1 as pb;
 
-pub use jeton_wire::pb::admin_v1::MemberReport;
+pub use jeton_wire::pb::admin_v1::{MemberChecks, MemberReport};
 
 use crate::error::Error;
 
@@ -127,6 +127,8 @@ pub struct Member {
     pub version: Option<String>,
     /// What the member reports about itself. Unset fields are unknown.
     pub report: MemberReport,
+    /// What it reports about local checks.
+    pub checks: MemberChecks,
     /// The member's setting `leader_priority`, if it is known.
     pub leader_priority: Option<u32>,
     /// The round trips that the member has measured, by the ids of the other members.
@@ -219,6 +221,7 @@ impl Member {
             name: Some(member.name).filter(|name| !name.is_empty()),
             version: Some(member.version).filter(|version| !version.is_empty()),
             report: member.report.unwrap_or_default(),
+            checks: member.checks.unwrap_or_default(),
             leader_priority: member.leader_priority,
             round_trips: member.round_trips.into_iter().map(trip).collect(),
         }

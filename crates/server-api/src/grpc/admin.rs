@@ -5,6 +5,6 @@ pub mod address;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
-mod local_checks;
+pub mod local_checks;
 pub mod owned_streams;
 pub mod tenants;

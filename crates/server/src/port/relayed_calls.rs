@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use jeton_raft::{RelayHandler, Status};
-use jeton_server_api::grpc::admin::cluster;
+use jeton_server_api::grpc::admin::{cluster, local_checks};
 use jeton_server_api::grpc::browse::overview;
 use jeton_server_api::grpc::login_history;
 use jeton_server_base::access::{Caller, leader};
@@ -41,7 +41,8 @@ impl RelayHandler for RelayedCalls {
         let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
         let report = parts.map(|(dispatcher, transmitter)| {
             let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
-            // Protobuf reads both as one message, of which each reader takes its own fields.
+            // Protobuf reads all as one message, of which each reader takes its own fields.
+            report.extend(local_checks::report(status).encode_to_vec());
             report.extend(transmitter.report());
             report
         });

@@ -17,7 +17,7 @@ const GET_SESSION: &str = "/v1/SessionService/GetSession";
 
 async fn local_answers(rig: &Rig) -> Value {
     let status = done(rig, "/admin/v1/ClusterService/GetStatus", json!({})).await;
-    status["members"][0]["report"]["checksLocal"].clone()
+    status["members"][0]["checks"]["checksLocal"].clone()
 }
 
 async fn is_local(rig: &Rig, call: impl Future) -> bool {

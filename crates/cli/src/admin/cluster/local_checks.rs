@@ -57,14 +57,14 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
         if !away.is_empty() {
             return Some(format!("Each revocation waits 1.1 s for {}", away.join(" and ")));
         }
-        let (node, ms) = leader.report.awaited_node_id.zip(leader.report.awaited_ms)?;
+        let (node, ms) = leader.checks.awaited_node_id.zip(leader.checks.awaited_ms)?;
         Some(format!("The latest revocation waited {ms} ms for node {node}"))
     });
     [shares].into_iter().chain(waits).collect()
 }
 
 fn share(member: &Member) -> Option<String> {
-    let (local, by_round) = member.report.checks_local.zip(member.report.checks_by_round)?;
+    let (local, by_round) = member.checks.checks_local.zip(member.checks.checks_by_round)?;
     let percent = (local * 100).checked_div(local + by_round)?;
     Some(format!("{percent} % at node {}", member.node_id))
 }

@@ -245,8 +245,6 @@ fn problem(problem: &Problem) -> pb::Problem {
 pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     let backup = services.metrics.backup_ms.load(Ordering::Relaxed);
-    let checks = Some(&status.local_checks).filter(|checks| checks.setting.is_on);
-    let awaited = checks.and_then(|checks| checks.waits.latest);
     pb::MemberReport {
         up_ms: Some(status.up.as_millis() as u64),
         cpu_ms: Some(cpu.as_millis() as u64),
@@ -254,10 +252,6 @@ pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
         files_to_replace: Some(status.files_to_replace as u64),
         disk_free_bytes: status.disk_free,
         backup_at_unix_ms: Some(backup).filter(|at| *at > 0),
-        checks_local: checks.map(|checks| checks.answered_locally),
-        checks_by_round: checks.map(|checks| checks.answered_by_round),
-        awaited_node_id: awaited.map(|(node, _)| node),
-        awaited_ms: awaited.map(|(_, took)| took.as_millis() as u64),
     }
 }
 
@@ -282,6 +276,9 @@ fn member(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         disk_full: health.disk_full,
         name: status.name.as_ref().map_or_else(String::new, ToString::to_string),
         version: health.release,
+        checks: decode_message(health.report.clone())
+            .ok()
+            .filter(|it: &pb::MemberChecks| it.checks_local.is_some()),
         // An older release sends none.
         report: Some(health.report)
             .filter(|report| !report.is_empty())

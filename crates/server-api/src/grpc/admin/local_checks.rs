@@ -1,9 +1,10 @@
-//! `ClusterService.SetLocalChecks`.
+//! `ClusterService.SetLocalChecks`, and what a node reports about local checks.
 
 use std::collections::BTreeSet;
 
 use jeton_core::command::{Operation, SetLocalChecks};
 use jeton_core::ids::RecordKind;
+use jeton_raft::Status;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Violation, check};
 
@@ -35,6 +36,18 @@ pub(super) async fn set_local_checks(
 
 pub(super) fn shown(kinds: &[RecordKind]) -> pb::LocalChecks {
     pb::LocalChecks { record_kinds: kinds.iter().map(ToString::to_string).collect() }
+}
+
+/// What this node reports about local checks; nothing while they are off.
+pub fn report(status: &Status) -> pb::MemberChecks {
+    let checks = Some(&status.local_checks).filter(|checks| checks.setting.is_on);
+    let awaited = checks.and_then(|checks| checks.waits.latest);
+    pb::MemberChecks {
+        checks_local: checks.map(|checks| checks.answered_locally),
+        checks_by_round: checks.map(|checks| checks.answered_by_round),
+        awaited_node_id: awaited.map(|(node, _)| node),
+        awaited_ms: awaited.map(|(_, took)| took.as_millis() as u64),
+    }
 }
 
 /// The kinds that a request stands for; `None` if it turns local checks off.

@@ -234,6 +234,8 @@ export interface Member {
     | undefined;
   /** Its round trips to the other members, as far as it has measured them. */
   roundTrips: RoundTrip[];
+  /** What it reports about local checks. Unset: they are off, or it is unknown. */
+  checks: MemberChecks | undefined;
 }
 
 /** The shortest round trip from one member to another one within the last 30 seconds. */
@@ -270,10 +272,12 @@ export interface MemberReport {
     | bigint
     | undefined;
   /** When its newest backup was made. Unset: it has made none since it started. */
-  backupAtUnixMs?:
-    | bigint
-    | undefined;
-  /** While local checks are on: the checks that it has answered by itself since its start. */
+  backupAtUnixMs?: bigint | undefined;
+}
+
+/** What a member reports about local checks. */
+export interface MemberChecks {
+  /** The checks that it has answered by itself since its start. */
   checksLocal?:
     | bigint
     | undefined;
@@ -1605,6 +1609,7 @@ function createBaseMember(): Member {
     report: undefined,
     leaderPriority: undefined,
     roundTrips: [],
+    checks: undefined,
   };
 }
 
@@ -1669,6 +1674,9 @@ export const Member: MessageFns<Member> = {
     }
     for (const v of message.roundTrips) {
       RoundTrip.encode(v!, writer.uint32(130).fork()).join();
+    }
+    if (message.checks !== undefined) {
+      MemberChecks.encode(message.checks, writer.uint32(138).fork()).join();
     }
     return writer;
   },
@@ -1814,6 +1822,14 @@ export const Member: MessageFns<Member> = {
             message.roundTrips.push(RoundTrip.decode(reader, reader.uint32()));
             continue;
           }
+          case 17: {
+            if (tag !== 138) {
+              break;
+            }
+
+            message.checks = MemberChecks.decode(reader, reader.uint32());
+            continue;
+          }
         }
         if ((tag & 7) === 4 || tag === 0) {
           break;
@@ -1895,10 +1911,6 @@ function createBaseMemberReport(): MemberReport {
     filesToReplace: undefined,
     diskFreeBytes: undefined,
     backupAtUnixMs: undefined,
-    checksLocal: undefined,
-    checksByRound: undefined,
-    awaitedNodeId: undefined,
-    awaitedMs: undefined,
   };
 }
 
@@ -1936,30 +1948,6 @@ export const MemberReport: MessageFns<MemberReport> = {
         throw new globalThis.Error("value provided for field message.backupAtUnixMs of type uint64 too large");
       }
       writer.uint32(48).uint64(message.backupAtUnixMs);
-    }
-    if (message.checksLocal !== undefined) {
-      if (BigInt.asUintN(64, message.checksLocal) !== message.checksLocal) {
-        throw new globalThis.Error("value provided for field message.checksLocal of type uint64 too large");
-      }
-      writer.uint32(56).uint64(message.checksLocal);
-    }
-    if (message.checksByRound !== undefined) {
-      if (BigInt.asUintN(64, message.checksByRound) !== message.checksByRound) {
-        throw new globalThis.Error("value provided for field message.checksByRound of type uint64 too large");
-      }
-      writer.uint32(64).uint64(message.checksByRound);
-    }
-    if (message.awaitedNodeId !== undefined) {
-      if (BigInt.asUintN(64, message.awaitedNodeId) !== message.awaitedNodeId) {
-        throw new globalThis.Error("value provided for field message.awaitedNodeId of type uint64 too large");
-      }
-      writer.uint32(72).uint64(message.awaitedNodeId);
-    }
-    if (message.awaitedMs !== undefined) {
-      if (BigInt.asUintN(64, message.awaitedMs) !== message.awaitedMs) {
-        throw new globalThis.Error("value provided for field message.awaitedMs of type uint64 too large");
-      }
-      writer.uint32(80).uint64(message.awaitedMs);
     }
     return writer;
   },
@@ -2025,6 +2013,65 @@ export const MemberReport: MessageFns<MemberReport> = {
             message.backupAtUnixMs = reader.uint64() as bigint;
             continue;
           }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
+function createBaseMemberChecks(): MemberChecks {
+  return { checksLocal: undefined, checksByRound: undefined, awaitedNodeId: undefined, awaitedMs: undefined };
+}
+
+export const MemberChecks: MessageFns<MemberChecks> = {
+  encode(message: MemberChecks, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.checksLocal !== undefined) {
+      if (BigInt.asUintN(64, message.checksLocal) !== message.checksLocal) {
+        throw new globalThis.Error("value provided for field message.checksLocal of type uint64 too large");
+      }
+      writer.uint32(56).uint64(message.checksLocal);
+    }
+    if (message.checksByRound !== undefined) {
+      if (BigInt.asUintN(64, message.checksByRound) !== message.checksByRound) {
+        throw new globalThis.Error("value provided for field message.checksByRound of type uint64 too large");
+      }
+      writer.uint32(64).uint64(message.checksByRound);
+    }
+    if (message.awaitedNodeId !== undefined) {
+      if (BigInt.asUintN(64, message.awaitedNodeId) !== message.awaitedNodeId) {
+        throw new globalThis.Error("value provided for field message.awaitedNodeId of type uint64 too large");
+      }
+      writer.uint32(72).uint64(message.awaitedNodeId);
+    }
+    if (message.awaitedMs !== undefined) {
+      if (BigInt.asUintN(64, message.awaitedMs) !== message.awaitedMs) {
+        throw new globalThis.Error("value provided for field message.awaitedMs of type uint64 too large");
+      }
+      writer.uint32(80).uint64(message.awaitedMs);
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): MemberChecks {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseMemberChecks();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
           case 7: {
             if (tag !== 56) {
               break;
