@@ -21,12 +21,19 @@ USUAL = {
     "revoke": "ok",
 }
 COMMANDS = {"log_out": "revoke", "suspend": "suspend", "resume": "resume"}
+LOCAL_TRIES = 20
 
 
 def jeton(node: str, *arguments: str) -> None:
     """Runs a command, as an operator does."""
     command = [os.environ["JETON"], *arguments, "--endpoint", node]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+
+
+def _local_answers(node: str) -> float:
+    lines = oauth.send(f"http://{node}/metrics", {}).text.splitlines()
+    counter = 'jeton_checks_total{answered="locally"}'
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(counter))
 
 
 class Row:
@@ -57,6 +64,8 @@ class Row:
                 await self._turn.acquire()
             case "without_cluster":
                 await self._without_cluster(step["steps"])
+            case "locally":
+                await self._locally(step["step"])
             case verb if verb in COMMANDS:
                 subject = ("--tenant", self._deployment.name, "--subject", step["user"])
                 await asyncio.to_thread(jeton, self._deployment.node, COMMANDS[verb], *subject)
@@ -71,6 +80,15 @@ class Row:
         self._deployment.proxy.switch("pass")
         if failures := [str(it) for it in results if it is not None]:
             raise Failed("\n".join(failures))
+
+    async def _locally(self, step: Json) -> None:
+        before = await asyncio.to_thread(_local_answers, self._deployment.node)
+        # A busy node may take a round now and then.
+        for _ in range(LOCAL_TRIES):
+            await self._step(step)
+            if await asyncio.to_thread(_local_answers, self._deployment.node) > before:
+                return
+        raise Failed(f"{json.dumps(step)}: the node has answered nothing locally")
 
     async def _authorize(self, step: Json) -> None:
         url = self._deployment.replicas[0] + self._paths["authorize"]
