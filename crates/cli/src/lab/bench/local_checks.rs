@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use futures::future::{try_join, try_join_all};
+use futures::future::try_join;
 use jeton_client::Tenant;
 use jeton_harness::cluster::Cluster;
 use jeton_harness::distances::RoundTrips;
@@ -61,7 +61,7 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
         say(if is_local { "a turn with local checks" } else { "a turn without local checks" });
         sleep(WARMUP).await;
         let checks = calls::checks(&at, args.rate, Duration::from_secs(args.seconds)).await?;
-        let logins = try_join_all(at.iter().map(calls::logins)).await?;
+        let logins = calls::logins(&at).await?;
         for (node, (checks, logins)) in checks.into_iter().zip(logins).enumerate() {
             for (call, took) in checks.into_iter().chain(logins) {
                 times.entry((call, is_local)).or_insert(vec![Vec::new(); at.len()])[node]
@@ -117,9 +117,8 @@ async fn cut_off_followers(
             }
             Ok(last)
         };
-        let others = voters.iter().enumerate().filter(|(node, _)| *node != follower);
-        let logins = try_join_all(others.map(|(_, node)| calls::logins(node)));
-        let (last, logins) = try_join(checks, logins).await?;
+        let others = [&voters[..follower], &voters[follower + 1..]].concat();
+        let (last, logins) = try_join(checks, calls::logins(&others)).await?;
         answered = answered.max(last);
         let logouts = logins.concat().into_iter().filter(|(call, _)| *call == Call::LogOut);
         logout = logouts.fold(logout, |longest, (_, took)| longest.max(took));

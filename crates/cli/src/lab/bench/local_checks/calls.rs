@@ -18,6 +18,8 @@ use crate::lab::demo::random_seed;
 const USER: &str = "checked";
 /// Users who log in and out at each node in one turn.
 const LOGINS: usize = 4;
+/// More users log in until this time is over, because short calls need more samples.
+const LOGINS_FOR: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
@@ -89,19 +91,33 @@ pub async fn checks(
     try_join_all(steadily).await
 }
 
-/// One user after the other logs in, refreshes, and is logged out.
-pub async fn logins(at: &Tenant) -> Result<Vec<Timed>> {
-    let (mut times, mut last) = (Vec::new(), Instant::now());
+/// Users log in and refresh at all nodes. Logouts come afterwards, so that their messages don't
+/// count as the cost of a login. Returns the times at each node.
+pub async fn logins(nodes: &[Tenant]) -> Result<Vec<Vec<Timed>>> {
+    let logged_in = try_join_all(nodes.iter().map(log_in_and_rotate)).await?;
+    try_join_all(nodes.iter().zip(logged_in).map(|(at, (users, mut times))| async move {
+        for user in &users[..LOGINS] {
+            let begun = Instant::now();
+            at.log_out(user, None, PATIENCE).await?;
+            times.push((Call::LogOut, begun.elapsed()));
+        }
+        Ok(times)
+    }))
+    .await
+}
+
+async fn log_in_and_rotate(at: &Tenant) -> Result<(Vec<String>, Vec<Timed>)> {
+    let begun = Instant::now();
+    let (mut users, mut times, mut last) = (Vec::new(), Vec::new(), begun);
     let mut lap = |call| times.push((call, std::mem::replace(&mut last, Instant::now()).elapsed()));
-    for _ in 0..LOGINS {
-        let user = &*format!("user-{}", random_seed()?);
-        let first = at.create_family(NewFamily::new(user, CLIENT), PATIENCE).await?.token;
+    while users.len() < LOGINS || begun.elapsed() < LOGINS_FOR {
+        let user = format!("user-{}", random_seed()?);
+        let first = at.create_family(NewFamily::new(&*user, CLIENT), PATIENCE).await?.token;
         lap(Call::LogIn);
         let rotated = at.rotate(&first, RotateContext::new(CLIENT), PATIENCE).await?;
         ensure!(matches!(rotated, Rotation::Rotated(_)), "a rotation returned {rotated:?}");
         lap(Call::Rotate);
-        at.log_out(user, None, PATIENCE).await?;
-        lap(Call::LogOut);
+        users.push(user);
     }
-    Ok(times)
+    Ok((users, times))
 }
