@@ -40,9 +40,9 @@ pub(super) async fn introspect(asked: &ClientRequest) -> Result<Response, OAuthE
 async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let token = asked.token()?;
     // Only a round shows that there is no record, but an active signed token needs none.
-    if token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(asked, token))
-        && let Some(members) = signed_tokens::introspected(asked).await?
-    {
+    let is_signed_first =
+        token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(asked, token));
+    if is_signed_first && let Some(members) = signed_tokens::introspected(asked).await? {
         return Ok(Some(members));
     }
     if let Some(token) = &token
@@ -50,7 +50,7 @@ async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     {
         return reference.introspected(asked).await;
     }
-    if let Some(members) = signed_tokens::introspected(asked).await? {
+    if !is_signed_first && let Some(members) = signed_tokens::introspected(asked).await? {
         return Ok(Some(members));
     }
     match token {
