@@ -35,7 +35,7 @@ pub struct Cli {
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     #[arg(env = "JETON_OUTPUT", display_order = 900)]
     pub output: Format,
-    /// Don't ask before something that can't be undone. Without a terminal, no command asks.
+    /// Don't ask before a mass logout or a deletion. Without a terminal, no command asks.
     #[arg(long, global = true, display_order = 900)]
     pub yes: bool,
     /// The command.

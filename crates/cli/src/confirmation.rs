@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::ArgMatches;
 use jeton_client::{Cut, Error};
 
+use crate::admin::cluster::ClusterCommand;
 use crate::admin::tenant::TenantCommand;
 use crate::args::{Cli, Command};
 use crate::data::revoke::{self, RevokeArgs};
@@ -21,10 +22,9 @@ const MANY: u64 = 25;
 
 /// Commands that have nothing to count. A name in braces stands for that argument. If the argument
 /// is not given, the command doesn't ask.
-const WARNINGS: [(&str, &str); 11] = [
+const WARNINGS: [(&str, &str); 10] = [
     ("access delete", "This deletes the identity {name}, with its roles and keys."),
     ("access key remove", "This ends key {number} of the identity {name}."),
-    ("cluster remove", "This removes node {node} from the cluster for ever."),
     ("issuer delete", "This deletes the issuer of the tenant {tenant}, with its signing keys."),
     ("oauth-client delete", "This deletes the client {id} of {tenant}, with its secrets."),
     ("oauth-client secret remove", "This ends secret {number} of the client {id} of {tenant}."),
@@ -45,11 +45,19 @@ pub async fn is_granted(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
             say(&escape::line(&of_deletion(connection, tenant).await?));
             return Ok(answer("Type the tenant's name to go on: ")? == *tenant);
         }
+        Command::Cluster(OfCluster { connection, command: ClusterCommand::Remove { node } }) => {
+            Some(of_removal(connection, *node).await?)
+        }
         Command::Revoke(args) => of_revocation(args).await?,
         Command::Suspend(it) if it.what.tenant_wide || it.what.client.is_some() => {
             let cut = it.what.client.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_client);
             let (_, what) = count(&it.connection, &it.tenant.tenant, &cut).await?;
-            Some(format!("This suspends {what}, until you run jeton resume."))
+            let whom = it.what.client.as_ref().map(|client| format!("the client {client}"));
+            Some(format!(
+                "This suspends {} until you run jeton resume. It prevents new logins, and \
+                 blocks {what}.",
+                whom.as_deref().unwrap_or("all users")
+            ))
         }
         Command::Subject(OfCluster { connection, command: SubjectCommand::Erase { named } }) => {
             let (_, what) =
@@ -99,12 +107,32 @@ async fn of_revocation(args: &RevokeArgs) -> Result<Option<String>> {
     let (found, words) = count(&args.connection, &args.tenant.tenant, &revoke::cut(args)).await?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let mut sentences = revoke::exceptions::doubts(&tenant, args).await;
-    let is_narrow = what.subject.is_some() || what.session.is_some() || what.grant.is_some();
-    if is_narrow && found < MANY && sentences.is_empty() {
+    if what.is_narrow() && found < MANY && sentences.is_empty() {
         return Ok(None);
     }
-    sentences.push(format!("This ends {words}, counting suspended ones. It can't be undone."));
+    sentences.push(format!(
+        "You are revoking {}. This ends {words}, counting suspended ones. It can't be undone.",
+        what.in_words()
+    ));
     Ok(Some(sentences.join(" ")))
+}
+
+async fn of_removal(connection: &Connection, node: u64) -> Result<String> {
+    let status = connect::client(connection).await?.admin().status(connection.timeout).await?;
+    let Some(removed) = status.members.iter().find(|it| it.node_id == node) else {
+        return Ok(format!("jeton status lists no node {node}. A removal can't be undone."));
+    };
+    let voters = status.members.iter().filter(|it| it.voter && it.node_id != node).count();
+    let margin = match voters.saturating_sub(1) / 2 {
+        0 => "the cluster stops if one fails".to_owned(),
+        spare => format!("the cluster survives the loss of {spare}"),
+    };
+    Ok(format!(
+        "This removes node {node} at {} from its cluster. With {} left, {margin}. It can't be \
+         undone.",
+        removed.client_address,
+        counted(voters as u64, "voter")
+    ))
 }
 
 async fn of_deletion(connection: &Connection, tenant: &str) -> Result<String> {

@@ -39,7 +39,6 @@ mod confirmation;
 
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use jeton_core::release;
 
@@ -82,11 +81,7 @@ pub fn main() -> ExitCode {
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
         Err(mut error) if error.use_stderr() => {
-            // The parser's own line shows every given flag as required, also those of a profile.
-            if error.get(ContextKind::Usage).is_some() {
-                let usage = words.command(&root).clone().render_usage();
-                error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
-            }
+            args::help::add_advice(&mut error, words.command(&root));
             return mistaken(print_parse_error(&error, format));
         }
         Err(error) => return print_parse_error(&error, format),

@@ -5,7 +5,7 @@ import { browse, call } from "./api.js";
 import { chart, SAMPLE_MS } from "./chart.js";
 import { badge, banner, fill, h, heading } from "./dom.js";
 import { table } from "./table.js";
-import { exact, name, number, rounded, span, trouble } from "./text.js";
+import { exact, name, number, rounded, span, trouble, visible } from "./text.js";
 import { topology } from "./topology.js";
 
 /** @typedef {import("./api.js").Message} Message */
@@ -41,7 +41,7 @@ const MEMBERS = {
 function tiles({ activeLogins, activeSessions, samples, backupAtUnixMs, atUnixMs }) {
   const last = samples.at(-1);
   const figures = {
-    "Active logins": number(activeLogins),
+    "Active logins now": number(activeLogins),
     "Sign-on sessions": number(activeSessions),
     "Calls a second": last ? rounded(rate(last.calls)) : "–",
     "Newest known backup":
@@ -68,11 +68,20 @@ function charts({ samples, atUnixMs }) {
       { label: "Median", tone: "accent", value: (it) => it.p50Micros / 1000 || NaN },
       { label: "99th percentile", tone: "second", value: (it) => it.p99Micros / 1000 || NaN },
     ]),
-    chart("Active logins", samples, now, [
+    chart("Active logins, counted every 10 s", samples, now, [
       { label: "All tenants", tone: "accent", value: (it) => Number(it.activeLogins) },
     ]),
   ];
 }
+
+/**
+ * Sets off the commands, which a node's advice has in brackets or at its end.
+ * @param {string} advice
+ */
+const withCommands = (advice) =>
+  advice
+    .split(/(jeton [\w -]+)(?=\)|$)/)
+    .map((part, nth) => (nth % 2 ? h("code.whole", {}, part) : part));
 
 async function look() {
   const [status, overview] = await Promise.all([
@@ -84,13 +93,14 @@ async function look() {
     const stated = overview.members.find(
       (/** @type {Message} */ it) => it.nodeId === member.nodeId,
     );
-    const role = member.leader ? "leader" : member.voter ? "voter" : "learner";
+    const isAway = stated?.state === "unreachable";
+    const role = member.leader && !isAway ? "leader" : member.voter ? "voter" : "learner";
     return {
       ...member,
       ...stated,
       role,
       tone: tone(stated?.severity),
-      isAway: stated?.state === "unreachable",
+      isAway,
     };
   });
   const uncounted = members.filter((it) => !it.counted).map((it) => `node ${it.nodeId}`);
@@ -98,7 +108,14 @@ async function look() {
     `Node ${status.nodeId} reports: `,
     name(it.what),
     ".",
-    it.advice && h("span.advice", {}, h("b", {}, "What to do: "), name(it.advice), "."),
+    it.advice &&
+      h(
+        "span.advice",
+        {},
+        h("b", {}, "What to do: "),
+        h("bdi", {}, withCommands(visible(it.advice))),
+        ".",
+      ),
   ];
   return [
     heading(

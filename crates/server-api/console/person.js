@@ -21,6 +21,14 @@ const TONES = {
   EVENT_KIND_SUSPENSION: "warn",
 };
 
+/** @type {Record<string, string>} */
+const MEANINGS = {
+  FAMILY: "Each login is the chain of refresh tokens that one app holds.",
+  SESSION: "Each session is one sign-on at your authorization server, which apps can share.",
+  RECORD: "Apps store these for the person. To end them here, log the person out everywhere.",
+  REDIS_KEY: "Apps store these through the Redis protocol. A logout everywhere ends them, too.",
+};
+
 /** @param {Message} it */
 const canEnd = (it) => ["LOGIN_STATE_ACTIVE", "LOGIN_STATE_SUSPENDED"].includes(it.state);
 
@@ -93,7 +101,7 @@ function sessionEnders({ tenant, mayEnd }, it) {
 function lists(of) {
   const created = (/** @type {Message} */ it) => moment(it.createdAtUnixMs);
   const end = (/** @type {Message} */ it) => moment(it.endsAtUnixMs);
-  const fingerprint = (/** @type {Message} */ it) => h("code", {}, it.id);
+  const hash = (/** @type {Message} */ it) => h("code", {}, it.id);
   return [
     [
       "Logins at apps",
@@ -133,7 +141,7 @@ function lists(of) {
         From: place,
         Created: created,
         "Valid until": end,
-        Fingerprint: fingerprint,
+        "Hashed id": hash,
       },
     ],
     [
@@ -143,7 +151,7 @@ function lists(of) {
         "Stored in": (it) => it.place,
         State: state,
         "Valid until": end,
-        Fingerprint: fingerprint,
+        "Hashed id": hash,
       },
     ],
   ];
@@ -157,7 +165,7 @@ const whence = ({ ip, device }) =>
  * @param {string} tenant
  * @param {Message} story
  */
-function timeline(tenant, { events, gap }) {
+function timeline(tenant, { events, gap }, of = "this login") {
   const item = (/** @type {Message} */ it) => {
     const app = h("a", { href: address("login", tenant, it.subject, it.family) }, name(it.client));
     const what = h("div", {}, happened(it), h("small", {}, "App ", app, whence(it)));
@@ -165,7 +173,7 @@ function timeline(tenant, { events, gap }) {
   };
   return (
     events.length > 0 && [
-      h("h2", {}, "History of logins at apps, the oldest first"),
+      h("h2", {}, `History of ${of}, the oldest first`),
       h("ol.card.timeline", {}, events.map(item)),
       gap && h("p.faint", {}, gap),
     ]
@@ -180,7 +188,11 @@ function warnings({ suspension, lastTheft, loggedOutAtUnixMs }) {
         "warn",
         `Suspended since ${exact(suspension.atUnixMs)}`,
         suspension.reason && ["Reason: ", name(suspension.reason)],
-        "Suspended logins work again when “jeton resume” lifts the suspension. A logout ends them for ever.",
+        [
+          "Suspended logins work again after ",
+          h("code", {}, "jeton resume"),
+          ". A logout ends them for ever.",
+        ],
       ),
     lastTheft &&
       banner(
@@ -228,7 +240,7 @@ export async function person(of, subject = "") {
       columns,
       "",
     );
-    return list.isEmpty ? [] : [h("h2", {}, title), list.element];
+    return list.isEmpty ? [] : [h("h2", {}, title), h("p.faint", {}, MEANINGS[kind]), list.element];
   });
   const [story, loaded] = await Promise.all([
     browse("GetTimeline", { tenant, subject }),
@@ -251,7 +263,7 @@ export async function person(of, subject = "") {
     ),
     warnings(story),
     isKnown ? tables : await unknown(tenant, subject),
-    timeline(tenant, story),
+    timeline(tenant, story, "logins at apps"),
   ];
 }
 
@@ -276,7 +288,7 @@ export async function login(of, subject = "", family = "") {
     ["State", state(it)],
     ["Device", name(it.device)],
     ["Sign-on session", name(it.session)],
-    ["Last address", name(it.ip)],
+    ["Last accepted from", name(it.ip)],
     ["Id", [h("code", {}, it.id), copier(it.id)]],
     ["Attributes", attributes.length > 0 && facts(attributes)],
   ]);

@@ -59,6 +59,11 @@ export async function revoke({ tenant }) {
         fields,
         field("Signed in before", { name: "before", type: "datetime-local" }),
       ),
+      h(
+        "p.faint",
+        {},
+        "Address, device and region are what your authorization server has reported for a login.",
+      ),
       [problem, h("button.solid", {}, "Review…")],
     ),
   ];

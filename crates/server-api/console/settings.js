@@ -51,6 +51,9 @@ async function allTenants(pageToken = "") {
   return nextPageToken ? [...tenants, ...(await allTenants(nextPageToken))] : tenants;
 }
 
+/** @param {string} command */
+const addWith = (command) => ["Add the first one with ", h("code", {}, command), "."];
+
 export async function settings() {
   const [tenants, { clients }] = await Promise.all([
     allTenants(),
@@ -65,18 +68,22 @@ export async function settings() {
       "This page shows all tenants. You change their settings on the command line.",
     ),
     h("h2", {}, "Tenants"),
-    table(TENANTS, tenants, "Create the first one with “jeton tenant create”."),
+    table(TENANTS, tenants, addWith("jeton tenant create")),
     h("h2", {}, "Receivers of logouts and security events"),
     table(
       STREAMS,
       streams.flatMap((it) => it.streams),
-      "Add the first one with “jeton stream set”.",
+      addWith("jeton stream set"),
     ),
     h("h2", {}, "Clients of the OAuth endpoints"),
-    table(
-      CLIENTS,
-      clients,
-      "Add one with “jeton oauth-client set”. Clients in a node's own settings are not listed.",
+    h(
+      "p.faint",
+      {},
+      "Only a program that calls Jeton's own introspection or revocation endpoint needs an entry.",
     ),
+    table(CLIENTS, clients, [
+      ...addWith("jeton oauth-client set"),
+      " Entries in a node's configuration file are not listed.",
+    ]),
   ];
 }

@@ -11,7 +11,7 @@ import { trouble } from "./text.js";
 /**
  * @param {Columns} columns By their headings. A column without any value is left out.
  * @param {Message[]} items
- * @param {string} none What to show without items.
+ * @param {import("./dom.js").Child} none What to show without items.
  */
 export function table(columns, items, none) {
   if (items.length === 0) return h("p.card.empty", {}, none);

@@ -27,9 +27,9 @@ fn of_cause(by: &RevokedBy, matching: Option<&Criteria>) -> &'static str {
         RevocationCause::Cutoff | RevocationCause::Predicate => {
             matching.map_or("it was revoked together with other logins", of_criteria)
         }
-        RevocationCause::Reauthentication => "the user had to log in again",
+        RevocationCause::Reauthentication => "an operator or app required the user to log in again",
         RevocationCause::CodeReplay => {
-            "its authorization code was presented again, so that it may have been stolen"
+            "its authorization code was presented again, so it may have been stolen"
         }
         RevocationCause::Evicted => "a newer login took its place, since their number is limited",
         RevocationCause::Session => "the session ended",

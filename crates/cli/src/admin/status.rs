@@ -84,15 +84,21 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
         let (calls, failed) = (counted(it.calls, "call"), grouped(it.failures));
         let p99 = f64::from(it.p99_micros) / 1_000.0;
         format!(
-            "In {SAMPLE_SECONDS} s it answered {calls}, 99 % within {p99:.1} ms; {failed} failed."
+            "Recent traffic: {calls} in {SAMPLE_SECONDS} s, 99 % within {p99:.1} ms, {failed} \
+             failed."
         )
     });
     let problems = status.problems.iter().map(|it| ProblemReport::from(it.clone()).sentence());
+    let peers = status.members.iter().any(|member| member.silent.is_some()).then_some(
+        "A node has two addresses: the table shows the one for clients, and a report the peer \
+         address, which other nodes use.",
+    );
     table
         .note(format!("\n{}", overview.summary))
         .notes(active)
         .notes(traffic)
         .notes(problems.map(|words| format!("\nNode {} reports: {words}", status.node_id)))
+        .notes(peers)
         .notes(status.unprotected.iter().map(|words| format!("Not protected: {words}")))
         .json("summary", overview.summary.as_str())
         .json("active_logins", overview.active_logins)

@@ -170,8 +170,8 @@ async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
                 ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
             return Ok(Printout::listing("tenants", headings, tenants).legend(&[
                 ("KEY", "is the id of the key for new tokens"),
-                ("GRACE", "is how long a refresh may be repeated"),
-                ("IDLE", "is how long a login may stay unused"),
+                ("GRACE", "is how long a refresh may be repeated, unless a login has its own"),
+                ("IDLE", "is how long a login may stay unused, unless it has its own"),
                 ("ROTATIONS", "limits the refreshes of one login"),
                 ("SHADOW", "means that thefts are reported, but end no login"),
             ]));

@@ -1,6 +1,7 @@
 //! Lays out `--help`: commands in groups, the examples of `examples.txt`, and notes that fit.
 
 use clap::builder::Styles;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory as _};
 
 use super::Cli;
@@ -36,6 +37,29 @@ pub fn command() -> Command {
     ))
     .after_long_help(format!("{examples}\n\n{}", reflowed(exit::HELP)))
     .after_help(examples)
+}
+
+/// Adds what helps to correct a mistake in the words of `command`.
+pub fn add_advice(error: &mut clap::Error, command: &Command) {
+    // The parser's own line shows every given flag as required, also those of a profile.
+    if error.get(ContextKind::Usage).is_some() {
+        error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
+    }
+    let word = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let tip = match error.kind() {
+        ErrorKind::InvalidSubcommand if word(ContextKind::InvalidSubcommand) == "logout" => {
+            "to log a user out, run jeton revoke --subject USER"
+        }
+        ErrorKind::UnknownArgument
+            if ["revoke", "suspend", "resume"].contains(&command.get_name())
+                && command.get_positionals().next().is_none()
+                && !word(ContextKind::InvalidArg).starts_with('-') =>
+        {
+            "put --subject before the name of a user, or --client before an app"
+        }
+        _ => return,
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
 fn group(root: &Command, title: &str, names: &str) -> String {

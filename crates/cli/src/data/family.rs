@@ -17,8 +17,8 @@ use crate::input::optional::with;
 use crate::input::parse::{family_id, pair};
 use crate::input::secret_args::KeyArg;
 use crate::output::exit::Exit;
-use crate::output::refusal::{refused, state};
-use crate::output::{Format, Printout, duration, or_dash};
+use crate::output::refusal::{ending, refused, state};
+use crate::output::{Format, Printout, duration, or_dash, time};
 
 /// Works with a family.
 #[derive(Debug, Subcommand)]
@@ -194,7 +194,8 @@ pub async fn run(args: InTenant<FamilyCommand>, format: Format) -> anyhow::Resul
 pub fn printout(view: FamilyView) -> Printout {
     let grace = duration::show(view.grace.0);
     let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
-    let why = view.dead.as_ref().map(jeton_wire::refusal::message);
+    let ends = view.dead.is_none().then(|| time::show(view.idle_expires_at.0));
+    let why = view.dead.as_ref().map(ending);
     Printout::default()
         .fact("family", view.family.to_string())
         .fact("subject", view.subject.to_string())
@@ -207,7 +208,7 @@ pub fn printout(view: FamilyView) -> Printout {
         .json("opaque", view.opaque)
         .row("tokens", if view.opaque { "opaque" } else { "native" })
         .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
-        .notes(why.map(|why| format!("Not active: {why}.")))
+        .notes(why)
         .fact("generation", view.generation.0)
         .json("version", view.version)
         .labelled("created_position", "created at position", view.created.to_string())
@@ -215,7 +216,8 @@ pub fn printout(view: FamilyView) -> Printout {
         .json("origin_position", view.origin.to_string())
         .time("rotated_at_unix_ms", "newest token issued", view.rotated_at.0)
         .json("expires_at_unix_ms", view.expires_at.0)
-        .time("idle_expires_at_unix_ms", "ends if unused", view.idle_expires_at.0)
+        .json("idle_expires_at_unix_ms", view.idle_expires_at.0)
+        .row("ends if unused", or_dash(ends))
         .json("grace_ms", view.grace.0)
         .row("grace", format!("{grace}{until_used}"))
         .json("grace_until_used", view.grace_until_used)
@@ -225,6 +227,14 @@ pub fn printout(view: FamilyView) -> Printout {
         .and(attributes(&view.attributes))
         .json("payload_bytes", view.payload.len())
         .ordered(["family", "state", "tokens"])
+        .legend(&[
+            ("native", "tokens are made by Jeton"),
+            ("opaque", "tokens are made by your authorization server"),
+            ("grant", "is your server's name for the user's consent"),
+            ("parent", "is the login that this one was exchanged from"),
+            ("generation", "counts the refreshes"),
+            ("grace", "is how long an app may repeat a refresh"),
+        ])
 }
 
 /// Formats the attributes of a family or a session.

@@ -11,6 +11,7 @@ use jeton_client::{
 };
 use jeton_wire::operation::{Kind, refusal_message};
 
+use crate::data::revoke;
 use crate::input::connect;
 use crate::input::flags::InTenant;
 use crate::input::optional::with;
@@ -435,7 +436,8 @@ async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Res
         return Ok(Printout::result("DELETED"));
     }
     let existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
-    Ok(Printout::result(if existed { "DELETED" } else { "UNKNOWN" }))
+    let result = if existed { "DELETED" } else { "UNKNOWN" };
+    Ok(Printout::result(result).at_terminal(revoke::plain_result(result)))
 }
 
 async fn run_consume(

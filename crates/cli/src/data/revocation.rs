@@ -21,7 +21,7 @@ const UNKNOWN: &str = "no revocation is kept at this position. Check the tenant,
 pub enum RevocationCommand {
     /// List the revocations of the last 24 hours or more, the newest first.
     List(list::ListArgs),
-    /// Show what was revoked, and the progress of the sweep that marks it.
+    /// Show the criteria, the time and the reason of a revocation.
     Show {
         /// The position that `jeton revoke` printed.
         #[arg(value_name = "POSITION")]
@@ -51,8 +51,15 @@ async fn show(
     let (name, timeout) = (&tenant.tenant, connection.timeout);
     match client.tenant(name)?.revocation(at, Consistency::Linearizable, timeout).await {
         Err(error @ Error::Refused(Refusal::NotFound)) => {
-            let unknown = anyhow::Error::new(error).context(ReplacementMessage(UNKNOWN.into()));
-            list::find(&client.admin(), name, at, timeout).await.ok_or(unknown)
+            let words = match list::find(&client.admin(), name, at, timeout).await {
+                Ok(Some(found)) => return Ok(found),
+                Ok(None) => UNKNOWN.to_owned(),
+                Err(why) => format!(
+                    "no revocation by criteria is at this position, and the others can't be \
+                     listed: {why}"
+                ),
+            };
+            Err(anyhow::Error::new(error).context(ReplacementMessage(words.into())))
         }
         found => Ok(printout(found?.value)),
     }
@@ -83,16 +90,17 @@ fn printout(view: RevocationProgress) -> Printout {
         false => criteria.join(" "),
     };
     Printout::default()
-        .fact("revocation", view.revocation.to_string())
+        .labelled("revocation", "position", view.revocation.to_string())
         .time("at_unix_ms", "time", view.at.0)
         .json("state", state)
-        .row("state", if view.sweep.is_some() { state } else { "DONE" })
+        .rows(view.sweep.as_ref().map(|_| ("state", state.to_owned())))
         .row("criteria", in_words)
         .fact_if("reason", view.reason.as_deref())
         .json("criteria", criteria)
         .and(exceptions_printout(&view.kept))
         .and(view.sweep.map(sweep).unwrap_or_default())
-        .note("It has been in full force since it was made.")
+        .legend(&[("looked at", "and state show how far the nodes have tidied up afterwards")])
+        .note("All that matched ended at that time. jeton why USER shows a user's logins.")
 }
 
 fn sweep(sweep: SweepProgress) -> Printout {

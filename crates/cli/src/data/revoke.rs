@@ -35,6 +35,9 @@ pub struct RevokeArgs {
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
+    /// What to revoke.
+    #[command(flatten)]
+    pub what: RevokeCriteria,
     /// The reason, which events and refusals contain; at most 256 bytes.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
@@ -42,9 +45,6 @@ pub struct RevokeArgs {
     /// the longest access token that the tenant could issue now.
     #[arg(long, value_name = "TIME", value_parser = time::parse, requires = "jti")]
     pub expires_at: Option<UnixMs>,
-    /// What to revoke.
-    #[command(flatten)]
-    pub what: RevokeCriteria,
     /// Spare this family, if it is active and its session stays: 32 hexadecimal digits. May be
     /// repeated.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
@@ -112,6 +112,32 @@ pub struct RevokeCriteria {
     pub tenant_wide: bool,
 }
 
+impl RevokeCriteria {
+    /// Whether they name one user, session or grant.
+    pub fn is_narrow(&self) -> bool {
+        self.subject.is_some() || self.session.is_some() || self.grant.is_some()
+    }
+
+    /// Says what a revocation by these criteria covers.
+    pub fn in_words(&self) -> String {
+        let before = self.created_before.map(|at| time::show(at.0));
+        let named = [
+            ("of the user", &self.subject),
+            ("of the client", &self.client),
+            ("on the device", &self.device),
+            ("in the session", &self.session),
+            ("of the grant", &self.grant),
+            ("in the region", &self.region),
+            ("last seen at", &self.ip),
+            ("created before", &before),
+        ];
+        let named = named.iter().filter_map(|(how, it)| Some(format!("{how} {}", it.as_ref()?)));
+        let attributes = self.attribute.iter().map(|(name, value)| format!("with {name}={value}"));
+        let all = (!self.is_narrow()).then(|| "for all users".to_owned());
+        format!("everything {}", named.chain(attributes).chain(all).collect::<Vec<_>>().join(", "))
+    }
+}
+
 fn attribute(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("write it as name=value")?;
     Ok((name.to_owned(), value.to_owned()))
@@ -139,8 +165,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
     let nothing = format!(
-        "Nothing matched. It may have ended before, which jeton why USER shows. Check the spelling \
-         otherwise, and the tenant: it is {}.",
+        "Nothing matched, but the revocation is recorded. If you expected logins, jeton why USER \
+         shows whether they had ended. Also check the spelling, and the tenant: it is {}.",
         tenant.id()
     );
     let (mut printout, position, note) = if let Some(family) = args.what.family {
@@ -151,8 +177,10 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     } else if args.dry_run {
         let found = tenant.count_all_matching(&cut(&args), timeout).await?;
         let doubts = exceptions::doubts(&tenant, &args).await;
-        let printout = Printout::result("DRY_RUN").and(matched(found)).notes(doubts);
-        format.print(&printout.note("Nothing was revoked. Suspended logins count, too."))?;
+        let printout =
+            Printout::result("DRY_RUN").at_terminal("DRY RUN").and(matched(found)).notes(doubts);
+        let note = "Nothing was revoked. Active and suspended logins count, but not ended ones.";
+        format.print(&printout.note(note))?;
         return Ok(Exit::Ok);
     } else {
         let (revoked, found) = tenant.revoke_and_count_all(cut(&args), timeout).await?;
@@ -165,13 +193,15 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             .and(exceptions_printout(&except))
             .rows(not_kept(&args, &except).map(|it| ("not kept", it)));
         let is_idle = found.as_ref().is_some_and(is_nothing);
+        let printout = printout.at_terminal(is_idle.then_some("NOTHING TO END"));
         (printout, revocation, if is_idle { nothing.as_str() } else { DEAD })
     };
+    printout = printout.note(note);
     if args.wait_all {
         printout =
             printout.and(confirmations(client.admin().wait_for_all(position, timeout).await?));
     }
-    format.print(&printout.note(note))?;
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }
 
@@ -219,7 +249,17 @@ fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
         }
     };
     let position = revoked.position;
-    (Printout::result(result).fact("position", position.to_string()), position, note)
+    let printout = Printout::result(result).at_terminal(plain_result(result));
+    (printout.fact("position", position.to_string()), position, note)
+}
+
+/// What people call the result of a command that has found nothing to end.
+pub fn plain_result(result: &str) -> Option<&'static str> {
+    match result {
+        "UNKNOWN" => Some("NOT FOUND"),
+        "ALREADY" => Some("ALREADY ENDED"),
+        _ => None,
+    }
 }
 
 /// Whether it is certain that nothing matches.
@@ -233,14 +273,22 @@ pub fn is_nothing(count: &FullMatchCount) -> bool {
 pub fn in_words(count: &FullMatchCount) -> String {
     let (about, least) = if count.exact { ("", "") } else { ("about ", "at least ") };
     let bound = if count.others_exact { "" } else { "at least " };
-    let such = if count.records > 0 { " (such as web sessions and codes)" } else { "" };
-    format!(
-        "{about}{}, {least}{}, {bound}{}{such} and {bound}{}",
-        counted(count.families, "login"),
-        counted(count.sessions, "session"),
-        counted(count.records, "record"),
-        counted(count.redis_keys, "Redis key"),
-    )
+    let mut parts = Vec::new();
+    for (bound, number, thing, such) in [
+        (about, count.families, "login", ""),
+        (least, count.sessions, "session", ""),
+        (bound, count.records, "record", " (such as a web session or a code)"),
+        (bound, count.redis_keys, "Redis key", ""),
+    ] {
+        if number > 0 || !bound.is_empty() {
+            parts.push(format!("{bound}{}{such}", counted(number, thing)));
+        }
+    }
+    match parts.split_last() {
+        None => "0 logins".to_owned(),
+        Some((only, [])) => only.clone(),
+        Some((last, others)) => format!("{} and {last}", others.join(", ")),
+    }
 }
 
 /// Formats how much matches.
@@ -286,14 +334,15 @@ fn confirmations(pending: Option<Pending>) -> Printout {
     let note = match nodes.is_empty() {
         true => "Every member has applied it.".to_owned(),
         false => format!(
-            "Not every member confirmed in time that it has applied the revocation. Bounded reads \
-             show it on every node {} from now on.",
+            "A pending node has not confirmed it yet, but answers no ordinary check before it has \
+             caught up. Only callers that accept old answers (--max-age) may still get \"active\" \
+             there, for at most {}.",
             duration::show(safe_ms)
         ),
     };
     let everywhere = Printout::default()
         .json("all", nodes.is_empty())
-        .rows(nodes.iter().map(|node| ("pending", node.clone())))
+        .rows(nodes.iter().map(|node| ("pending", format!("node {node}"))))
         .json("pending", nodes)
         .json("bounded_reads_safe_after_ms", safe_ms)
         .note(note);

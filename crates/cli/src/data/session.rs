@@ -10,12 +10,13 @@ use jeton_client::{
 };
 
 use crate::data::family::attributes;
+use crate::data::revoke;
 use crate::input::connect;
 use crate::input::flags::InTenant;
 use crate::input::optional::with;
 use crate::input::parse::pair;
 use crate::output::exit::Exit;
-use crate::output::refusal::{refused, state};
+use crate::output::refusal::{ending, refused, state};
 use crate::output::{Format, Printout, duration, or_dash};
 
 /// Works with sessions.
@@ -215,17 +216,17 @@ async fn ended(
         next = page.next;
     }
     let (result, note) = match ended.outcome {
-        Revocation::Revoked => {
-            ("ENDED", "It and all that is bound to it have ended on every node.")
-        }
-        Revocation::Already => ("ALREADY", "It had ended before."),
+        Revocation::Revoked => ("ENDED", "The session and its logins have ended on every node."),
+        Revocation::Already => ("ALREADY", "The session had ended before."),
         Revocation::Unknown => ("UNKNOWN", "Nothing to end: no such session is known."),
     };
     let notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
     Ok(Printout::result(result)
+        .at_terminal(revoke::plain_result(result))
         .fact("position", ended.position.to_string())
         .row("notify", or_dash((!notify.is_empty()).then(|| notify.join(", "))))
         .json("notify", notify)
+        .legend(&[("notify", "lists the apps that your authorization server should tell")])
         .note(note))
 }
 
@@ -242,8 +243,9 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
         next = read.value.next;
         if next.is_none() || listed.len() >= args.limit as usize {
             let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
-            let hint = (listed.is_empty() && !args.ended)
-                .then_some("--ended adds the sessions that have ended or are suspended.");
+            let hint = (listed.is_empty() && !args.ended).then_some(
+                "This list has only active sessions: --ended adds ended and suspended ones.",
+            );
             let page = Printout::listing("sessions", headings, listed).notes(hint).legend(&[
                 ("CLIENTS", "counts the apps that were used in it"),
                 ("VERSION", "grows when its data changes"),
@@ -257,7 +259,7 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
 fn printout(view: SessionView) -> Printout {
     let proof = view.proof.unwrap_or_default();
     let methods: Vec<String> = proof.methods.iter().map(|method| method.to_string()).collect();
-    let why = view.dead.as_ref().map(jeton_wire::refusal::message);
+    let why = view.dead.as_ref().map(ending);
     let authenticated_at = view.authenticated_at.to_string();
     Printout::default()
         .fact("session", view.session.to_string())
@@ -265,7 +267,7 @@ fn printout(view: SessionView) -> Printout {
         .fact("device", view.device.map(|device| device.to_string()))
         .and(state(view.dead.as_ref()))
         .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
-        .notes(why.map(|why| format!("Not active: {why}.")))
+        .notes(why)
         .fact("version", view.version)
         .fact("clients", view.clients)
         .json("created_position", view.created.to_string())
@@ -281,4 +283,9 @@ fn printout(view: SessionView) -> Printout {
         .json("acr", proof.context.map(|context| context.to_string()))
         .json("auth_time_unix_ms", proof.at.map(|at| at.0))
         .ordered(["session", "state"])
+        .legend(&[
+            ("version", "grows when its data changes"),
+            ("clients", "counts the apps that have used it"),
+            ("position", "is a place in the order of all writes"),
+        ])
 }

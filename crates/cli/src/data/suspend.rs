@@ -4,7 +4,7 @@
 use clap::Args;
 use jeton_client::{ClientId, Cut, FamilyId, Held, SubjectId, Suspendable};
 
-use crate::data::revoke::is_nothing;
+use crate::data::revoke::{in_words, is_nothing};
 use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
 use crate::input::parse::family_id;
@@ -133,7 +133,17 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let (reason, timeout) = (args.reason.as_deref(), args.connection.timeout);
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
-    format.print(&printout("REQUIRED", &Held { already: false, position }))?;
+    let left = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
+    let left = match left {
+        Ok(left) if is_nothing(&left) => "The user is now logged in nowhere.".to_owned(),
+        Ok(left) => format!(
+            "Apps may keep the user logged in by what is left: {}. To end that, too, use jeton \
+             revoke --subject.",
+            in_words(&left)
+        ),
+        Err(error) => format!("What the user still has could not be counted: {error}."),
+    };
+    format.print(&printout("REQUIRED", &Held { already: false, position }).note(left))?;
     Ok(Exit::Ok)
 }
 
@@ -150,13 +160,11 @@ fn printout(result: &'static str, held: &Held) -> Printout {
         .fact("position", held.position.to_string())
         .note(match (result, held.already) {
             ("REQUIRED", _) => {
-                "The user's sessions have ended, with the logins that belong to them. Logins \
-                 without a session, and web sessions, may stay active. To end everything, use \
-                 jeton revoke --subject."
+                "The user's sign-on sessions have ended, with the logins that belong to them."
             }
             ("RESUMED", true) => {
-                "There was no such suspension, so nothing has changed. Logins that are still \
-                 suspended have another one: see jeton revocation list --suspensions"
+                "There was no such suspension, so nothing has changed. To see those in force, run \
+                 jeton revocation list --suspensions"
             }
             ("RESUMED", false) => {
                 "This suspension has ended on every node. Any others stay in force."

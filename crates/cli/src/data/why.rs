@@ -109,24 +109,26 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let (known, whose) = find_logins(&tenant, selector, timeout).await?;
     let history = client.admin().login_history(tenant.id().as_str(), &whose, timeout).await;
     // Older releases have none, and a caller may lack the permission.
-    let trouble = history.as_ref().err().map(|error| format!("There is no history: {error}."));
+    let trouble =
+        history.as_ref().err().map(|error| format!("The history can't be read: {error}."));
     let history = history.unwrap_or_default();
     let logins = match known {
         Err(error) if history.events.is_empty() => return Err(error.into()),
         known => known.unwrap_or_default(),
     };
     let subject = if let WhoseLogins::Subject(subject) = &whose { Some(&**subject) } else { None };
-    let mut notes =
+    let notes =
         suspensions::notes(&client.admin(), tenant.id().as_str(), subject, &logins, timeout).await;
-    if logins.is_empty() && history.events.is_empty() && notes.is_empty() {
-        notes.push(format!(
-            "Sessions without refresh tokens are in jeton session list --ended. Otherwise check \
-             the spelling, including capital letters, and the tenant: it is {}.",
+    let hint = (logins.is_empty() && history.events.is_empty() && notes.is_empty()).then(|| {
+        format!(
+            "Check the spelling, including capital letters, and the tenant: it is {}. For \
+             sessions without refresh tokens, use jeton session list USER --ended.",
             tenant.id()
-        ));
-    }
+        )
+    });
     let criteria = criteria(&tenant, &logins, timeout).await;
-    format.print(&explained(logins, &history, &criteria, trouble).notes(notes))?;
+    let stories = explained(logins, &history, &criteria, trouble).notes(hint);
+    format.print(&Printout::default().notes(notes).and(stories))?;
     Ok(Exit::Ok)
 }
 
@@ -207,7 +209,7 @@ fn explained(
     let partial =
         "No node has the whole history of this, so events may be missing here.".to_owned();
     let missing = trouble.or(is_partial.then_some(partial));
-    let nobody = explained.is_empty().then_some("The nodes know of no such login.");
+    let nobody = explained.is_empty().then_some("No login was found, active or ended.");
     let mut printout = Printout::default();
     for (nth, (_, story, events)) in explained.iter().enumerate() {
         let story = if nth == 0 { story.clone() } else { format!("\n{story}") };
@@ -266,7 +268,7 @@ fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCr
             };
             let grace = match (by.cause, login.grace.0) {
                 (RevocationCause::Reuse, 0) => {
-                    " It was created with a grace of 0, so no repeat was allowed.".to_owned()
+                    " This login's grace, the time for repeating a refresh, was 0.".to_owned()
                 }
                 (RevocationCause::Reuse, ms) => format!(" Its grace was {}.", duration::show(ms)),
                 _ => String::new(),
@@ -342,7 +344,7 @@ fn cause(
         });
         let presented = presented.unwrap_or_default();
         let why = format!(
-            "a spent refresh token was presented again{presented}, so that it may have been stolen"
+            "a spent refresh token was presented again{presented}, so it may have been stolen"
         );
         let advice = " If logins from before a theft are still active, end them with jeton revoke. \
                       If the app itself has repeated a refresh, your authorization server should \

@@ -115,7 +115,8 @@ pub enum BackupCommand {
         #[command(flatten)]
         credentials: CredentialArgs,
     },
-    /// Return a tenant's deleted records to the running cluster that made the backup.
+    /// Return a tenant's lasting records to the cluster that made the backup. No login or session
+    /// returns.
     ///
     /// Only records that never expire and belong to no user or login return, such as registered
     /// clients, even if they were deleted on purpose: look first with --dry-run. Logins and
@@ -160,7 +161,7 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                     say(format.text(&created)?.trim_end());
                     return Ok(Exit::Ok);
                 }
-                Ok(created) => created,
+                Ok(created) => created.note(format!("The backup is in {}.", to.display())),
                 // The reader of standard output has gone: nobody needs a message, and there is no
                 // backup.
                 Err(error) if is_broken_pipe(&error) => return Ok(Exit::Failed),
@@ -171,7 +172,7 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
             let source = BackupSource::open(&file, &under)?;
             let verified =
                 under.read()?.open(&keys.read()?, |it| offline::verify(source.path(), it))?;
-            printout("WHOLE", &verified)
+            printout("WHOLE", &verified).note("The backup is complete and undamaged.")
         }
         BackupCommand::Restore {
             file,
@@ -363,6 +364,10 @@ fn printout(result: &'static str, verified: &Verified) -> Printout {
         .fact("tenants", tenants)
         .json("kinds", kinds().collect::<Value>())
         .rows(kinds().filter_map(|(kind, rows)| Some((label_of(kind)?, rows.to_string()))))
+        .legend(&[
+            ("rows", "counts all that is stored, including settings and indexes"),
+            ("digest", "is a checksum of the rows"),
+        ])
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The result of a command, in one form for both programs and people.
 
+use std::borrow::Cow;
+
 use jeton_core::ids::Position;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
@@ -19,6 +21,8 @@ pub struct Printout {
     /// Headings or labels, and what they mean.
     legend: &'static [(&'static str, &'static str)],
     notes: Vec<String>,
+    /// What a terminal shows as the result.
+    plain_result: Option<&'static str>,
 }
 
 /// A JSON value. Objects keep the order of their members.
@@ -53,6 +57,7 @@ fn cell_text(value: &Value) -> String {
     match value {
         Value::Null => "–".to_owned(),
         Value::String(text) => text.clone(),
+        Value::Array(values) if values.is_empty() => cell_text(&Value::Null),
         Value::Array(values) => values.iter().map(cell_text).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
     }
@@ -62,6 +67,11 @@ impl Printout {
     /// Starts with the result in one word.
     pub fn result(result: &'static str) -> Self {
         Self::default().fact("result", result)
+    }
+
+    /// Gives the result a plainer name at a terminal. Scripts go on reading the other one.
+    pub fn at_terminal(self, plain_result: impl Into<Option<&'static str>>) -> Self {
+        Self { plain_result: plain_result.into(), ..self }
     }
 
     /// Starts a table for people with these column headings.
@@ -219,16 +229,22 @@ impl Printout {
     pub fn render(&self, screen: Screen) -> String {
         let is_empty =
             screen.columns.is_some() && !self.headings.is_empty() && self.rows.is_empty();
+        let mut rows = Cow::Borrowed(&self.rows);
+        if let Some(plain) = self.plain_result.filter(|_| screen.columns.is_some())
+            && let Some(result) = rows.to_mut().iter_mut().find(|row| row[0] == "result")
+        {
+            result[1] = plain.to_owned();
+        }
         let table = match is_empty {
             true => "There are none.\n".to_owned(),
-            false => table::render(&self.headings, &self.rows, screen),
+            false => table::render(&self.headings, &rows, screen),
         };
         let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
         let shown =
             self.legend.iter().filter(|it| screen.columns.is_some() && labels.contains(it.0));
         let legend: Vec<String> = shown.map(|(word, means)| format!("{word} {means}.")).collect();
-        let legend = (!legend.is_empty()).then(|| format!("\n{}", legend.join(" ")));
-        legend.iter().chain(&self.notes).fold(table, |text, note| text + &screen.fit(note) + "\n")
+        let legend = (!legend.is_empty()).then(|| format!("\n{}", legend.join("\n")));
+        self.notes.iter().chain(&legend).fold(table, |text, note| text + &screen.fit(note) + "\n")
     }
 }
 

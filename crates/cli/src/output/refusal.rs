@@ -1,10 +1,11 @@
 //! Formats refusals of the cluster as results, for people and programs.
 
 use jeton_client::{Refusal, ReuseClass, RevocationCause};
+use jeton_wire::causes;
 use jeton_wire::pb::v1::refusal::Code;
 use jeton_wire::refusal::{encode, message};
 
-use crate::output::Printout;
+use crate::output::{Printout, time};
 
 /// Formats the state of a family or a session. Programs find the cause in the member `dead`.
 pub fn state(dead: Option<&Refusal>) -> Printout {
@@ -15,6 +16,19 @@ pub fn state(dead: Option<&Refusal>) -> Printout {
         Some(_) => "REVOKED",
     };
     Printout::default().json("state", dead.map_or("ACTIVE", |_| "DEAD")).row("state", in_words)
+}
+
+/// Says when and why a family or a session stopped being active.
+pub fn ending(dead: &Refusal) -> String {
+    let (Refusal::Revoked(by) | Refusal::Suspended(by)) = dead else {
+        return format!("It is not active: {}.", message(dead));
+    };
+    let at = time::show(by.at.0);
+    let reason = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
+    match by.cause {
+        RevocationCause::Suspension => format!("It has been suspended since {at}.{reason}"),
+        _ => format!("It ended at {at}, because {}.{reason}", causes::revocation(by, None)),
+    }
 }
 
 /// Formats a refusal: the rule that refused, with its name in the API, and what to do.

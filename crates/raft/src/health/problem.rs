@@ -68,9 +68,10 @@ pub enum Problem {
     /// All writes but revocations are refused, since this node's full disk prevents a majority.
     #[error("all writes but revocations are refused: the disk of node {0} is full")]
     WritesRefused(NodeId),
-    /// A member is down or unreachable: it has been silent for this long.
+    /// A member is down or unreachable: it has been silent for this long. `has_majority`: most
+    /// voters are not.
     #[error("node {node} at {addr} is unreachable for {} s", silent.as_secs())]
-    MemberSilent { node: NodeId, addr: String, silent: Duration },
+    MemberSilent { node: NodeId, addr: String, silent: Duration, has_majority: bool },
     /// A member's disk is full.
     #[error("the disk of node {0} is full")]
     DiskFull(NodeId),
@@ -203,10 +204,14 @@ impl Problem {
                 "wait; if that doesn't help, check its load, disk and network"
             }
             Self::ClockSkewed { .. } | Self::MemberClock { .. } => "check its time service",
+            Self::MemberSilent { has_majority: false, .. } => {
+                "restart it, or check the network to its peer address; if the disks of a majority \
+                 are lost for good, use jeton recover"
+            }
             Self::MemberSilent { node, .. } => {
                 return format!(
                     "restart it, or check the network to its peer address; if its host is lost for \
-                     good, remove it while a majority is up (jeton cluster remove {node})"
+                     good, remove it (jeton cluster remove {node})"
                 );
             }
             Self::DiskFull(_) => "free space on it, before it falls behind",
@@ -233,6 +238,9 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
         return vec![own];
     }
     let refused = status.writes_refused.map(Problem::WritesRefused);
+    let voters = || status.members.iter().filter(|member| member.voter);
+    let heard = voters().filter(|member| member.health.silent_ms.is_none());
+    let has_majority = heard.count() * 2 > voters().count();
     let members = status.members.iter().filter(|member| member.id != status.node);
     let members = members.filter_map(|member| {
         let node = member.id;
@@ -240,7 +248,7 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
         if let Some(silent_ms) = member.health.silent_ms {
             let (addr, silent) =
                 (member.member.peer_addr.clone(), Duration::from_millis(silent_ms));
-            return Some(Problem::MemberSilent { node, addr, silent });
+            return Some(Problem::MemberSilent { node, addr, silent, has_majority });
         }
         let behind = member.health.lag_entries.filter(|lag| *lag > LAG_MAX);
         let behind = behind.map(|lag| Problem::MemberBehind { node, lag });
@@ -349,7 +357,12 @@ mod tests {
             Problem::Behind { disk_full: true },
             Problem::ClockSkewed { skew_ms: 1 },
             Problem::WritesRefused(1),
-            Problem::MemberSilent { node: 1, addr: String::new(), silent: Duration::ZERO },
+            Problem::MemberSilent {
+                node: 1,
+                addr: String::new(),
+                silent: Duration::ZERO,
+                has_majority: true,
+            },
             Problem::DiskFull(1),
             Problem::MemberBehind { node: 1, lag: 1 },
             Problem::MemberClock { node: 1, skew_ms: 1 },

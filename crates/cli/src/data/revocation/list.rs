@@ -50,6 +50,8 @@ pub(super) async fn list(
         .then_some("A logout is listed even if it found no login to end.");
     let others = (kind == EventKind::Revocation)
         .then_some("--suspensions and --thefts show the other lists.");
+    let addresses = (kind == EventKind::Theft && !events.is_empty())
+        .then_some("jeton why SUBJECT shows the addresses.");
     let events = events.into_iter().take(limit).map(printout);
     Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
         .legend(&[("POSITION", "is its place in the order of all writes")])
@@ -57,24 +59,28 @@ pub(super) async fn list(
         .json("gap", gap.clone())
         .notes(unmatched)
         .notes(others)
+        .notes(addresses)
         .notes(has_more.then_some("There are more: raise --limit."))
         .notes(gap))
 }
 
-/// The revocation at a position; `None` if the list doesn't have it, or the caller can't read that.
+/// The revocation at a position; `None` if the list doesn't have it.
 pub(super) async fn find(
     admin: &Admin,
     tenant: &str,
     at: Position,
     timeout: Duration,
-) -> Option<Printout> {
+) -> anyhow::Result<Option<Printout>> {
     let mut next = String::new();
     loop {
-        let page = admin.list_events(tenant, EventKind::Revocation, &next, timeout).await.ok()?;
+        let page = admin.list_events(tenant, EventKind::Revocation, &next, timeout).await?;
         if let Some(event) = page.events.into_iter().find(|event| event.position <= at.0) {
-            return (event.position == at.0).then(|| printout(event));
+            return Ok((event.position == at.0).then(|| printout(event).ordered(["position"])));
         }
-        next = known(page.next_page_token)?;
+        next = page.next_page_token;
+        if next.is_empty() {
+            return Ok(None);
+        }
     }
 }
 

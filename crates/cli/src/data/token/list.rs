@@ -105,8 +105,9 @@ pub async fn list(
         next = behind;
         if next.is_none() || listed.len() >= wanted as usize {
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
-            let hint = (listed.is_empty() && !args.filter.ended)
-                .then_some("--ended adds the logins that have ended or are suspended.");
+            let hint = (listed.is_empty() && !args.filter.ended).then_some(
+                "This list has only active logins: --ended adds ended and suspended ones.",
+            );
             let page = Printout::listing("families", headings, listed).notes(hint).legend(&[
                 ("GENERATION", "counts the refreshes"),
                 ("IDLE", "is how long the login may stay unused"),

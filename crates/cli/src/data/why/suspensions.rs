@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use jeton_client::admin::{Admin, EventKind, EventSummary};
 use jeton_client::{FamilyView, Refusal, RevocationCause};
 
@@ -18,7 +19,12 @@ pub async fn notes(
     logins: &[FamilyView],
     timeout: Duration,
 ) -> Vec<String> {
-    let Some(all) = in_force(admin, tenant, timeout).await else { return Vec::new() };
+    let all = match in_force(admin, tenant, timeout).await {
+        Ok(all) => all,
+        Err(error) => {
+            return vec![format!("It is unknown whether the user is suspended: {error}.")];
+        }
+    };
     let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
     let of_roots = all.iter().filter_map(|it| {
         let (what, flag) = match (&*it.subject, &*it.client) {
@@ -44,23 +50,23 @@ pub async fn notes(
         })
     });
     let sentence = |(what, flag)| {
-        format!("\n{what}. To lift that, run: jeton resume --tenant{} {flag}", value(tenant))
+        let command = format!("  jeton resume --tenant{} {flag}", value(tenant));
+        [format!("{what}. To lift that, run:"), command, String::new()]
     };
-    of_roots.chain(of_logins).map(sentence).collect()
+    of_roots.chain(of_logins).flat_map(sentence).collect()
 }
 
-/// `None`: there are too many, or the caller may not list them.
-async fn in_force(admin: &Admin, tenant: &str, timeout: Duration) -> Option<Vec<EventSummary>> {
+async fn in_force(admin: &Admin, tenant: &str, timeout: Duration) -> Result<Vec<EventSummary>> {
     let (mut all, mut next) = (Vec::new(), String::new());
     for _ in 0..PAGES_MAX {
-        let page = admin.list_events(tenant, EventKind::Suspension, &next, timeout).await.ok()?;
+        let page = admin.list_events(tenant, EventKind::Suspension, &next, timeout).await?;
         all.extend(page.events);
         next = page.next_page_token;
         if next.is_empty() {
-            return Some(all);
+            return Ok(all);
         }
     }
-    None
+    bail!("the tenant has too many suspensions to search")
 }
 
 /// A name as the value of a flag. It stays text when the command is pasted into a shell.

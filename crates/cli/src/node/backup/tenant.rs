@@ -83,6 +83,10 @@ pub async fn restore(
         .fact("replaced", replaced)
         .labelled("there_before", "there before", there)
         .labelled("ended_since", "consumed or revoked since", ended)
+        .note(
+            "This counts only records that never expire, and that belong to no user or login. \
+             Other records, logins and sessions never return this way.",
+        )
         .and(returning::records(&heading, kinds))
         .notes(selection.dry_run.then_some("\nNothing was changed.")))
 }
