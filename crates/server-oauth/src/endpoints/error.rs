@@ -135,7 +135,8 @@ impl From<Failure> for OAuthError {
                 (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
             }
             Code::Unavailable if failure.reason == reason::STORAGE_FAILED => {
-                let words = "this node is out of service, and its log says why: try another node";
+                let words = "this node has left its cluster, or can't use its disk or its audit \
+                             log: try another node";
                 (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
             }
             // The message names the limit.
