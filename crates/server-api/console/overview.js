@@ -94,7 +94,8 @@ async function look() {
       (/** @type {Message} */ it) => it.nodeId === member.nodeId,
     );
     const isAway = stated?.state === "unreachable";
-    const role = member.leader && !isAway ? "leader" : member.voter ? "voter" : "learner";
+    const leader = isAway ? "last leader" : "leader";
+    const role = member.leader ? leader : member.voter ? "voter" : "learner";
     return {
       ...member,
       ...stated,

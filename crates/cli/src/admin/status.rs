@@ -66,10 +66,11 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
     let table = Printout::under(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
     let table = status.members.iter().fold(table, |table, member| {
         let stated = overview.members.iter().find(|it| it.node_id == member.node_id);
+        let is_away = stated.is_some_and(|it| it.state == "unreachable");
         let up = member.report.up_ms.filter(|_| member.reachable != Some(false));
         table.cells([
             member.node_id.to_string(),
-            role(member).to_owned(),
+            if member.leader && is_away { "last leader" } else { role(member) }.to_owned(),
             stated.map_or_else(|| member_state(status, member), |it| it.state.clone()),
             member.client_address.clone(),
             or_dash(up.map(|ms| rounded_duration(Duration::from_millis(ms)))),

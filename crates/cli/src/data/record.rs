@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use jeton_client::{
     Collected, Consistency, Consumption, Error, FamilyId, NewRecord, Position, RecordName,
-    RecordUpdate, Seen, Tenant, UnixMs, Updated,
+    RecordUpdate, Revocation, Seen, Tenant, UnixMs, Updated,
 };
 use jeton_wire::operation::{Kind, refusal_message};
 
@@ -436,8 +436,7 @@ async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Res
         return Ok(Printout::result("DELETED"));
     }
     let existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
-    let result = if existed { "DELETED" } else { "UNKNOWN" };
-    Ok(Printout::result(result).at_terminal(revoke::plain_result(result)))
+    Ok(revoke::result(if existed { Revocation::Revoked } else { Revocation::Unknown }, "DELETED"))
 }
 
 async fn run_consume(

@@ -177,8 +177,11 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     } else if args.dry_run {
         let found = tenant.count_all_matching(&cut(&args), timeout).await?;
         let doubts = exceptions::doubts(&tenant, &args).await;
-        let printout =
-            Printout::result("DRY_RUN").at_terminal("DRY RUN").and(matched(found)).notes(doubts);
+        let printout = Printout::result("DRY_RUN")
+            .at_terminal("result", "DRY RUN")
+            .and(matched(found))
+            .and(scope(&args))
+            .notes(doubts);
         let note = "Nothing was revoked. Active and suspended logins count, but not ended ones.";
         format.print(&printout.note(note))?;
         return Ok(Exit::Ok);
@@ -190,11 +193,13 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             // If so, a sweep will mark everything that matched.
             .json("predicate", predicate)
             .and(found.map(matched).unwrap_or_default())
+            .and(scope(&args))
             .and(exceptions_printout(&except))
             .rows(not_kept(&args, &except).map(|it| ("not kept", it)));
-        let is_idle = found.as_ref().is_some_and(is_nothing);
-        let printout = printout.at_terminal(is_idle.then_some("NOTHING TO END"));
-        (printout, revocation, if is_idle { nothing.as_str() } else { DEAD })
+        match found.as_ref().is_some_and(is_nothing) {
+            true => (printout.at_terminal("result", "NOTHING TO END"), revocation, &*nothing),
+            false => (printout, revocation, DEAD),
+        }
     };
     printout = printout.note(note);
     if args.wait_all {
@@ -203,6 +208,17 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     }
     format.print(&printout)?;
     Ok(Exit::Ok)
+}
+
+/// Repeats what was asked for, since a profile or a variable may have chosen the tenant.
+fn scope(args: &RevokeArgs) -> Printout {
+    let addresses = args.what.ip.as_ref().map(
+        |_| "A login's address is that of its last accepted request. Refused requests don't count.",
+    );
+    Printout::default()
+        .at_terminal("criteria", &args.what.in_words())
+        .at_terminal("tenant", &args.tenant.tenant)
+        .notes(addresses)
 }
 
 /// The revocation that the arguments describe.
@@ -241,24 +257,23 @@ pub fn printout(revoked: Revoked) -> Printout {
 
 /// The same, with the position and without the note.
 fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
-    let (result, note) = match revoked.outcome {
-        Revocation::Revoked => ("REVOKED", DEAD),
-        Revocation::Already => ("ALREADY", "It was no longer active."),
+    let note = match revoked.outcome {
+        Revocation::Revoked => DEAD,
+        Revocation::Already => "It was no longer active.",
         Revocation::Unknown => {
-            ("UNKNOWN", "Nothing to revoke: no such token or family is known, or it has expired.")
+            "Nothing to revoke: no such token or family is known, or it has expired."
         }
     };
     let position = revoked.position;
-    let printout = Printout::result(result).at_terminal(plain_result(result));
-    (printout.fact("position", position.to_string()), position, note)
+    (result(revoked.outcome, "REVOKED").fact("position", position.to_string()), position, note)
 }
 
-/// What people call the result of a command that has found nothing to end.
-pub fn plain_result(result: &str) -> Option<&'static str> {
-    match result {
-        "UNKNOWN" => Some("NOT FOUND"),
-        "ALREADY" => Some("ALREADY ENDED"),
-        _ => None,
+/// The result of a command that ends one thing. `done` is its word for success.
+pub fn result(outcome: Revocation, done: &'static str) -> Printout {
+    match outcome {
+        Revocation::Revoked => Printout::result(done),
+        Revocation::Already => Printout::result("ALREADY").at_terminal("result", "ALREADY ENDED"),
+        Revocation::Unknown => Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND"),
     }
 }
 
@@ -269,21 +284,24 @@ pub fn is_nothing(count: &FullMatchCount) -> bool {
         && count.families + count.sessions + count.records + count.redis_keys == 0
 }
 
-/// Says how much matches.
+/// Says how much matches, without the kinds of which there is nothing.
 pub fn in_words(count: &FullMatchCount) -> String {
+    listed(&amounts(count).into_iter().filter(|words| !words.starts_with("0 ")).collect::<Vec<_>>())
+}
+
+fn amounts(count: &FullMatchCount) -> [String; 4] {
     let (about, least) = if count.exact { ("", "") } else { ("about ", "at least ") };
     let bound = if count.others_exact { "" } else { "at least " };
-    let mut parts = Vec::new();
-    for (bound, number, thing, such) in [
-        (about, count.families, "login", ""),
-        (least, count.sessions, "session", ""),
-        (bound, count.records, "record", " (such as a web session or a code)"),
-        (bound, count.redis_keys, "Redis key", ""),
-    ] {
-        if number > 0 || !bound.is_empty() {
-            parts.push(format!("{bound}{}{such}", counted(number, thing)));
-        }
-    }
+    let such = if count.records > 0 { " (such as a web session or a code)" } else { "" };
+    [
+        format!("{about}{}", counted(count.families, "login")),
+        format!("{least}{}", counted(count.sessions, "session")),
+        format!("{bound}{}{such}", counted(count.records, "record")),
+        format!("{bound}{}", counted(count.redis_keys, "Redis key")),
+    ]
+}
+
+fn listed(parts: &[String]) -> String {
     match parts.split_last() {
         None => "0 logins".to_owned(),
         Some((only, [])) => only.clone(),
@@ -295,7 +313,8 @@ pub fn in_words(count: &FullMatchCount) -> String {
 fn matched(count: FullMatchCount) -> Printout {
     let FullMatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
     let counts = Printout::default()
-        .row("matched", in_words(&count))
+        .row("matched", listed(&amounts(&count)))
+        .at_terminal("matched", &in_words(&count))
         .json("families", families)
         .json("sessions", sessions)
         .json("exact", exact)

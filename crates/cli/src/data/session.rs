@@ -215,14 +215,13 @@ async fn ended(
         clients.extend(page.rows);
         next = page.next;
     }
-    let (result, note) = match ended.outcome {
-        Revocation::Revoked => ("ENDED", "The session and its logins have ended on every node."),
-        Revocation::Already => ("ALREADY", "The session had ended before."),
-        Revocation::Unknown => ("UNKNOWN", "Nothing to end: no such session is known."),
+    let note = match ended.outcome {
+        Revocation::Revoked => "The session and its logins have ended on every node.",
+        Revocation::Already => "The session had ended before.",
+        Revocation::Unknown => "Nothing to end: no such session is known.",
     };
     let notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
-    Ok(Printout::result(result)
-        .at_terminal(revoke::plain_result(result))
+    Ok(revoke::result(ended.outcome, "ENDED")
         .fact("position", ended.position.to_string())
         .row("notify", or_dash((!notify.is_empty()).then(|| notify.join(", "))))
         .json("notify", notify)

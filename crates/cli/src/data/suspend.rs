@@ -85,6 +85,17 @@ pub struct ReauthenticateArgs {
 }
 
 impl SuspensionRoot {
+    /// Repeats what was asked for, since a profile or a variable may have chosen the tenant.
+    fn scope(&self, tenant: &TenantFlag) -> Printout {
+        let (label, name) = match self {
+            Self { subject: Some(subject), .. } => ("user", subject.clone()),
+            Self { client: Some(client), .. } => ("client", client.clone()),
+            Self { family: Some(family), .. } => ("family", family.to_string()),
+            Self { .. } => ("users", "all".to_owned()),
+        };
+        Printout::default().at_terminal(label, &name).at_terminal("tenant", &tenant.tenant)
+    }
+
     fn root(self) -> anyhow::Result<Suspendable> {
         let wrong = |error| Usage::error(format!("{error}"));
         Ok(match self {
@@ -102,11 +113,11 @@ impl SuspensionRoot {
 
 /// Runs `jeton suspend`.
 pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
-    let what = args.what.root()?;
+    let (scope, what) = (args.what.scope(&args.tenant), args.what.root()?);
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
     let held = tenant.suspend(what.clone(), args.reason.as_deref(), timeout).await?;
-    let mut printout = printout("SUSPENDED", &held);
+    let mut printout = printout("SUSPENDED", &held).and(scope);
     if let Suspendable::Subject(subject) = what
         && let Ok(found) =
             tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
@@ -121,10 +132,10 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
 
 /// Runs `jeton resume`.
 pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
-    let what = args.what.root()?;
+    let (scope, what) = (args.what.scope(&args.tenant), args.what.root()?);
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let held = tenant.resume(what, args.connection.timeout).await?;
-    format.print(&printout("RESUMED", &held))?;
+    format.print(&printout("RESUMED", &held).and(scope))?;
     Ok(Exit::Ok)
 }
 

@@ -12,7 +12,7 @@ use clap::Args;
 use jeton_client::admin::{LoginHistory, WhoseLogins};
 use jeton_client::{
     Consistency, Error, Families, FamilyId, FamilyView, LoginEvent, LoginEventKind, Position,
-    Refusal, Reuse, RevocationCause, RevocationProgress, RevokedBy, Tenant,
+    Refusal, Reuse, RevocationCause, RevocationProgress, RevokedBy, SubjectId, Tenant,
 };
 use jeton_wire::causes;
 
@@ -65,28 +65,40 @@ impl LoginSelector {
     /// Decides whether the argument names a user. A long name looks like an opaque token, so it
     /// counts as a name only if that user has logins. It is first tried as a token, since a valid
     /// token must not leave this process.
-    async fn resolved(self, tenant: &Tenant, timeout: Duration) -> Self {
+    async fn resolved(self, tenant: &Tenant, timeout: Duration) -> Result<Self> {
         let is_token = |word: &str| word == "-" || word.contains(jeton_core::token::PREFIX);
-        let Some(word) = self.token.clone().filter(|word| !is_token(word)) else { return self };
-        if let Ok(TokenArgument::Opaque(token)) = TokenArgument::parse(&word)
-            && (tenant.get_family_of(&token, Consistency::Linearizable, timeout).await.is_ok()
-                || !word.contains('@') && !has_logins(tenant, &word, timeout).await)
-        {
-            return self;
+        let Some(word) = self.token.clone().filter(|word| !is_token(word)) else { return Ok(self) };
+        if let Ok(TokenArgument::Opaque(token)) = TokenArgument::parse(&word) {
+            let login = tenant.get_family_of(&token, Consistency::Linearizable, timeout).await;
+            if unless_refused(login)?.is_some()
+                || !word.contains('@')
+                    && (SubjectId::new(&word).is_err()
+                        || all(tenant, Families::of_subject(&word), timeout).await?.is_empty())
+            {
+                return Ok(self);
+            }
         }
-        Self { token: None, subject: Some(word), ..self }
+        Ok(Self { token: None, subject: Some(word), ..self })
     }
 }
 
-async fn has_logins(tenant: &Tenant, subject: &str, timeout: Duration) -> bool {
-    all(tenant, Families::of_subject(subject), timeout).await.is_ok_and(|it| !it.is_empty())
+/// Only a refusal by the cluster shows that there is no such thing. A failed read shows nothing.
+fn unless_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(Error::Refused(_)) => Ok(None),
+        read => read.map(Some),
+    }
 }
 
 /// The criteria of revocations, by their positions.
 type KnownCriteria = BTreeMap<Position, Option<RevocationProgress>>;
 
 /// Asks for the revocations that have ended these logins. The cluster forgets older ones.
-async fn criteria(tenant: &Tenant, logins: &[FamilyView], timeout: Duration) -> KnownCriteria {
+async fn criteria(
+    tenant: &Tenant,
+    logins: &[FamilyView],
+    timeout: Duration,
+) -> Result<KnownCriteria> {
     let mut known = KnownCriteria::new();
     for login in logins {
         if let Some(Refusal::Revoked(by)) = &login.dead
@@ -94,10 +106,10 @@ async fn criteria(tenant: &Tenant, logins: &[FamilyView], timeout: Duration) -> 
             && let Entry::Vacant(entry) = known.entry(by.position)
         {
             let read = tenant.revocation(by.position, Consistency::Linearizable, timeout).await;
-            entry.insert(read.ok().map(|read| read.value));
+            entry.insert(unless_refused(read)?.map(|read| read.value));
         }
     }
-    known
+    Ok(known)
 }
 
 /// Runs the command.
@@ -105,7 +117,7 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
-    let selector = args.whose.resolved(&tenant, timeout).await;
+    let selector = args.whose.resolved(&tenant, timeout).await?;
     let (known, whose) = find_logins(&tenant, selector, timeout).await?;
     let history = client.admin().login_history(tenant.id().as_str(), &whose, timeout).await;
     // Older releases have none, and a caller may lack the permission.
@@ -113,8 +125,8 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         history.as_ref().err().map(|error| format!("The history can't be read: {error}."));
     let history = history.unwrap_or_default();
     let logins = match known {
-        Err(error) if history.events.is_empty() => return Err(error.into()),
-        known => known.unwrap_or_default(),
+        Err(Error::Refused(_)) if !history.events.is_empty() => Vec::new(),
+        known => known?,
     };
     let subject = if let WhoseLogins::Subject(subject) = &whose { Some(&**subject) } else { None };
     let notes =
@@ -127,7 +139,9 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         )
     });
     let criteria = criteria(&tenant, &logins, timeout).await;
-    let stories = explained(logins, &history, &criteria, trouble).notes(hint);
+    let unread = criteria.as_ref().err().map(|it| format!("The criteria can't be read: {it}."));
+    let stories = explained(logins, &history, &criteria.unwrap_or_default(), trouble);
+    let stories = stories.notes(unread).notes(hint);
     format.print(&Printout::default().notes(notes).and(stories))?;
     Ok(Exit::Ok)
 }
@@ -253,11 +267,6 @@ fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCr
             time::show(login.idle_expires_at.0.min(login.expires_at.0)),
         ),
         Some(Refusal::Revoked(by) | Refusal::Suspended(by)) => {
-            let given = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
-            let at = time::show(by.at.0);
-            if by.cause == RevocationCause::Suspension {
-                return format!("{whose} has been suspended since {at}.{given}");
-            }
             let (why, advice) =
                 cause(by, events, criteria.get(&by.position).and_then(Option::as_ref));
             let why = match (by.cause, login.parent) {
@@ -273,7 +282,7 @@ fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCr
                 (RevocationCause::Reuse, ms) => format!(" Its grace was {}.", duration::show(ms)),
                 _ => String::new(),
             };
-            format!("{whose} ended at {at}, because {why}.{given}{grace}{advice}")
+            format!("{whose} {}{grace}{advice}", refusal::stopped(by, why))
         }
         Some(Refusal::Expired { .. }) => {
             let idle = login.idle_expires_at.0;

@@ -21,8 +21,8 @@ pub struct Printout {
     /// Headings or labels, and what they mean.
     legend: &'static [(&'static str, &'static str)],
     notes: Vec<String>,
-    /// What a terminal shows as the result.
-    plain_result: Option<&'static str>,
+    /// Labels, and what a terminal shows in their rows.
+    plainer: Vec<(&'static str, String)>,
 }
 
 /// A JSON value. Objects keep the order of their members.
@@ -69,9 +69,10 @@ impl Printout {
         Self::default().fact("result", result)
     }
 
-    /// Gives the result a plainer name at a terminal. Scripts go on reading the other one.
-    pub fn at_terminal(self, plain_result: impl Into<Option<&'static str>>) -> Self {
-        Self { plain_result: plain_result.into(), ..self }
+    /// Gives a row a plainer text at a terminal, or adds it there. Scripts see no change.
+    pub fn at_terminal(mut self, label: &'static str, text: &str) -> Self {
+        self.plainer.push((label, escape::line(text).into_owned()));
+        self
     }
 
     /// Starts a table for people with these column headings.
@@ -202,6 +203,7 @@ impl Printout {
 
     fn take_rows(&mut self, mut other: Self) -> Self {
         self.rows.append(&mut other.rows);
+        self.plainer.append(&mut other.plainer);
         self.notes.append(&mut other.notes);
         other
     }
@@ -230,10 +232,11 @@ impl Printout {
         let is_empty =
             screen.columns.is_some() && !self.headings.is_empty() && self.rows.is_empty();
         let mut rows = Cow::Borrowed(&self.rows);
-        if let Some(plain) = self.plain_result.filter(|_| screen.columns.is_some())
-            && let Some(result) = rows.to_mut().iter_mut().find(|row| row[0] == "result")
-        {
-            result[1] = plain.to_owned();
+        for (label, text) in self.plainer.iter().filter(|_| screen.columns.is_some()) {
+            match rows.iter().position(|row| row[0] == *label) {
+                Some(at) => rows.to_mut()[at][1].clone_from(text),
+                None => rows.to_mut().push(vec![(*label).to_owned(), text.clone()]),
+            }
         }
         let table = match is_empty {
             true => "There are none.\n".to_owned(),
@@ -279,6 +282,15 @@ mod tests {
     fn facts_have_no_headings() {
         let table = Printout::default().fact("family", "ab").fact("head", 3);
         assert_eq!(table.render(Screen::default()), "family  ab\nhead    3\n");
+    }
+
+    #[test]
+    fn only_a_terminal_shows_the_plainer_rows() {
+        let part = Printout::default().at_terminal("user", "a\nb");
+        let printout = Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND").and(part);
+        let terminal = Screen { columns: Some(80), ..Screen::default() };
+        assert_eq!(printout.render(terminal), "result  NOT FOUND\nuser    a\\nb\n");
+        assert_eq!(printout.render(Screen::default()), "result  UNKNOWN\n");
     }
 
     #[test]

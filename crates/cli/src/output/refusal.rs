@@ -1,6 +1,6 @@
 //! Formats refusals of the cluster as results, for people and programs.
 
-use jeton_client::{Refusal, ReuseClass, RevocationCause};
+use jeton_client::{Refusal, ReuseClass, RevocationCause, RevokedBy};
 use jeton_wire::causes;
 use jeton_wire::pb::v1::refusal::Code;
 use jeton_wire::refusal::{encode, message};
@@ -23,11 +23,16 @@ pub fn ending(dead: &Refusal) -> String {
     let (Refusal::Revoked(by) | Refusal::Suspended(by)) = dead else {
         return format!("It is not active: {}.", message(dead));
     };
+    format!("It {}", stopped(by, &causes::revocation(by, None)))
+}
+
+/// The same for a revocation or a suspension, without the subject of the sentence.
+pub fn stopped(by: &RevokedBy, why: &str) -> String {
     let at = time::show(by.at.0);
     let reason = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
     match by.cause {
-        RevocationCause::Suspension => format!("It has been suspended since {at}.{reason}"),
-        _ => format!("It ended at {at}, because {}.{reason}", causes::revocation(by, None)),
+        RevocationCause::Suspension => format!("has been suspended since {at}.{reason}"),
+        _ => format!("ended at {at}, because {why}.{reason}"),
     }
 }
 

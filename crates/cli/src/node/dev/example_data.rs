@@ -7,6 +7,8 @@ use jeton_client::{
     Cut, NewFamily, NewRecord, NewSession, RotateContext, SubjectId, Suspendable, Tenant, digest,
 };
 
+use crate::output::say;
+
 const USERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
 const APPS: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -38,5 +40,7 @@ pub(super) async fn create(tenant: &Tenant) -> Result<()> {
     tenant.revoke_matching(Cut::of_subject("bob").reason("password changed"), PATIENCE).await?;
     let carol = Suspendable::Subject(SubjectId::new("carol")?);
     tenant.suspend(carol, Some("suspected fraud"), PATIENCE).await?;
+    say("The example data has eight users. Tokens of alice and erin were stolen, bob was logged \
+         out, and carol is suspended.");
     Ok(())
 }
