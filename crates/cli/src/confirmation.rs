@@ -95,7 +95,10 @@ async fn count(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64,
 }
 
 fn place(connection: &Connection, tenant: &str) -> String {
-    format!("the tenant {tenant} at {}", connection.endpoints.first().map_or("", String::as_str))
+    format!(
+        "the tenant {tenant} of the cluster at {}",
+        connection.endpoints.first().map_or("", String::as_str)
+    )
 }
 
 async fn of_revocation(args: &RevokeArgs) -> Result<Option<String>> {

@@ -94,7 +94,7 @@ async function look() {
       (/** @type {Message} */ it) => it.nodeId === member.nodeId,
     );
     const isAway = stated?.state === "unreachable";
-    const leader = isAway ? "last leader" : "leader";
+    const leader = isAway ? "ex-leader" : "leader";
     const role = member.leader ? leader : member.voter ? "voter" : "learner";
     return {
       ...member,

@@ -70,7 +70,7 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
         let up = member.report.up_ms.filter(|_| member.reachable != Some(false));
         table.cells([
             member.node_id.to_string(),
-            if member.leader && is_away { "last leader" } else { role(member) }.to_owned(),
+            if member.leader && is_away { "ex-leader" } else { role(member) }.to_owned(),
             stated.map_or_else(|| member_state(status, member), |it| it.state.clone()),
             member.client_address.clone(),
             or_dash(up.map(|ms| rounded_duration(Duration::from_millis(ms)))),
@@ -78,7 +78,11 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
         ])
     });
     let active = overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
-        format!("It has {} and {}.", counted(logins, "active login"), counted(sessions, "session"))
+        format!(
+            "Its latest count found {} and {}.",
+            counted(logins, "active login"),
+            counted(sessions, "session")
+        )
     });
     let sample = overview.samples.last();
     let traffic = sample.filter(|it| it.calls > 0).map(|it| {

@@ -23,6 +23,9 @@ use crate::output::exit::Exit;
 use crate::output::refusal::refused;
 use crate::output::{Format, Printout};
 
+const REPLAYED: &[(&str, &str)] =
+    &[("REPLAYED", "is a harmless repeat within the grace: it gets the same successor")];
+
 /// Works with tokens.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -157,7 +160,7 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
 fn rotated(rotation: Rotation) -> (Printout, Exit) {
     match rotation {
         Rotation::Rotated(it) => (native("ROTATED", &it), Exit::Ok),
-        Rotation::Replayed(it) => (native("REPLAYED", &it), Exit::Ok),
+        Rotation::Replayed(it) => (native("REPLAYED", &it).legend(REPLAYED), Exit::Ok),
         Rotation::Superseded { head, position } => (superseded(head, position), Exit::Refused),
         Rotation::Refused(refusal) => (refused(refusal), Exit::Refused),
     }

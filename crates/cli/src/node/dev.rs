@@ -138,7 +138,8 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
         cluster.wait_ready(READY_WITHIN).await?;
         prepare(&listen, cluster.authorities(), args.example_data).await?;
         say(&format!(
-            "{} nodes serve. Kill one, and see jeton status. Ctrl-C stops all.",
+            "{} nodes serve. Kill one, and see jeton status. It stays down, since jeton dev can't \
+             restart a single node. Ctrl-C stops all.",
             args.nodes
         ));
         for (nth, address) in cluster.endpoints().into_iter().enumerate() {

@@ -64,24 +64,26 @@ pub(super) async fn list(
         .notes(gap))
 }
 
-/// The revocation at a position; `None` if the list doesn't have it.
+/// The event at a position; `None` if none of the lists has it.
 pub(super) async fn find(
     admin: &Admin,
     tenant: &str,
     at: Position,
     timeout: Duration,
 ) -> anyhow::Result<Option<Printout>> {
-    let mut next = String::new();
-    loop {
-        let page = admin.list_events(tenant, EventKind::Revocation, &next, timeout).await?;
-        if let Some(event) = page.events.into_iter().find(|event| event.position <= at.0) {
-            return Ok((event.position == at.0).then(|| printout(event).ordered(["position"])));
-        }
-        next = page.next_page_token;
-        if next.is_empty() {
-            return Ok(None);
+    for kind in [EventKind::Revocation, EventKind::Suspension, EventKind::Theft] {
+        let mut next = Some(String::new());
+        while let Some(token) = next {
+            let page = admin.list_events(tenant, kind, &token, timeout).await?;
+            let is_past =
+                kind == EventKind::Revocation && page.events.iter().any(|it| it.position < at.0);
+            if let Some(event) = page.events.into_iter().find(|it| it.position == at.0) {
+                return Ok(Some(printout(event).ordered(["position"])));
+            }
+            next = known(page.next_page_token).filter(|_| !is_past);
         }
     }
+    Ok(None)
 }
 
 fn known(text: String) -> Option<String> {

@@ -66,7 +66,7 @@ pub async fn rotate(
     let successor = mint()?;
     Ok(match tenant.rotate_opaque(token, &successor, context, timeout).await? {
         OpaqueRotation::Rotated(it) => (opaque("ROTATED", &it), Exit::Ok),
-        OpaqueRotation::Replayed(it) => (opaque("REPLAYED", &it), Exit::Ok),
+        OpaqueRotation::Replayed(it) => (opaque("REPLAYED", &it).legend(super::REPLAYED), Exit::Ok),
         OpaqueRotation::Adopted(it) => (opaque("ADOPTED", &it), Exit::Ok),
         OpaqueRotation::Superseded { head, position } => {
             (superseded(head, position), Exit::Refused)
