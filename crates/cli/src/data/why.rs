@@ -62,18 +62,25 @@ pub struct LoginSelector {
 }
 
 impl LoginSelector {
-    /// Decides whether the argument names a user. A long name looks like an opaque token, so it
-    /// counts as a name only if that user has logins. It is first tried as a token, since a valid
-    /// token must not leave this process.
+    /// Decides what the argument names. A family's id or a long name looks like an opaque token, so
+    /// it counts only if there is such a login. It is first tried as a token, since a valid token
+    /// must not leave this process.
     async fn resolved(self, tenant: &Tenant, timeout: Duration) -> Result<Self> {
         let is_token = |word: &str| word == "-" || word.contains(jeton_core::token::PREFIX);
         let Some(word) = self.token.clone().filter(|word| !is_token(word)) else { return Ok(self) };
         if let Ok(TokenArgument::Opaque(token)) = TokenArgument::parse(&word) {
-            let login = tenant.get_family_of(&token, Consistency::Linearizable, timeout).await;
-            if unless_refused(login)?.is_some()
-                || !word.contains('@')
-                    && (SubjectId::new(&word).is_err()
-                        || all(tenant, Families::of_subject(&word), timeout).await?.is_empty())
+            let newest = Consistency::Linearizable;
+            if unless_refused(tenant.get_family_of(&token, newest, timeout).await)?.is_some() {
+                return Ok(self);
+            }
+            if let Ok(family) = family_id(&word)
+                && unless_refused(tenant.get_family(family, newest, timeout).await)?.is_some()
+            {
+                return Ok(Self { token: None, family: Some(family), ..self });
+            }
+            if !word.contains('@')
+                && (SubjectId::new(&word).is_err()
+                    || all(tenant, Families::of_subject(&word), timeout).await?.is_empty())
             {
                 return Ok(self);
             }
@@ -133,8 +140,9 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         suspensions::notes(&client.admin(), tenant.id().as_str(), subject, &logins, timeout).await;
     let hint = (logins.is_empty() && history.events.is_empty() && notes.is_empty()).then(|| {
         format!(
-            "Check the spelling, including capital letters, and the tenant: it is {}. For \
-             sessions without refresh tokens, use jeton session list USER --ended.",
+            "Check the spelling, including capital letters, and the tenant: it is {}. A session's \
+             id needs --session. For sessions without refresh tokens, use jeton session list USER \
+             --ended.",
             tenant.id()
         )
     });

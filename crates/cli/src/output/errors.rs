@@ -53,12 +53,16 @@ pub fn full_message(error: &anyhow::Error) -> String {
     message
 }
 
-/// If the tenant doesn't exist, names it: the command may have used the default one.
+/// If the tenant or something in it doesn't exist, names it: the command may have used the default
+/// tenant.
 pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
-    let mut command = matches;
-    while let Some((_, next)) = command.subcommand() {
-        command = next;
+    let (mut verb, mut command) = ("", matches);
+    while let Some(next) = command.subcommand() {
+        (verb, command) = next;
     }
+    let is_missing = ["show", "why"].contains(&verb)
+        && !error.is::<ReplacementMessage>()
+        && matches!(error.downcast_ref(), Some(Error::Refused(Refusal::NotFound)));
     let unknown = match error.downcast_ref() {
         Some(Error::Refused(refusal)) => *refusal == Refusal::TenantUnknown,
         Some(Error::Failed { message, .. }) => {
@@ -71,6 +75,13 @@ pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow
             let words = format!(
                 "there is no tenant {tenant:?}: it was deleted, or never created. Check the name \
                  (jeton tenant list), or create a new tenant (jeton tenant create)"
+            );
+            error.context(ReplacementMessage(words.into()))
+        }
+        Ok(Some(tenant)) if is_missing => {
+            let words = format!(
+                "that was not found in the tenant {tenant:?}. Check the spelling and the tenant. \
+                 The cluster also forgets things some time after their end"
             );
             error.context(ReplacementMessage(words.into()))
         }

@@ -43,7 +43,8 @@ pub fn refused(refusal: Refusal) -> Printout {
         .json("result", "REFUSED")
         .json("reason", reason)
         .row("result", format!("REFUSED ({reason})"))
-        .labelled("message", "why", message);
+        .labelled("message", "why", message)
+        .legend(&[("SUSPENDED", "lasts until jeton resume. jeton why USER names the suspension")]);
     match refusal {
         // The root that is revoked or suspended, and the position of the revocation or suspension.
         Refusal::Revoked(by) | Refusal::Suspended(by) | Refusal::SessionDead { by: Some(by) } => {

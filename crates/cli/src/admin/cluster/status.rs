@@ -138,7 +138,7 @@ pub fn role(member: &Member) -> &'static str {
     }
 }
 
-/// Returns the round trip between each two members, if any is known.
+/// Returns the round trip between each two members in reach, if any is known.
 fn round_trips(members: &[Member]) -> Option<String> {
     let mut pairs: BTreeMap<(u64, u64), Duration> = BTreeMap::new();
     for member in members {
@@ -147,6 +147,8 @@ fn round_trips(members: &[Member]) -> Option<String> {
             pairs.entry(pair).and_modify(|known| *known = (*known).min(*took)).or_insert(*took);
         }
     }
+    let is_away = |id| members.iter().any(|it| it.node_id == id && it.reachable == Some(false));
+    pairs.retain(|&(a, b), _| !is_away(a) && !is_away(b));
     let show = |((a, b), took): (&(u64, u64), &Duration)| {
         format!("{a}–{b} {:.1} ms", took.as_secs_f64() * 1_000.0)
     };
