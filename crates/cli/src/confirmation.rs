@@ -87,7 +87,7 @@ async fn count(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64,
         // A busy cluster may still accept the command itself.
         Err(Error::DeadlineExceeded { .. } | Error::RateLimited { .. }) => {
             say("warning: the cluster has not counted the logins in time: see jeton status");
-            (u64::MAX, "the logins that this command names".to_owned())
+            (u64::MAX, "an unknown number of logins".to_owned())
         }
         Err(error) => return Err(error.into()),
     };

@@ -9,12 +9,11 @@ pub fn page(kind: &str) -> &'static str {
         "no_leader" | "no_majority" | "leader_alone" => {
             "docs/operate/lost-majority.md#a-lost-majority"
         }
-        "no_answer" => "docs/operate/at-3-am.md",
+        // The remedy depends on whether a majority is left.
+        "no_answer" | "leader_silent" | "member_silent" => "docs/operate/at-3-am.md",
         "not_started" => "docs/operate/start-a-cluster.md#three-nodes",
         "stopping" => "docs/operate/configure.md#stop-a-node",
-        "failed" | "fenced" | "leader_silent" | "member_silent" => {
-            "docs/operate/members.md#replace-a-node"
-        }
+        "failed" | "fenced" => "docs/operate/members.md#replace-a-node",
         "removed" | "host_stalls" | "few_voters" => "docs/operate/members.md#add-or-remove-a-node",
         "behind" | "writes_refused" | "disk_full" | "disk_low" => {
             "docs/operate/resources.md#full-disks"

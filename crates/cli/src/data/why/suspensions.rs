@@ -28,16 +28,18 @@ pub async fn notes(
     let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
     let of_roots = all.iter().filter_map(|it| {
         let (what, flag) = match (&*it.subject, &*it.client) {
-            ("", "") => ("The whole tenant", "--tenant-wide".to_owned()),
+            ("", "") => ("the whole tenant".to_owned(), "--tenant-wide".to_owned()),
             ("", app) if logins.iter().any(|login| login.client.as_str() == app) => {
-                ("An app", format!("--client{}", value(app)))
+                (format!("the app {app}"), format!("--client{}", value(app)))
             }
-            (user, _) if subject == Some(user) => ("The user", format!("--subject{}", value(user))),
+            (user, _) if subject == Some(user) => {
+                (format!("the user {user}"), format!("--subject{}", value(user)))
+            }
             _ => return None,
         };
         let since = time::show(it.at_unix_ms);
         let reason = if it.reason.is_empty() { "none was given" } else { &it.reason };
-        let what = format!("{what} was suspended at {since}, so logins fail. Reason: {reason}");
+        let what = format!("Logins of {what} have been suspended since {since}. Reason: {reason}");
         Some((what, flag))
     });
     let of_logins = logins.iter().filter_map(|login| {
