@@ -18,6 +18,8 @@ use crate::output::terminal::Screen;
 use crate::output::{self, Format, Printout, or_dash, time};
 
 const WATCH_EVERY: Duration = Duration::from_secs(2);
+/// The states of members that don't answer.
+const SILENT: [&str; 2] = ["unreachable", "not answering"];
 /// The length of a sample of the traffic.
 const SAMPLE_SECONDS: u64 = 10;
 
@@ -57,7 +59,12 @@ async fn look(admin: &Admin, timeout: Duration) -> Result<Printout> {
     let status = admin.status(timeout).await?;
     // A node has none while it starts, or if its release is older.
     Ok(match admin.overview(timeout.min(WATCH_EVERY)).await {
-        Ok(overview) => glance(&status, &overview).and(status::printout(status).for_programs()),
+        Ok(overview) => {
+            // The overview has waited for silent members, and an election may have ended meanwhile.
+            let has_waited = overview.members.iter().any(|it| !it.counted);
+            let status = if has_waited { admin.status(timeout).await? } else { status };
+            glance(&status, &overview).and(status::printout(status).for_programs())
+        }
         Err(_) => status::printout(status),
     })
 }
@@ -66,11 +73,16 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
     let table = Printout::under(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
     let table = status.members.iter().fold(table, |table, member| {
         let stated = overview.members.iter().find(|it| it.node_id == member.node_id);
-        let is_away = stated.is_some_and(|it| it.state == "unreachable");
-        let up = member.report.up_ms.filter(|_| member.reachable != Some(false));
+        let is_away = stated.is_some_and(|it| SILENT.contains(&&*it.state));
+        let up = member.report.up_ms.filter(|_| member.reachable != Some(false) && !is_away);
         table.cells([
             member.node_id.to_string(),
-            if member.leader && is_away { "ex-leader" } else { role(member) }.to_owned(),
+            if member.leader && member.reachable == Some(false) {
+                "ex-leader"
+            } else {
+                role(member)
+            }
+            .to_owned(),
             stated.map_or_else(|| member_state(status, member), |it| it.state.clone()),
             member.client_address.clone(),
             or_dash(up.map(|ms| rounded_duration(Duration::from_millis(ms)))),
@@ -94,12 +106,25 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
         )
     });
     let problems = status.problems.iter().map(|it| ProblemReport::from(it.clone()).sentence());
+    // Nodes report a silence only after some seconds.
+    let unreported = overview.members.iter().filter(|it| {
+        SILENT.contains(&&*it.state)
+            && status.members.iter().any(|of| of.node_id == it.node_id && of.silent.is_none())
+    });
+    let unreported = unreported
+        .map(|it| format!("Node {} has not answered. Check whether it runs.", it.node_id));
+    let election = (status.problems.is_empty() && !status.members.iter().any(|it| it.leader))
+        .then_some(
+            "The nodes are electing a leader, and calls wait for that. Ask again in a moment.",
+        );
     let peers = status.members.iter().any(|member| member.silent.is_some()).then_some(
         "A node has two addresses: the table shows the one for clients, and a report the peer \
          address, which other nodes use.",
     );
     table
         .note(format!("\n{}", overview.summary))
+        .notes(unreported)
+        .notes(election)
         .notes(active)
         .notes(traffic)
         .notes(problems.map(|words| format!("\nNode {} reports: {words}", status.node_id)))

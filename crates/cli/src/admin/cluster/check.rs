@@ -71,7 +71,12 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
     let said = match tokio::time::timeout(timeout, connect::status(&alone)).await {
         Ok(said) => said.map_err(|error| {
             let denied = matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
-            NoStatus { why: format!("{error:#}"), denied }
+            let why = match error.downcast_ref() {
+                // The whole message says that no node can be reached.
+                Some(jeton_client::Error::Unavailable { why }) => why.clone(),
+                _ => format!("{error:#}"),
+            };
+            NoStatus { why, denied }
         }),
         Err(_) => {
             let why = format!("no answer within {} s", timeout.as_secs_f32());

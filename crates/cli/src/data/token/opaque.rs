@@ -2,10 +2,11 @@
 //! opaque. For opaque tokens, this module also mints, as an authorization server would.
 
 use jeton_client::{
-    Entropy as _, Issued, OpaqueRotation, OpaqueToken, OsEntropy, RefreshToken, RotateContext,
-    Tenant,
+    Entropy as _, Issued, OpaqueRotation, OpaqueToken, OpaqueTokenError, OsEntropy, RefreshToken,
+    RotateContext, Tenant,
 };
 use jeton_core::text::hex;
+use jeton_core::token::OPAQUE_BYTES_MIN;
 
 use super::issued::{issued, superseded};
 use crate::input::secret_args;
@@ -40,7 +41,13 @@ impl TokenArgument {
         if text.contains(char::is_whitespace) || text.contains(char::is_control) {
             return Err(wrong(&"it contains a space or a line break: copy it in one piece"));
         }
-        OpaqueToken::new(text).map(Self::Opaque).map_err(|error| wrong(&error))
+        OpaqueToken::new(text).map(Self::Opaque).map_err(|error| match error {
+            OpaqueTokenError::Short { .. } => wrong(&format!(
+                "it is too short: copy all of it. Jeton's own refresh tokens begin with jrt_, and \
+                 others have at least {OPAQUE_BYTES_MIN} bytes"
+            )),
+            _ => wrong(&error),
+        })
     }
 }
 
