@@ -91,7 +91,7 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
     });
     let active = overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
         format!(
-            "Its latest count found {} and {}.",
+            "The latest count found {} and {}.",
             counted(logins, "active login"),
             counted(sessions, "session")
         )

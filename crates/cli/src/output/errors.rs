@@ -138,13 +138,31 @@ impl ErrorReport {
     }
 }
 
+/// Replaces the client's advice after a deadline, which only a program can follow.
+fn plain_message(error: &anyhow::Error) -> String {
+    let message = full_message(error);
+    let Some(late @ Error::DeadlineExceeded { outcome_unknown, last, .. }) = error.downcast_ref()
+    else {
+        return message;
+    };
+    let cause = last.as_ref().and_then(|last| last.split("; ").next());
+    let cause = cause.map(|cause| format!(" (the last error: {cause})")).unwrap_or_default();
+    let effect = match outcome_unknown {
+        true => "The request may still take effect: check that before you repeat it.",
+        false => "The request had no effect.",
+    };
+    message.replace(&late.to_string(), &format!("no answer came in time{cause}. {effect}"))
+}
+
 /// Prints an error, and returns the process's exit code.
 pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
     match format {
         Format::Json => say(&ErrorReport::of(error).json()),
         // The cluster's message may contain text that others chose. It must not begin a new line.
         Format::Table if error.downcast_ref::<Error>().is_some() => {
-            say(&format!("error: {}", escape::line(&full_message(error))));
+            let is_terminal = Screen::of(std::io::stderr()).columns.is_some();
+            let message = if is_terminal { plain_message(error) } else { full_message(error) };
+            say(&format!("error: {}", escape::line(&message)));
         }
         Format::Table => say(&format!("error: {}", full_message(error))),
     }
@@ -196,6 +214,20 @@ pub fn warn(message: &str, format: Format) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deadline_keeps_its_context_cause_and_outcome_at_a_terminal() {
+        let message = |outcome_unknown| {
+            let last = Some("no quorum; accept older data".to_owned());
+            let late = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last };
+            plain_message(&anyhow::Error::new(late).context("line 3"))
+        };
+        assert_eq!(
+            message(false),
+            "line 3: no answer came in time (the last error: no quorum). The request had no effect."
+        );
+        assert!(message(true).contains("may still take effect"));
+    }
 
     #[test]
     fn a_reason_is_a_field_and_said_once() {
