@@ -101,11 +101,32 @@ fn printout(access: Access, position: Position) -> Printout {
                 .json("cause", cause)
                 .json("revoked_position", at.to_string())
                 .json("revoked_at_unix_ms", denied.at.0)
+                .at_terminal("since", &time::show(denied.at.0))
+                .at_terminal("why", in_words(denied.basis))
                 .note(format!("Denied by {basis}: revoked ({cause}) at position {at}."))
         }
-        _ => Printout::result("ACTIVE"),
+        _ => Printout::result("ACTIVE").at_terminal(
+            "why",
+            "no revocation or suspension matches these claims. That doesn't show that such a \
+             token or user exists",
+        ),
     };
     printout.labelled("position", "as of position", position.to_string())
+}
+
+/// Says why a token is denied.
+fn in_words(basis: Basis) -> &'static str {
+    match basis {
+        Basis::Jti => "this token was revoked",
+        Basis::Suspension => "its user, app or tenant is suspended, until jeton resume",
+        Basis::Session => "its session has ended",
+        Basis::Family => "its login has ended, or is suspended",
+        Basis::IssuedAt => {
+            "a logout denies the tokens that were issued before it, or up to 5 s later. Without \
+             --issued-at or --position, a token counts as one of them. The user can log in again"
+        }
+        _ => "the token was issued before a logout that covers it",
+    }
 }
 
 /// Returns a basis's name in the API.

@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::output::exit::{Exit, Usage, server_exit_code, start_error};
 use crate::output::refusal::reason;
 use crate::output::terminal::Screen;
-use crate::output::{Format, escape, say};
+use crate::output::{Format, escape, progress, say};
 
 /// The parts of an error.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -166,12 +166,14 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         }
         Format::Table => say(&format!("error: {}", full_message(error))),
     }
-    if format == Format::Table
-        && matches!(error.downcast_ref(), Some(Error::DeadlineExceeded { .. }))
-    {
-        crate::output::progress(
-            "\nThe cluster may have lost its majority. To find out, run: jeton status",
-        );
+    match error.downcast_ref().filter(|_| format == Format::Table) {
+        Some(Error::DeadlineExceeded { .. }) => {
+            progress("\nThe cluster may have lost its majority. To find out, run: jeton status");
+        }
+        Some(Error::Refused(Refusal::Suspended(_))) => {
+            progress("\nTo see which, run: jeton revocation list --suspensions");
+        }
+        _ => {}
     }
     server_exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
 }

@@ -212,6 +212,9 @@ impl Printout {
     pub fn and(mut self, other: Self) -> Self {
         let other = self.take_rows(other);
         self.members.extend(other.members);
+        if self.legend.is_empty() {
+            self.legend = other.legend;
+        }
         self
     }
 
