@@ -189,7 +189,7 @@ function warnings({ suspension, lastTheft, loggedOutAtUnixMs }) {
         `Suspended since ${exact(suspension.atUnixMs)}`,
         suspension.reason && ["Reason: ", name(suspension.reason)],
         [
-          "Suspended logins work again after an administrator has run ",
+          "Suspended logins work again after someone with the role auth-server has run ",
           h("code", {}, "jeton resume"),
           ". A logout ends them for ever.",
         ],

@@ -247,7 +247,8 @@ nodes[1].kill("SIGKILL");
 await sees("Logins, refreshes and logouts fail");
 await row(/not serving/i).waitFor();
 await sees("jeton recover");
-assert.equal(await page.getByText("jeton cluster remove").count(), 0, "a removal needs a majority");
+// A removal needs a majority.
+await page.getByText("jeton cluster remove").first().waitFor({ state: "detached" });
 await look("outage");
 await visit("People", "The cluster can't answer now");
 await look("outage-people");
