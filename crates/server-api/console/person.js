@@ -34,7 +34,7 @@ const canEnd = (it) => ["LOGIN_STATE_ACTIVE", "LOGIN_STATE_SUSPENDED"].includes(
 
 /** @param {Message} it */
 const lastUse = (it) =>
-  it.usedAtUnixMs === it.createdAtUnixMs ? h("span.faint", {}, "never") : moment(it.usedAtUnixMs);
+  it.usedAtUnixMs > 0 ? moment(it.usedAtUnixMs) : h("span.faint", {}, "never");
 
 /**
  * @param {string} label

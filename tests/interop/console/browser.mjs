@@ -153,6 +153,7 @@ await look("thefts");
 await visit(subject);
 await sees("was used from 203.0.113.7");
 await row(/^web in session s-laptop Active laptop\[U\+202E\] 198.51.100.23/).waitFor();
+assert.match(await row(/ never /).innerText(), /^web/, "only this login was never refreshed");
 await row(/^database 0 Active/).waitFor();
 assert.doesNotMatch(await page.content(), /cookie/);
 await look("person");

@@ -41,7 +41,7 @@ impl TenantReader {
             session: text(login.session.as_ref()),
             ip: text(login.ip.as_ref()),
             created_at_unix_ms: login.created_at.0,
-            used_at_unix_ms: login.rotated_at.0,
+            used_at_unix_ms: if login.generation.0 == 0 { 0 } else { login.rotated_at.0 },
             attributes: pairs(&login.attributes).collect(),
             ..self.state(rows, login.dead.as_ref(), login.idle_expires_at.min(login.expires_at))?
         })
