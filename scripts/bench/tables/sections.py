@@ -174,7 +174,8 @@ def regions(session: Session) -> str:
 
 def checks_at_nodes(session: Session) -> str:
     regions = "bench local-checks --round-trips 65,80,140,210,210,210 --turns 2"
-    commands = [f"{regions} --rate 1", f"{regions} --rate 1000", "bench local-checks --seconds 2"]
+    lone = "bench local-checks --seconds 2 --turns 7"
+    commands = [f"{regions} --rate 1", f"{regions} --rate 1000", lone]
     return "\n\n".join(session.printout(f"jeton {words}") for words in commands)
 
 
