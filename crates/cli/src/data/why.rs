@@ -89,10 +89,11 @@ impl LoginSelector {
     }
 }
 
-/// Only a refusal by the cluster shows that there is no such thing. A failed read shows nothing.
+/// `None`: there is no such thing, or the caller has to ask in another way. Support may list
+/// logins, but not read a single one. A failed read stays an error.
 fn unless_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
-        Err(Error::Refused(_)) => Ok(None),
+        Err(Error::Refused(_) | Error::Denied { .. }) => Ok(None),
         read => read.map(Some),
     }
 }
@@ -132,7 +133,7 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         history.as_ref().err().map(|error| format!("The history can't be read: {error}."));
     let history = history.unwrap_or_default();
     let logins = match known {
-        Err(Error::Refused(_)) if !history.events.is_empty() => Vec::new(),
+        Err(Error::Refused(_) | Error::Denied { .. }) if !history.events.is_empty() => Vec::new(),
         known => known?,
     };
     let subject = if let WhoseLogins::Subject(subject) = &whose { Some(&**subject) } else { None };

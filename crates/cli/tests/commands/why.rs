@@ -1,9 +1,10 @@
 //! Why a user was logged out: each way in which a login can end.
 
+use jeton_harness::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{PATIENCE, cluster, code, jeton, jeton_with, json, parsed};
+use super::{PATIENCE, cluster, code, errors, jeton, jeton_with, json, parsed};
 
 /// How a login begins and ends, and what `jeton why` must name. `SUBJECT` is its user, `PARENT` an
 /// earlier login.
@@ -168,5 +169,53 @@ async fn a_suspension_is_named_with_the_command_that_lifts_it() {
     for (user, flag) in [("o'hara;", r"--subject='o'\''hara;'"), ("bob", "--client web")] {
         let text = String::from_utf8(jeton(&format!("why {user}"), &at).await.stdout).unwrap();
         assert!(text.contains(flag) && text.matches("jeton resume").count() == 1, "{text}");
+    }
+}
+
+/// These roles may list logins and read their history, but not read a single family.
+#[tokio::test]
+async fn support_and_auditors_find_a_login_by_a_long_name_a_token_or_its_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(file("jeton.toml"), "access_control = false").unwrap();
+    let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 1);
+    spec.flags = vec!["--config".into(), file("jeton.toml").into()];
+    let mut cluster = Cluster::start(spec).unwrap();
+    cluster.wait_ready(PATIENCE).await.unwrap();
+    let at = cluster.endpoints().join(",");
+    json("tenant create default", &at).await;
+    for role in ["support", "auditor", "auth-server", "operator"] {
+        json(&format!("access grant {role} {role}"), &at).await;
+        json(&format!("access key add {role} --to {}", file(role)), &at).await;
+    }
+    cluster.stop(0, PATIENCE).await.unwrap();
+    std::fs::write(file("jeton.toml"), "access_control = true").unwrap();
+    cluster.restart(0).unwrap();
+    let run = async |role, words: &str| {
+        jeton(&format!("{words} -o json --api-key-file {}", file(role)), &at).await
+    };
+    // The node starts, and writes its history, in the background.
+    let soon = async |role, words: &str| {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let output = run(role, words).await;
+            if code(&output) == 0 {
+                break parsed(&output);
+            }
+            assert!(Instant::now() < until, "{role}: {}", errors(&output));
+        }
+    };
+    for user in ["someone.with.a.long.name@example.com", "0b9f6c1e-52d7-4a38-9c41-7e2d5a8f3b60"] {
+        let login =
+            soon("auth-server", &format!("token create --subject {user} --client web")).await;
+        let family = format!("--family {}", login["family"].as_str().unwrap());
+        for whose in [user, &family, login["token"].as_str().unwrap()] {
+            let why = format!("why {whose}");
+            for role in ["support", "auditor"] {
+                let told = &soon(role, &why).await["logins"][0];
+                assert_eq!((&told["family"], &told["active"]), (&login["family"], &true.into()));
+            }
+            assert!(errors(&run("operator", &why).await).contains("DENIED"));
+        }
     }
 }
