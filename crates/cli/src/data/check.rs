@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::Args;
 use jeton_client::{Access, Basis, Claims, Consistency, FamilyId, Position, UnixMs};
 
@@ -86,7 +87,7 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
     let consistency = args.max_age.map_or(Consistency::Linearizable, Consistency::Bounded);
     let claims = [args.claims.as_claims()];
     let read = tenant.check_access(&claims, consistency, args.connection.timeout).await?;
-    let access = read.value.first().copied().unwrap_or(Access::Active);
+    let access = read.value.first().copied().context("the node gave no answer for the token")?;
     format.print(&printout(access, read.position))?;
     Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
 }
@@ -105,7 +106,7 @@ fn printout(access: Access, position: Position) -> Printout {
                 .at_terminal("why", in_words(denied.basis))
                 .note(format!("Denied by {basis}: revoked ({cause}) at position {at}."))
         }
-        _ => Printout::result("ACTIVE").at_terminal(
+        Access::Active => Printout::result("ACTIVE").at_terminal(
             "why",
             "no revocation or suspension matches these claims. That doesn't show that such a \
              token or user exists",
