@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use jeton_client::Position;
 use jeton_client::admin::{Admin, EventKind, EventSummary};
+use tokio::time::Instant;
 
 use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
@@ -71,10 +72,12 @@ pub(super) async fn find(
     at: Position,
     timeout: Duration,
 ) -> anyhow::Result<Option<Printout>> {
+    // The lists can be long, so all their pages share the time.
+    let deadline = Instant::now() + timeout;
     for kind in [EventKind::Revocation, EventKind::Suspension, EventKind::Theft] {
         let mut next = Some(String::new());
         while let Some(token) = next {
-            let page = admin.list_events(tenant, kind, &token, timeout).await?;
+            let page = admin.list_events(tenant, kind, &token, deadline).await?;
             let is_past =
                 kind == EventKind::Revocation && page.events.iter().any(|it| it.position < at.0);
             if let Some(event) = page.events.into_iter().find(|it| it.position == at.0) {
