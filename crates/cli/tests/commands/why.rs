@@ -174,6 +174,7 @@ async fn a_suspension_is_named_with_the_command_that_lifts_it() {
 
 /// These roles may list logins and read their history, but not read a single family.
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test writes a configuration file")]
 async fn support_and_auditors_find_a_login_by_a_long_name_a_token_or_its_id() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
