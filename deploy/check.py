@@ -227,7 +227,8 @@ def first_example() -> None:
 
 def dependency() -> None:
     """An app can have the chart twice. The release's name stays free for the app's own objects."""
-    needs = [{"name": "jeton", "version": "*"}, {"name": "jeton", "version": "*", "alias": "more"}]
+    jeton = {"name": "jeton", "version": ">=0.0.0-0"}
+    needs = [jeton, jeton | {"alias": "more"}]
     chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": needs}
     values = "jeton.enabled=true,jeton.image=j:1,more.image=j:1,more.fullnameOverride=tokens"
     with tempfile.TemporaryDirectory() as app:

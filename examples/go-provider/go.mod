@@ -3,7 +3,7 @@ module github.com/jeton-store/jeton/examples/go-provider
 go 1.26.0
 
 require (
-	github.com/jeton-store/jeton/packages/go v0.1.0
+	github.com/jeton-store/jeton/packages/go v0.0.0
 	github.com/zitadel/oidc/v3 v3.53.0
 	golang.org/x/crypto v0.61.0
 )

@@ -23,7 +23,7 @@
     <dependency>
       <groupId>io.github.jeton-store</groupId>
       <artifactId>jeton-spring-boot-starter</artifactId>
-      <version>0.1.0</version>
+      <version>0.4.0-dev</version>
     </dependency>
   </dependencies>
 

@@ -5,12 +5,11 @@
 
   <groupId>io.github.jeton-store</groupId>
   <artifactId>jeton-parent</artifactId>
-  <version>0.1.0</version>
+  <version>0.4.0-dev</version>
   <packaging>pom</packaging>
 
   <name>Jeton for Java</name>
   <description>Clients of Jeton, a replicated store for OAuth refresh tokens, sessions, revocations, one-time records and locks</description>
-  <url>https://github.com/jeton-store/jeton</url>
   <licenses>
     <license><name>MIT OR Apache-2.0</name></license>
   </licenses>

@@ -60,7 +60,7 @@ def build_jar(name: str, copy_sources: Callable[[Path], None], version: str) -> 
         run(folder, *MAVEN, "package", "-DskipTests")
 
     target = cached(name, build, version) / "packages/keycloak/target"
-    return next(target.glob("jeton-keycloak-*[0-9].jar"))
+    return next(jar for jar in target.glob("jeton-keycloak-*.jar") if "-sources" not in jar.name)
 
 
 def current_jar() -> Path:
