@@ -28,7 +28,9 @@ logins.post("/login", async (request, response) => {
     response.sendStatus(401);
     return;
   }
-  const login = accepted(await jeton.tokens.issue({ subject: user, client: CLIENT, authenticatedAt }));
+  const login = accepted(
+    await jeton.tokens.issue({ subject: user, client: CLIENT, authenticatedAt }),
+  );
   await answer(response, user, login);
 });
 

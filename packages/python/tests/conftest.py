@@ -2,7 +2,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 from faces import AsyncFace, BlockingFace, Face
@@ -10,17 +9,19 @@ from nodes import Cluster, cluster
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="leave out what needs real nodes")
+    parser.addoption("--quick", action="store_true", help="leave out most tests on real nodes")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "always: runs with --quick, too, though it needs real nodes")
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Frameworks take long to load, and their tests need real nodes."""
-    frameworks = {"test_authlib", "test_fastapi", "test_fastmcp", "test_kv", "test_mcp"}
-    return True if config.getoption("--quick") and collection_path.stem in frameworks else None
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Fails the run if CI is set and a test was skipped, as for a framework that is missing."""
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    if os.environ.get("CI") and reporter and reporter.stats.get("skipped"):
+        reporter.write_line("\nCI is set, so no test may be skipped", red=True)
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -27,6 +27,8 @@ from joserfc.jwk import OctKey
 
 from jeton.authlib import Store
 
+pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
+
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 WEB, APP, BRIEF = ("web", "s"), ("app", ""), ("brief", "s")
 """A client that has a secret, one that has none, and one that gets no refresh tokens."""

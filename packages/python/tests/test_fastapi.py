@@ -26,6 +26,8 @@ from jeton.fastapi import Guard
 from jeton.fastapi.cookies import cookies_of
 from jeton.fastapi.keys import FetchFailed, Keys
 
+pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
+
 ISSUER = "https://id.example.com"
 
 

@@ -25,6 +25,8 @@ import httpx
 from mcp_client import Login, call, exchange, parameters, post, refresh, register
 from servers.with_fastmcp import replica
 
+pytestmark = [pytest.mark.always, pytest.mark.xdist_group("fastmcp")]
+
 CALLERS = 64
 
 

@@ -24,6 +24,8 @@ from key_value.aio.protocols import AsyncKeyValue
 
 from jeton.kv import JetonStore
 
+pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
+
 Story = Callable[[list[JetonStore]], Awaitable[None]]
 WRONG = "a key that is not the tenant's"
 

@@ -21,6 +21,8 @@ from mcp_client import BACK, Login, call, exchange, parameters, post, refresh, r
 
 from jeton.mcp import JetonProvider, refresh_once
 
+pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
+
 Replicas = list[httpx.Client]
 
 
