@@ -1,10 +1,11 @@
-# Runs the gate, `scripts/verify`, on every change.
+# Runs the lanes of the gate, `scripts/verify`, side by side on every change.
 name: gate
 
 on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -14,9 +15,38 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  verify:
+  # The upgrade tests start clusters of each release. The binaries are built only when the list of releases changes.
+  releases:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
+    container:
+      image: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/cache@v4
+        with:
+          path: target/releases
+          key: releases-${{ runner.arch }}-${{ hashFiles('scripts/releases') }}
+      - run: |
+          git config --global --add safe.directory '*'
+          scripts/releases build target/releases
+          tar --create --file=releases.tar --directory=target/releases .
+      - uses: actions/upload-artifact@v4
+        with:
+          name: releases
+          path: releases.tar
+          retention-days: 1
+
+  lane:
+    needs: releases
+    strategy:
+      fail-fast: false
+      matrix:
+        lane: [rust, lint, clients, interop, deploy]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
     # The gate installs Debian's packages, and its tests mount disks and make network namespaces.
     container:
       image: rust:1-bookworm
@@ -25,31 +55,25 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
-      - name: Install the tools that the gate would otherwise skip parts for
-        run: |
-          git config --global --add safe.directory "$PWD"
-          apt-get update
-          apt-get install --yes --no-install-recommends \
-            chromium iproute2 jq maven openjdk-17-jdk-headless python3-pip python3-venv xz-utils
-      - uses: actions/setup-node@v4
+      - uses: ./.github/actions/toolchains
         with:
-          node-version: 20
-      - uses: actions/setup-go@v5
+          cache: ${{ matrix.lane }}
+      - uses: actions/download-artifact@v4
         with:
-          go-version-file: packages/go/go.mod
-          cache-dependency-path: packages/go/go.sum
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
-      - run: .ci/run
+          name: releases
+      - run: |
+          mkdir /opt/releases
+          tar --extract --file=releases.tar --directory=/opt/releases
+          rm releases.tar
+      - run: .ci/run ${{ matrix.lane }}
         env:
-          PIP_BREAK_SYSTEM_PACKAGES: "1"
+          JETON_RELEASES: /opt/releases
 
-  # The optimized build would make the gate a fifth longer, so it runs beside it.
+  # The optimized build is too slow for a lane.
   size:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
       - run: scripts/size

@@ -1,4 +1,5 @@
 # Builds the packages for a version's tag, and attaches them to a draft of the release. It makes no container images.
+# The draft is made only if the gate and the long checks pass.
 name: release
 
 on:
@@ -9,6 +10,12 @@ permissions:
   contents: read
 
 jobs:
+  gate:
+    uses: ./.github/workflows/gate.yml
+
+  long:
+    uses: ./.github/workflows/long.yml
+
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
@@ -33,7 +40,7 @@ jobs:
           path: jeton-packages.tar
 
   draft:
-    needs: build
+    needs: [gate, long, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
