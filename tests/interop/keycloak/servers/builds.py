@@ -9,6 +9,7 @@ import subprocess
 import zipfile
 from collections.abc import Callable
 from pathlib import Path
+from xml.etree import ElementTree
 
 from lib.sandbox import Failed
 
@@ -59,8 +60,9 @@ def build_jar(name: str, copy_sources: Callable[[Path], None], version: str) -> 
         (folder / "pom.xml").write_text(REACTOR)
         run(folder, *MAVEN, "package", "-DskipTests")
 
-    target = cached(name, build, version) / "packages/keycloak/target"
-    return next(jar for jar in target.glob("jeton-keycloak-*.jar") if "-sources" not in jar.name)
+    package = cached(name, build, version) / "packages/keycloak"
+    release = ElementTree.parse(package / "pom.xml").findtext("{*}parent/{*}version")
+    return package / f"target/jeton-keycloak-{release}.jar"
 
 
 def current_jar() -> Path:
