@@ -18,7 +18,8 @@ from .release import Release
 
 DEPLOY = Path(__file__).parents[1]
 CHART = DEPLOY / "chart"
-RELEASED_CHART = Path("released").absolute()
+FIRST_CHART = Path("released").absolute()
+LATEST_CHART = Path("latest").absolute()
 # A node that may form a cluster does so within a second or two.
 WATCH_EMPTY_NODE_S = 8
 
@@ -43,8 +44,8 @@ def protected(kubelet: Kubelet) -> None:
 
 
 def released(kubelet: Kubelet) -> None:
-    """An open cluster that grew with the released chart, by the advice of its manual."""
-    release = Release(kubelet, RELEASED_CHART)
+    """An open cluster that grew with the first chart, by the advice of its manual."""
+    release = Release(kubelet, FIRST_CHART)
     release.install({"image": "jeton:1", "replicas": 1})
     load = start_open_load(release)
     release.upgrade("replicas=3", "settings.bootstrap_expect=1")
@@ -54,16 +55,30 @@ def released(kubelet: Kubelet) -> None:
         release.upgrade(reuse=reuse)
         release.wait_for_rollout()
         assert not run("kubectl", "get", "networkpolicies", "--output=name")
-        load.verify(f"from the released chart, with {reuse}")
+        load.verify(f"from the first chart, with {reuse}")
     lose_volume(release, load)
     load.stop()
     release.uninstall()
 
 
+def latest(kubelet: Kubelet) -> None:
+    """A cluster that was installed with the chart of the latest release."""
+    release = Release(kubelet, LATEST_CHART)
+    release.install({"image": "jeton:1", "replicas": 3})
+    load = start_open_load(release)
+    release.chart = CHART
+    for reuse in ("--reuse-values", "--reset-then-reuse-values"):
+        release.upgrade(reuse=reuse)
+        release.wait_for_rollout()
+        load.verify(f"from the chart of the latest release, with {reuse}")
+    load.stop()
+    release.uninstall()
+
+
 def dependency(kubelet: Kubelet) -> None:
-    """An app that had the released chart as a dependency, and an app that turns Jeton on later."""
+    """An app that had the first chart as a dependency, and an app that turns Jeton on later."""
     values = {"image": "jeton:1", "replicas": 1}
-    release = Release(kubelet, app_chart(RELEASED_CHART), "shop", "shop")
+    release = Release(kubelet, app_chart(FIRST_CHART), "shop", "shop")
     release.install({"jeton": values})
     load = start_open_load(release)
     release.chart = app_chart(CHART)
@@ -87,7 +102,7 @@ def dependency(kubelet: Kubelet) -> None:
     release.uninstall()
 
 
-STORIES = {story.__name__: story for story in (protected, released, dependency)}
+STORIES = {story.__name__: story for story in (protected, released, latest, dependency)}
 
 
 def scale(release: Release, load: Load) -> None:
@@ -200,7 +215,7 @@ def first_example(language: str) -> str:
 def app_chart(jeton: Path) -> Path:
     app = Path(f"app-with-{jeton.name}").absolute()
     shutil.copytree(jeton, app / "charts/jeton")
-    needs = [{"name": "jeton", "version": "*", "condition": "jeton.enabled"}]
+    needs = [{"name": "jeton", "version": ">=0.0.0-0", "condition": "jeton.enabled"}]
     chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": needs}
     (app / "Chart.yaml").write_text(json.dumps(chart))
     return app
