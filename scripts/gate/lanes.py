@@ -1,4 +1,4 @@
-"""Lists the parts of the gate, by lane. Among parts of one kind, the earlier one starts first.
+"""Lists the parts of the gate, by lane. Among parts that share a lock, the earlier one goes first.
 
 The locks are:
 
@@ -8,6 +8,7 @@ The locks are:
     heavy       Both cores, for a while. Two such tests would slow each other too much.
     maven       ~/.m2 and the target folders of the Java packages.
     typescript  packages/typescript/test/manual, which the lints and the tests both write.
+    EXAMPLE     The folder of an example for Node.js, which its test rebuilds.
 
 No command selects a package of the Cargo workspace with `-p`. That would choose other features of
 the dependencies, and so compile them again.
@@ -49,7 +50,7 @@ PREPARATIONS = [
     Part(
         "build-rust-tests",
         BUILD,
-        "cargo test --workspace --locked --no-run",
+        "cargo test --locked --no-run",
         needs="cargo",
         locks="cargo",
     ),
@@ -233,6 +234,7 @@ LINT = [
             STATIC,
             f"npm --prefix examples/{example} run --silent lint",
             after="install-node-examples",
+            locks=example,
         )
         for example in NODE_EXAMPLES
     ),
@@ -353,6 +355,7 @@ DEPLOY = [
             f"examples/{example}/check",
             needs="haproxy" if example == "two-regions" else "",
             after="binary install-node-examples",
+            locks=example,
         )
         for example in NODE_EXAMPLES
     ),

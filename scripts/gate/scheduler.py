@@ -63,7 +63,7 @@ def cannot_run(reason: str) -> Result:
 
 
 class Scheduler:
-    """Runs parts in the order of their list. A failure stops only the parts that depend on it."""
+    """Runs parts in stages. A failure stops only the parts that depend on it."""
 
     def __init__(self, logs: Path, serial: bool) -> None:
         self.results: dict[str, Result] = {}
@@ -93,6 +93,9 @@ class Scheduler:
         return self._logs / f"{name}.log"
 
     def _run_stage(self, pending: list[Part], limits: dict[Kind, int]) -> None:
+        # Parts with locks form the longest chains, so they start as early as they can. Tests get
+        # a lock before static parts, which would hold it for long at their low priority.
+        pending.sort(key=lambda part: (part.kind is Kind.STATIC, not part.locks))
         while pending or self._running:
             ready = next((part for part in pending if self._may_start(part, limits)), None)
             if ready:
