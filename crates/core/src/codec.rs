@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 use crate::command::level::Level;
 use crate::command::{Command, Entry};
 use crate::limits;
+use crate::reply::Reply;
 use crate::tables::{KeyRange, ReadTables, RowsResult, TablesError};
 
 mod old;
@@ -190,6 +191,37 @@ impl Needs {
     }
 }
 
+// The generic functions are compiled again in every crate that calls them. For the large types,
+// other crates call the following ones.
+
+/// Encodes a command that a follower forwards to the leader.
+#[must_use]
+pub fn encode_command(command: &Command) -> Bytes {
+    encode(command).into()
+}
+
+/// Decodes a forwarded command.
+///
+/// # Errors
+/// [`DecodeError`] if there are more than `bytes_max` bytes, or they are not exactly one command.
+pub fn decode_command(bytes: &[u8], bytes_max: usize) -> Result<Command, DecodeError> {
+    decode(bytes, bytes_max)
+}
+
+/// Encodes the reply to a forwarded command.
+#[must_use]
+pub fn encode_reply(reply: &Reply) -> Bytes {
+    encode(reply).into()
+}
+
+/// Decodes the reply to a forwarded command.
+///
+/// # Errors
+/// [`DecodeError`] if there are more than `bytes_max` bytes, or they are not exactly one reply.
+pub fn decode_reply(bytes: &[u8], bytes_max: usize) -> Result<Reply, DecodeError> {
+    decode(bytes, bytes_max)
+}
+
 /// Encodes a log entry.
 #[must_use]
 pub fn encode_entry(entry: &Entry) -> Bytes {
@@ -213,7 +245,7 @@ pub(crate) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> RowsResult<T> {
 
 /// Reads and decodes the row under a key, if it exists.
 pub(crate) fn read_row<T: DeserializeOwned>(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     key: &[u8],
 ) -> RowsResult<Option<T>> {
     tables.get(key)?.map(|row| decode_row(&row)).transpose()
@@ -222,7 +254,7 @@ pub(crate) fn read_row<T: DeserializeOwned>(
 /// Reads and decodes up to `rows_max` rows between two keys. Each value comes with the name that
 /// `named` finds in its key. Rows without a name are omitted.
 pub(crate) fn read_rows<N, T: DeserializeOwned>(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     range: KeyRange,
     rows_max: usize,
     named: impl Fn(&[u8]) -> Option<N>,

@@ -30,10 +30,10 @@ use crate::tenant::{Tenant, TenantRows};
 pub(crate) type TenantCache = BTreeMap<TenantId, Arc<Tenant>>;
 
 /// The context of one command.
-pub(crate) struct Context<'a, T> {
+pub(crate) struct Context<'a> {
     /// The rows. Only [`Context::put`], [`Context::delete`] and the commit of a draft may write
     /// them.
-    pub(crate) tables: &'a mut T,
+    pub(crate) tables: &'a mut dyn Tables,
     /// Receives replies and events.
     pub(crate) replies: &'a mut dyn Replies,
     /// Decoded tenants.
@@ -54,14 +54,14 @@ pub(crate) struct Context<'a, T> {
     pub(crate) changes: Vec<(TenantId, Change)>,
 }
 
-impl<T> Context<'_, T> {
+impl Context<'_> {
     /// The rows of a tenant, as they are now.
-    pub(crate) fn rows_of<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a, T> {
+    pub(crate) fn rows_of<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a> {
         tenant.rows(self.tables, self.now)
     }
 }
 
-impl<T: Tables> Context<'_, T> {
+impl Context<'_> {
     /// Writes a row. `old` is its current value, which the caller has already read.
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
         self.check_old(&key, old);

@@ -98,12 +98,12 @@ impl Machine {
     ///
     /// # Panics
     /// If `index` is not larger than every index applied before: a bug in the caller.
-    pub fn apply<T: Tables, R: Replies>(
+    pub fn apply(
         &mut self,
-        tables: &mut T,
+        tables: &mut dyn Tables,
         index: LogIndex,
         entry: &Entry,
-        replies: &mut R,
+        replies: &mut dyn Replies,
     ) -> Result<(), ApplyError> {
         let level = match self.level {
             Some(level) => level,
@@ -149,9 +149,9 @@ impl Machine {
         Ok(())
     }
 
-    fn command<T: Tables>(
+    fn command(
         &mut self,
-        tables: &mut T,
+        tables: &mut dyn Tables,
         command: &Command,
         replies: &mut dyn Replies,
     ) -> Result<Reply, ApplyError> {
@@ -170,7 +170,11 @@ impl Machine {
         Ok(reply)
     }
 
-    fn ctx<'a, T>(&'a mut self, tables: &'a mut T, replies: &'a mut dyn Replies) -> Context<'a, T> {
+    fn ctx<'a>(
+        &'a mut self,
+        tables: &'a mut dyn Tables,
+        replies: &'a mut dyn Replies,
+    ) -> Context<'a> {
         Context {
             tables,
             replies,
@@ -187,7 +191,7 @@ impl Machine {
 }
 
 /// Applies one command: maintenance or a mutation.
-fn apply_command<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> RowsResult<Reply> {
+fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     if ctx.level < Level::OF_SIGNALS && command.operation.level() == Level::OF_SIGNALS {
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
         return Ok(ctx.reply(Err(Refusal::invalid("operation", problem))));
@@ -215,7 +219,7 @@ fn apply_command<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> Rows
 }
 
 /// Puts a level in force, and begins to build the index that a new level needs.
-fn raise_level<T: Tables>(ctx: &mut Context<'_, T>, level: Level) -> Outcome {
+fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
     let before = ctx.level;
     let done = level::raise(ctx, level)?;
     personal_data::backfill::begin(ctx, before)?;
@@ -224,7 +228,7 @@ fn raise_level<T: Tables>(ctx: &mut Context<'_, T>, level: Level) -> Outcome {
 
 /// Applies a mutation. It checks the request id first, then looks for a remembered reply, then
 /// calls the operation's rule.
-fn mutate<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> RowsResult<Reply> {
+fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     let (name, id) = match admission::mutation(command) {
         Ok(named) => named,
         Err(refusal) => return Ok(ctx.reply(Err(refusal))),
@@ -288,8 +292,8 @@ fn mutate<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> RowsResult<
 }
 
 /// Calls the rule of an operation whose reply is remembered by its request id.
-fn perform<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn perform(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,
     operation: &Operation,

@@ -1,7 +1,9 @@
 //! Faults that tests plant on purpose, to see whether their checks find them.
 //!
-//! Only test builds have the feature `planted-faults`. Without it no fault can be planted, and the
-//! compiler removes the places that would commit them.
+//! Only the simulation plants them, in a debug build or with the feature `planted-faults`. In a
+//! release build the compiler removes the code that would commit them.
+
+use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Declares the faults, and their list.
 macro_rules! faults {
@@ -73,23 +75,22 @@ faults! {
     ForgottenSetting,
 }
 
-#[cfg(feature = "planted-faults")]
-static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(u8::MAX);
+static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);
 
 impl Fault {
+    /// Whether this build contains the code that commits the faults.
+    pub const CAN_BE_PLANTED: bool = cfg!(any(debug_assertions, feature = "planted-faults"));
+
     /// Whether the code must commit this fault now.
     #[inline]
     #[must_use]
     pub fn is_planted(self) -> bool {
-        #[cfg(feature = "planted-faults")]
-        return PLANTED.load(std::sync::atomic::Ordering::Relaxed) == self as u8;
-        #[cfg(not(feature = "planted-faults"))]
-        false
+        Self::CAN_BE_PLANTED && PLANTED.load(Ordering::Relaxed) == self as u8
     }
 
-    /// Plants this fault in the whole process, instead of any other.
-    #[cfg(feature = "planted-faults")]
+    /// Plants this fault in the whole process, instead of any other. Has no effect unless
+    /// [`Self::CAN_BE_PLANTED`].
     pub fn plant(self) {
-        PLANTED.store(self as u8, std::sync::atomic::Ordering::Relaxed);
+        PLANTED.store(self as u8, Ordering::Relaxed);
     }
 }

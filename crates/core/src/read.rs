@@ -77,9 +77,9 @@ impl DecodedTenants {
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn get<T: ReadTables>(
+    pub fn get(
         &mut self,
-        tables: &T,
+        tables: &dyn ReadTables,
         id: &TenantId,
     ) -> Result<Option<KnownTenant>, TablesError> {
         let Some(row) = tables.get(&keys::tenant(id))? else { return Ok(None) };
@@ -100,8 +100,8 @@ impl DecodedTenants {
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]; or with [`Refusal::NotFound`] if the family never
 /// existed or ended longer than [`limits::RETENTION`] ago. Failed if the rows can't be read.
-pub fn family<T: ReadTables>(
-    tables: &T,
+pub fn family(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     family: FamilyId,
@@ -118,8 +118,8 @@ pub fn family<T: ReadTables>(
 ///
 /// # Errors
 /// As [`family`].
-pub fn past_family<T: ReadTables>(
-    tables: &T,
+pub fn past_family(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     family: FamilyId,
@@ -138,8 +138,8 @@ pub fn past_family<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn subject_of_session<T: ReadTables>(
-    tables: &T,
+pub fn subject_of_session(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     session: &SessionId,
 ) -> Result<Option<SubjectId>, TablesError> {
@@ -152,8 +152,8 @@ pub fn subject_of_session<T: ReadTables>(
 ///
 /// # Errors
 /// As [`family`].
-pub fn family_of<T: ReadTables>(
-    tables: &T,
+pub fn family_of(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     token: &Presented,
@@ -169,8 +169,8 @@ pub fn family_of<T: ReadTables>(
 ///
 /// # Errors
 /// As [`family`].
-pub fn client_of<T: ReadTables>(
-    tables: &T,
+pub fn client_of(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     token: &Presented,
 ) -> Result<ClientId, Error> {
@@ -184,8 +184,8 @@ pub fn client_of<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn may_know<T: ReadTables>(
-    tables: &T,
+pub fn may_know(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     digest: SecretDigest,
 ) -> Result<bool, TablesError> {
@@ -200,8 +200,8 @@ pub fn may_know<T: ReadTables>(
 /// Refused, in this order: [`Refusal::TenantUnknown`], [`Refusal::NotFound`], [`Refusal::Revoked`],
 /// [`Refusal::Expired`], [`Refusal::ClientMismatch`], [`Refusal::BindingMismatch`],
 /// [`Refusal::Integrity`], [`Refusal::Spent`]. Failed if the rows can't be read.
-pub fn validate<T: ReadTables>(
-    tables: &T,
+pub fn validate(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     token: &Presented,
@@ -233,8 +233,8 @@ pub fn validate<T: ReadTables>(
 /// Refused with [`Refusal::TenantUnknown`]; with [`Refusal::Invalid`] in kinds that count misses
 /// (use [`crate::command::LookUpRecord`] there); or with [`Refusal::NotFound`]. Failed if the rows
 /// can't be read.
-pub fn record<T: ReadTables>(
-    tables: &T,
+pub fn record(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     kind: &RecordKind,
@@ -250,8 +250,8 @@ pub fn record<T: ReadTables>(
 ///
 /// # Errors
 /// As for [`record`].
-pub fn record_to_delete<T: ReadTables>(
-    tables: &T,
+pub fn record_to_delete(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     kind: &RecordKind,
@@ -266,8 +266,8 @@ pub fn record_to_delete<T: ReadTables>(
 ///
 /// # Errors
 /// As for [`record`], and [`Refusal::LimitReached`] if too many records have the key.
-pub fn newest_record<T: ReadTables>(
-    tables: &T,
+pub fn newest_record(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     kind: &RecordKind,
@@ -282,8 +282,8 @@ pub fn newest_record<T: ReadTables>(
 ///
 /// # Errors
 /// As for [`record`], except for [`Refusal::NotFound`]: if nothing matches, the page is empty.
-pub fn records<T: ReadTables>(
-    tables: &T,
+pub fn records(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     kind: &RecordKind,
@@ -301,8 +301,8 @@ pub fn records<T: ReadTables>(
 ///
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
-pub fn record_kind<T: ReadTables>(
-    tables: &T,
+pub fn record_kind(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     kind: &RecordKind,
 ) -> Result<RecordKindSettings, Error> {
@@ -315,8 +315,8 @@ pub fn record_kind<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn record_kinds<T: ReadTables>(
-    tables: &T,
+pub fn record_kinds(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Vec<(RecordKind, RecordKindSettings)>, TablesError> {
     let all = keys::all_of_tenant(keys::kind::RECORD_KIND, tenant);
@@ -325,7 +325,7 @@ pub fn record_kinds<T: ReadTables>(
 
 /// Returns the tenant if records of this kind may be read without counting misses.
 fn open_kind(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     kind: &RecordKind,
 ) -> Result<Tenant, Error> {
@@ -343,8 +343,8 @@ fn open_kind(
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]; with [`Refusal::Invalid`] if a `jti` is given without
 /// its client; or with [`Refusal::LimitReached`]. Failed if the rows can't be read.
-pub fn check_access<T: ReadTables>(
-    tables: &T,
+pub fn check_access(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     tokens: &[AccessClaims],
@@ -366,8 +366,8 @@ pub fn check_access<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn tenant<T: ReadTables>(
-    tables: &T,
+pub fn tenant(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Option<TenantView>, TablesError> {
     Ok(Tenant::load(tables, tenant)?.map(|known| known.row.view(known.id)))
@@ -378,8 +378,8 @@ pub fn tenant<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn tenants<T: ReadTables>(
-    tables: &T,
+pub fn tenants(
+    tables: &dyn ReadTables,
     after: Option<&TenantId>,
     max: usize,
 ) -> Result<Vec<TenantView>, TablesError> {
@@ -394,7 +394,7 @@ pub fn tenants<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn has_logins<T: ReadTables>(tables: &T) -> Result<bool, TablesError> {
+pub fn has_logins(tables: &dyn ReadTables) -> Result<bool, TablesError> {
     use keys::kind::{FAMILY, RECORD, REDIS_KEY, SESSION};
     has_any(tables, &[FAMILY, SESSION, RECORD, REDIS_KEY])
 }
@@ -403,11 +403,11 @@ pub fn has_logins<T: ReadTables>(tables: &T) -> Result<bool, TablesError> {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn was_used<T: ReadTables>(tables: &T) -> Result<bool, TablesError> {
+pub fn was_used(tables: &dyn ReadTables) -> Result<bool, TablesError> {
     has_any(tables, &[keys::kind::TENANT, keys::kind::DELETED_TENANT])
 }
 
-fn has_any(tables: &impl ReadTables, kinds: &[u8]) -> Result<bool, TablesError> {
+fn has_any(tables: &dyn ReadTables, kinds: &[u8]) -> Result<bool, TablesError> {
     for (from, to) in kinds.iter().copied().map(keys::all) {
         if !tables.scan(&from, &to, 1)?.is_empty() {
             return Ok(true);
@@ -421,8 +421,8 @@ fn has_any(tables: &impl ReadTables, kinds: &[u8]) -> Result<bool, TablesError> 
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn try_rotation<T: ReadTables>(
-    tables: &T,
+pub fn try_rotation(
+    tables: &dyn ReadTables,
     meta: &Meta,
     now: UnixMs,
     known: Option<&KnownTenant>,

@@ -34,7 +34,7 @@ use crate::planted::Fault;
 use crate::reply::{Done, Refusal, Reply, RevokedBy, TransactionRun};
 use crate::rows::keys;
 use crate::tables::digest::bytes_digest;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, record, session};
 
@@ -94,7 +94,7 @@ impl Alive {
     }
 
     /// Returns what revoked or suspended it, if anything.
-    fn dead_by(&self, rows: TenantRows<'_, impl ReadTables>) -> RowsResult<Option<RevokedBy>> {
+    fn dead_by(&self, rows: TenantRows<'_>) -> RowsResult<Option<RevokedBy>> {
         match self {
             Self::Family(family) => family::dead_by(rows, *family),
             Self::Session(session) => session::dead_by(rows, session),
@@ -114,9 +114,9 @@ impl Remembered {
     }
 
     /// The same, but later if only a jump of the clock has reached that time.
-    fn ends_at<T: Tables>(&self, ctx: &Context<'_, T>) -> RowsResult<UnixMs> {
+    fn ends_at(&self, ctx: &Context<'_>) -> RowsResult<UnixMs> {
         let end = self.forgotten_at();
-        if ctx.now < end || ctx.level < Level::OF_BUDGETS {
+        if ctx.now < end || ctx.level < Level::OF_DOUBTED_JUMPS {
             return Ok(end);
         }
         let kept = Jump::last(ctx.tables)?.and_then(|jump| jump.keeps_reply(self.reply.at));
@@ -125,11 +125,7 @@ impl Remembered {
 }
 
 /// Called by the sweep for a reply.
-pub(crate) fn visit<T: Tables>(
-    ctx: &Context<'_, T>,
-    _: &[u8],
-    bytes: &Bytes,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     Ok(VisitResult::at(decode_row::<Remembered>(bytes)?.ends_at(ctx)?, ctx.now))
 }
 
@@ -155,8 +151,8 @@ pub(crate) enum RecallOutcome {
 }
 
 /// Looks for the reply to an earlier attempt.
-pub(crate) fn recall<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn recall(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     name: RequestName,
     request: u128,
@@ -183,13 +179,13 @@ pub(crate) fn recall<T: Tables>(
 
 /// Whether a rotation looks like theft, but may be a retry that its family has forgotten because
 /// the clock has jumped since the first attempt.
-pub(crate) fn is_rotation_before_jump<T: Tables>(
-    ctx: &Context<'_, T>,
+pub(crate) fn is_rotation_before_jump(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     command: &Rotate,
 ) -> RowsResult<bool> {
-    if ctx.level < Level::OF_BUDGETS || request.age == DurationMs(0) {
+    if ctx.level < Level::OF_DOUBTED_JUMPS || request.age == DurationMs(0) {
         return Ok(false);
     }
     let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() >= limits::REQUEST_TTL);
@@ -201,8 +197,8 @@ pub(crate) fn is_rotation_before_jump<T: Tables>(
 }
 
 /// Saves the reply to this request. `old` is the row that [`recall`] found.
-pub(crate) fn remember<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn remember(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     name: RequestName,
     request: u128,
@@ -217,8 +213,8 @@ pub(crate) fn remember<T: Tables>(
 }
 
 /// What the reply to an operation reported as active.
-fn reported_alive<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn reported_alive(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     operation: &Operation,
     reply: &Reply,
@@ -243,7 +239,7 @@ fn reported_alive<T: Tables>(
 
 /// Returns the row of a request id, even if it has expired.
 pub(crate) fn row(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     request: RequestId,
 ) -> RowsResult<Option<Bytes>> {
@@ -252,7 +248,7 @@ pub(crate) fn row(
 
 /// Returns the reply in that row, whatever the request was.
 pub(crate) fn remembered(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     request: RequestId,
 ) -> RowsResult<Option<Reply>> {
@@ -261,8 +257,8 @@ pub(crate) fn remembered(
 }
 
 /// Replaces a remembered reply after a wait has ended with a grant.
-pub(crate) fn amend<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn amend(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     request: RequestId,
     reply: &Reply,

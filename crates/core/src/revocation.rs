@@ -49,7 +49,7 @@ use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, Revoked
 use crate::revocation::access::{Claims, Mark};
 use crate::revocation::roots::Roots;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
+use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{self, Restored, Tenant, TenantRow, TenantRows};
 
 pub use ended::Ended;
@@ -81,19 +81,15 @@ impl Cutoff {
 
     /// Keys of the Redis protocol may never end. The sweep removes the revoked ones before their
     /// cutoff, but it may be behind the clock. So a cutoff is in force as long as its row exists.
-    fn is_in_force(&self, rows: TenantRows<'_, impl ReadTables>) -> RowsResult<bool> {
-        Ok(rows.now < self.ends_at() || Level::in_force(rows.tables)? >= Level::OF_BUDGETS)
+    fn is_in_force(&self, rows: TenantRows<'_>) -> RowsResult<bool> {
+        Ok(rows.now < self.ends_at() || Level::in_force(rows.tables)? >= Level::OF_LASTING_CUTOFFS)
     }
 }
 
 /// Called by the sweep for a cutoff. That of a whole tenant stays, because it also revokes records
 /// without roots, which may never end.
-pub(crate) fn visit<T: Tables>(
-    ctx: &Context<'_, T>,
-    key: &[u8],
-    bytes: &Bytes,
-) -> RowsResult<VisitResult> {
-    if ctx.level >= Level::OF_BUDGETS && keys::cut_names(key) == Some([None; 4]) {
+pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
+    if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::cut_names(key) == Some([None; 4]) {
         return Ok(VisitResult::Later(ctx.now.plus(IN_FORCE), None));
     }
     Ok(VisitResult::at(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
@@ -121,8 +117,8 @@ pub(crate) fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>
 }
 
 /// Writes a cutoff under `key` and replaces the older one.
-fn put<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn put(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     key: Vec<u8>,
     reason: Option<&Arc<str>>,
@@ -139,7 +135,7 @@ fn put<T: Tables>(
 /// Returns the cutoff under this key if it is in force and does not spare a token with these
 /// claims.
 pub(crate) fn mark(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     key: &[u8],
     cause: RevocationCause,
     claims: &Claims<'_>,
@@ -155,7 +151,7 @@ pub(crate) fn mark(
 /// # Errors
 /// If the store below failed.
 pub fn last_logout(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &ids::TenantId,
     subject: &ids::SubjectId,
 ) -> RowsResult<Option<(Position, UnixMs)>> {
@@ -167,7 +163,7 @@ pub fn last_logout(
 /// Whether the revocation that ended a session named the session or its subject. Clients are
 /// notified of such a revocation anyway.
 pub(crate) fn names(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     roots: &Roots<'_>,
     killed: &RevokedBy,
 ) -> RowsResult<bool> {
@@ -188,10 +184,7 @@ pub(crate) fn names(
 
 /// Returns the first cutoff that revoked something with these roots, if any. A restore from a
 /// backup also counts as a cutoff.
-pub(crate) fn cut_by(
-    rows: TenantRows<'_, impl ReadTables>,
-    roots: &Roots<'_>,
-) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn cut_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
     let TenantRows { tables, tenant, .. } = rows;
     let id = &tenant.id;
     let mut first: Option<(RevocationCause, Cutoff)> = None;
@@ -240,7 +233,7 @@ pub(crate) fn cut_by(
 
 /// The same for something that another store issued at this time, and that has no position.
 pub(crate) fn cut_since(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     roots: &Roots<'_>,
     issued_at: UnixMs,
 ) -> RowsResult<Option<RevokedBy>> {
@@ -279,8 +272,8 @@ fn mask_of(names: [Option<&str>; 4]) -> u8 {
 }
 
 /// `RevokeWhere`: writes one row that is in force from its position on.
-pub(crate) fn revoke_where<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn revoke_where(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
 ) -> Outcome {
@@ -293,7 +286,7 @@ pub(crate) fn revoke_where<T: Tables>(
         return Err(Refusal::SweepsPending { retry_after }.into());
     }
     // An exception that only seems expired, because the clock has jumped, is spared as well.
-    let knows_jumps = ctx.level >= Level::OF_BUDGETS;
+    let knows_jumps = ctx.level >= Level::OF_DOUBTED_JUMPS;
     let at = if knows_jumps { clock::surely(ctx.tables, ctx.now)? } else { ctx.now };
     let spared = Spared::alive(tenant.rows(ctx.tables, at), matching, except)?;
     let kept = spared.names();
@@ -306,8 +299,8 @@ pub(crate) fn revoke_where<T: Tables>(
 }
 
 /// Revokes everything that matches the exact keys, without exceptions.
-pub(crate) fn cut_at_once<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn cut_at_once(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     matching: Criteria,
 ) -> RowsResult<()> {
@@ -316,8 +309,8 @@ pub(crate) fn cut_at_once<T: Tables>(
 }
 
 /// Writes a cutoff for exact keys.
-fn cut<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn cut(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
     spared: Spared,
@@ -338,8 +331,8 @@ fn cut<T: Tables>(
 }
 
 /// `RequireReauthentication`: writes one row that is in force from its position on.
-pub(crate) fn require_reauthentication<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn require_reauthentication(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RequireReauthentication,
 ) -> Outcome {

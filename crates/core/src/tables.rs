@@ -1,4 +1,7 @@
-//! The trait between the state machine and the store of its rows.
+//! The traits between the state machine and the store of its rows.
+//!
+//! The rules take them as trait objects. A rule that was generic over its store would be compiled
+//! again in every crate that calls it, and once more for each wrapper around the store.
 
 pub mod digest;
 mod metered;
@@ -102,7 +105,7 @@ impl Pages {
     /// The next page; `None` after the last one.
     pub(crate) fn next(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
     ) -> RowsResult<Option<Vec<(Bytes, Bytes)>>> {
         if self.over {
             return Ok(None);

@@ -22,7 +22,7 @@ use crate::limits;
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, TenantView};
 use crate::revocation::predicate::{self, Predicate};
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::token::mac::TenantKeys;
 
 pub(crate) use rows::TenantRows;
@@ -133,12 +133,12 @@ pub(crate) struct DeletedTenant {
 ///
 /// # Errors
 /// If the store below failed.
-pub fn was_deleted(tables: &impl ReadTables, id: &TenantId) -> RowsResult<bool> {
+pub fn was_deleted(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<bool> {
     Ok(tables.get(&keys::deleted_tenant(id))?.is_some())
 }
 
 /// Whether a row is left over from a deleted tenant. It may only be removed.
-pub(crate) fn is_leftover<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8]) -> RowsResult<bool> {
+pub(crate) fn is_leftover(ctx: &mut Context<'_>, key: &[u8]) -> RowsResult<bool> {
     match keys::tenant_of(key).filter(|_| key[0] != kind::DELETED_TENANT) {
         Some(id) if ctx.tenant(&id)?.is_none() => was_deleted(ctx.tables, &id),
         _ => Ok(false),
@@ -160,18 +160,18 @@ struct KeyRow {
 }
 
 impl Tenant {
-    pub(crate) fn load(tables: &impl ReadTables, id: &TenantId) -> RowsResult<Option<Self>> {
+    pub(crate) fn load(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<Self>> {
         let Some(row) = tables.get(&keys::tenant(id))? else { return Ok(None) };
         Self::decode(tables, id, &row).map(Some)
     }
 
     /// Returns the tenant, or a refusal if it does not exist.
-    pub(crate) fn known(tables: &impl ReadTables, id: &TenantId) -> Result<Self, Error> {
+    pub(crate) fn known(tables: &dyn ReadTables, id: &TenantId) -> Result<Self, Error> {
         Ok(Self::load(tables, id)?.ok_or(Refusal::TenantUnknown)?)
     }
 
     /// Decodes the tenant's row, and reads its active predicates.
-    pub(crate) fn decode(tables: &impl ReadTables, id: &TenantId, row: &[u8]) -> RowsResult<Self> {
+    pub(crate) fn decode(tables: &dyn ReadTables, id: &TenantId, row: &[u8]) -> RowsResult<Self> {
         let row: TenantRow = decode_row(row)?;
         let active = if row.predicates > 0 { predicate::active(tables, id)? } else { Vec::new() };
         assert_eq!(active.len(), usize::from(row.predicates), "active predicates are counted");
@@ -179,7 +179,7 @@ impl Tenant {
     }
 
     /// The rows of the tenant at one moment.
-    pub(crate) fn rows<'a, T>(&'a self, tables: &'a T, now: UnixMs) -> TenantRows<'a, T> {
+    pub(crate) fn rows<'a>(&'a self, tables: &'a dyn ReadTables, now: UnixMs) -> TenantRows<'a> {
         TenantRows { tables, tenant: self, now }
     }
 }
@@ -216,7 +216,7 @@ impl TenantRow {
 ///
 /// # Errors
 /// If the store below failed.
-pub fn tenant_keys(tables: &impl ReadTables, id: &TenantId) -> RowsResult<Option<TenantKeys>> {
+pub fn tenant_keys(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<TenantKeys>> {
     let row: Option<TenantKeysRow> = read_row(tables, &keys::tenant_keys(id))?;
     let Some(row) = row else { return Ok(None) };
     let current = row.keys.last().map_or(FIRST_KID, |key| key.kid);
@@ -225,20 +225,12 @@ pub fn tenant_keys(tables: &impl ReadTables, id: &TenantId) -> RowsResult<Option
 }
 
 /// Writes a tenant's row, and removes it from the cache.
-pub(crate) fn store<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    row: &TenantRow,
-) -> RowsResult<()> {
+pub(crate) fn store(ctx: &mut Context<'_>, id: &TenantId, row: &TenantRow) -> RowsResult<()> {
     ctx.tenants.remove(id);
     ctx.write(keys::tenant(id), row)
 }
 
-pub(crate) fn create<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    command: &CreateTenant,
-) -> Outcome {
+pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenant) -> Outcome {
     command.settings.check()?;
     if ctx.tenant(id)?.is_some() {
         return Err(Refusal::AlreadyExists.into());
@@ -270,11 +262,7 @@ pub(crate) fn create<T: Tables>(
     Ok(Done::TenantCreated)
 }
 
-pub(crate) fn set<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &SetTenant,
-) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -> Outcome {
     command.changes.check()?;
     Refusal::check_version(command.version, tenant.version)?;
     let version = tenant.version + 1;
@@ -286,15 +274,15 @@ pub(crate) fn set<T: Tables>(
     changed.older_tokens_until = match outlives && ctx.level >= Level::OF_SIGNALS {
         true => last,
         // Logins that ended before the setting was lowered may still have such tokens.
-        false if ctx.level >= Level::OF_BUDGETS => tenant.older_tokens_until,
+        false if ctx.level >= Level::OF_OUTLIVING_TOKENS => tenant.older_tokens_until,
         false => UnixMs::default(),
     };
     store(ctx, &tenant.id, &changed)?;
     Ok(Done::TenantSet { version })
 }
 
-pub(crate) fn rotate_key<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn rotate_key(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RotateTenantKey,
 ) -> Outcome {
@@ -323,8 +311,8 @@ pub(crate) fn rotate_key<T: Tables>(
     Ok(Done::TenantKeyRotated { kid })
 }
 
-pub(crate) fn mark_compromised<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn mark_compromised(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &MarkKeyCompromised,
 ) -> Outcome {

@@ -4,7 +4,7 @@
 //! format version that was released. Before that, or with a new version, write them anew:
 //!
 //! ```text
-//! JETON_GOLDEN=write cargo test -p jeton-core --test rules golden
+//! JETON_GOLDEN=write cargo test --test rules golden
 //! ```
 
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@
 //! operations' pages. To write both anew:
 //!
 //! ```text
-//! JETON_TRANSCRIPTS=write cargo test -p jeton-core --test rules precedence
+//! JETON_TRANSCRIPTS=write cargo test --test rules precedence
 //! ```
 
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::story::{Story, run};
 
 const HEAD: &str = "\
 # Answers in order of precedence, as the ladders show them. Made together with these:
-# JETON_TRANSCRIPTS=write cargo test -p jeton-core --test rules precedence
+# JETON_TRANSCRIPTS=write cargo test --test rules precedence
 ";
 
 /// The answers of the operation that a paragraph is about, its last one's, in order.

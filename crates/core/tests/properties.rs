@@ -1,6 +1,6 @@
 //! What holds of every history: random commands, on machines that must agree.
 //!
-//! `PROPTEST_CASES=20000 cargo test -p jeton-core --test rules properties` looks longer.
+//! `PROPTEST_CASES=20000 cargo test --test rules properties` looks longer.
 
 use std::sync::Arc;
 

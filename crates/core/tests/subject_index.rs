@@ -511,7 +511,7 @@ fn all_rows(state: &State) -> BTreeSet<(Bytes, Bytes)> {
 fn the_index_and_its_places_keep_their_bytes() {
     let mut state = state_at(UNINDEXED);
     crowd(&mut state, "acme", 400);
-    state.ask(Operation::RaiseLevel(Level::OF_BUDGETS)).unwrap();
+    state.ask(Operation::RaiseLevel(Level::OF_SUBJECT_INDEX)).unwrap();
     full_life(&mut state, "alice", 1);
     let ours =
         state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("subject_"));

@@ -4,7 +4,7 @@
 //! `story` for the words. After a change of a rule write the answers anew, and read the difference:
 //!
 //! ```text
-//! JETON_TRANSCRIPTS=write cargo test -p jeton-core --test rules transcripts
+//! JETON_TRANSCRIPTS=write cargo test --test rules transcripts
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ fn variants(source: &str, name: &str) -> BTreeSet<String> {
 fn check_shown(names: &[&str]) {
     let mut text = String::from(
         "# Replies of operations, and the transcripts that show them. Made together with these:\n\
-         # JETON_TRANSCRIPTS=write cargo test -p jeton-core --test rules transcripts\n",
+         # JETON_TRANSCRIPTS=write cargo test --test rules transcripts\n",
     );
     let shown = shown(names);
     for ((operation, reply), titles) in &shown {
@@ -98,7 +98,7 @@ fn check_shown(names: &[&str]) {
     assert!(missing.is_empty(), "no transcript shows {missing:?}");
 }
 
-const COMMAND: &str = "JETON_TRANSCRIPTS=write cargo test -p jeton-core --test rules transcripts";
+const COMMAND: &str = "JETON_TRANSCRIPTS=write cargo test --test rules transcripts";
 
 macro_rules! transcripts {
     ($($test:ident: $file:literal,)*) => {

@@ -41,12 +41,17 @@ pub fn detect_protocol(
                     return Some((Ok(other), (incoming, others, sender, server)));
                 }
                 Some(Ok(connection)) = incoming.next() => {
-                    tokio::spawn(open(connection, Arc::clone(&server), sender.clone()));
+                    spawn_open(connection, Arc::clone(&server), sender.clone());
                 }
                 else => return None,
             }
         }
     })
+}
+
+/// Not generic, so that the whole protocol is compiled here, and not in the calling crate.
+fn spawn_open(connection: Connection, server: Arc<RedisServer>, others: mpsc::Sender<Connection>) {
+    tokio::spawn(open(connection, server, others));
 }
 
 async fn open(

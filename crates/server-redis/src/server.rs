@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use jeton_raft::EventSink;
@@ -93,8 +94,8 @@ impl RedisServer {
     }
 
     /// Runs the scripts that another node has relayed. `None`: none of them has run.
-    pub async fn run_relayed(&self, call: &[u8]) -> Option<Bytes> {
-        relay::answer(&self.scripts, self.services.get()?, call).await
+    pub fn run_relayed<'a>(&'a self, call: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
+        Box::pin(async move { relay::answer(&self.scripts, self.services.get()?, call).await })
     }
 
     /// The started node.

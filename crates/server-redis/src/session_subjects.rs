@@ -36,7 +36,7 @@ impl SessionSubjects {
         // If the level can't be read, rules are right: a lower level refuses them.
         let is_older = || {
             let level = node.ask(|rows, _| Ok(Level::in_force(rows)?));
-            matches!(level, Ok(Ok(level)) if level < Level::OF_BUDGETS)
+            matches!(level, Ok(Ok(level)) if level < Level::OF_OWNER_RULES)
         };
         if !rules.is_empty() && is_older() {
             name_owners(run, &rules);

@@ -29,7 +29,7 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     founders.sort_by_key(|node| *node != leader);
     let [serving, node, ..] = founders[..] else { bail!("no node follows") };
     let tenant = callers.tenant_on(serving)?;
-    if status.level >= Level::OF_BUDGETS.0 {
+    if status.level >= Level::OF_ROTATION_TRAILS.0 {
         // The node can't notice this delay, so the family must remember the request.
         refresh(callers, &tenant, node, Order::Delay(node), false).await?;
     }

@@ -20,7 +20,7 @@ use crate::ids::{Mac, UnixMs, first_bytes};
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 use crate::token::mac::hmac;
 
 pub use crate::command::admin::audit::{ChainId, NoteAudit};
@@ -53,7 +53,7 @@ pub struct Chain {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn chains<T: ReadTables>(tables: &T) -> Result<Vec<(ChainId, Chain)>, TablesError> {
+pub fn chains(tables: &dyn ReadTables) -> Result<Vec<(ChainId, Chain)>, TablesError> {
     read_rows(tables, keys::all(kind::AUDIT), limits::AUDIT_CHAINS_MAX, keys::audit_chain_of)
 }
 
@@ -61,11 +61,11 @@ pub fn chains<T: ReadTables>(tables: &T) -> Result<Vec<(ChainId, Chain)>, Tables
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn chain<T: ReadTables>(tables: &T, id: ChainId) -> Result<Option<Chain>, TablesError> {
+pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<Chain>, TablesError> {
     read_row(tables, &keys::audit_chain(id))
 }
 
-pub(crate) fn note<T: Tables>(ctx: &mut Context<'_, T>, command: &NoteAudit) -> Outcome {
+pub(crate) fn note(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
     if ctx.level < Level::OF_AUDIT {
         let problem = "not every member keeps audit logs yet: upgrade all of them first";
         return Err(Refusal::invalid("audit", problem).into());

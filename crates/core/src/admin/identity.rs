@@ -20,7 +20,7 @@ use crate::ids::{IdentityName, TenantId};
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::admin::identity::{ApiKey, Grant, Identity, KeyHash, Role, SetIdentity};
 
@@ -37,8 +37,8 @@ pub struct KeptIdentity {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn identities<T: ReadTables>(
-    tables: &T,
+pub fn identities(
+    tables: &dyn ReadTables,
 ) -> Result<Vec<(IdentityName, KeptIdentity)>, TablesError> {
     read_rows(tables, keys::all_identities(), limits::IDENTITIES_MAX, keys::identity_of)
 }
@@ -47,8 +47,8 @@ pub fn identities<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn of<T: ReadTables>(
-    tables: &T,
+pub fn of(
+    tables: &dyn ReadTables,
     name: &IdentityName,
 ) -> Result<Option<KeptIdentity>, TablesError> {
     read_row(tables, &keys::identity(name))
@@ -58,11 +58,11 @@ pub fn of<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn changes<T: ReadTables>(tables: &T) -> Result<u64, TablesError> {
+pub fn changes(tables: &dyn ReadTables) -> Result<u64, TablesError> {
     Ok(read_row(tables, &keys::identity_changes())?.unwrap_or_default())
 }
 
-pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIdentity) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     command.check()?;
     if ctx.level < Level::OF_IDENTITIES {
         let problem = "not every member knows identities yet: upgrade all of them first";
@@ -86,10 +86,7 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIdentity) ->
 }
 
 /// Takes all roles in a tenant from their identities.
-pub(crate) fn withdraw_grants_in<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-) -> Result<(), TablesError> {
+pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
         if identity.grants.extract_if(.., |it| it.tenant.as_ref() == Some(id)).count() > 0 {
             ctx.write(keys::identity(&name), &KeptIdentity { identity, version: version + 1 })?;
@@ -99,15 +96,15 @@ pub(crate) fn withdraw_grants_in<T: Tables>(
     Ok(())
 }
 
-fn count_change<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
+fn count_change(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let changes = changes(ctx.tables)? + 1;
     ctx.write(keys::identity_changes().to_vec(), &changes)
 }
 
 /// Checks that no other identity has the same name or key, that the tenants exist, and that the
 /// limit is not reached.
-fn check_others<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn check_others(
+    ctx: &mut Context<'_>,
     name: &IdentityName,
     identity: &Identity,
 ) -> Result<(), Error> {

@@ -15,7 +15,7 @@ use crate::ids::{Position, RecordKind};
 use crate::limits::LOCAL_KINDS_MAX;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 pub use ends::end_of;
 
@@ -35,7 +35,7 @@ impl LocalCheckSetting {
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn of(tables: &impl ReadTables) -> Result<Self, TablesError> {
+    pub fn of(tables: &dyn ReadTables) -> Result<Self, TablesError> {
         Ok(read_row(tables, &keys::local_checks())?.unwrap_or_default())
     }
 
@@ -52,7 +52,7 @@ impl LocalCheckSetting {
     }
 }
 
-pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetLocalChecks) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
     let old = LocalCheckSetting::of(ctx.tables)?;
     let (is_on, mut kinds) = match command {
         SetLocalChecks::Off => (false, Vec::new()),

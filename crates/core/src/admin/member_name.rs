@@ -10,7 +10,7 @@ use crate::error::Outcome;
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::admin::member_name::NameMember;
 
@@ -18,12 +18,12 @@ pub use crate::command::admin::member_name::NameMember;
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn member_names<T: ReadTables>(tables: &T) -> Result<BTreeMap<u64, Arc<str>>, TablesError> {
+pub fn member_names(tables: &dyn ReadTables) -> Result<BTreeMap<u64, Arc<str>>, TablesError> {
     let all = keys::all(kind::MEMBER_NAME);
     Ok(read_rows(tables, all, limits::MEMBERS_MAX, keys::member_of)?.into_iter().collect())
 }
 
-pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &NameMember) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
     let key = keys::member_name(command.member);
     let Some(name) = &command.name else {
         ctx.remove(&key)?;

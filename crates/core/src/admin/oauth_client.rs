@@ -17,7 +17,7 @@ use crate::ids::{ClientId, TenantId};
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, range};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::admin::oauth_client::{OauthClient, OauthKind, Reach, SetOauthClient};
 
@@ -40,8 +40,8 @@ pub const PAGE: usize = 64;
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn of<T: ReadTables>(
-    tables: &T,
+pub fn of(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     id: &ClientId,
 ) -> Result<Option<KeptOauthClient>, TablesError> {
@@ -53,8 +53,8 @@ pub fn of<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn page<T: ReadTables>(
-    tables: &T,
+pub fn page(
+    tables: &dyn ReadTables,
     id: Option<&ClientId>,
     after: Option<&Client>,
 ) -> Result<Vec<Client>, TablesError> {
@@ -66,7 +66,7 @@ pub fn page<T: ReadTables>(
     Ok(found.into_iter().map(|((tenant, id), client)| (tenant, id, client)).collect())
 }
 
-pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetOauthClient) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     command.check()?;
     if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member knows OAuth clients yet: upgrade all of them first";
@@ -96,14 +96,14 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetOauthClient)
     Ok(Done::OauthClientSet { version: client.as_ref().map_or(0, |_| version + 1) })
 }
 
-pub(crate) fn count_removal<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
+pub(crate) fn count_removal(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let key = keys::oauth_client_count();
     let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
     ctx.write(key.to_vec(), &before.saturating_sub(1))
 }
 
 /// Counts one more client, if the limit allows it.
-fn count_new<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), Error> {
+fn count_new(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = keys::oauth_client_count();
     let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
     let (now, max) = (before + 1, limits::OAUTH_CLIENTS_MAX);
@@ -115,8 +115,8 @@ fn count_new<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), Error> {
 
 /// Checks that no other tenant has a client with the same id and secret, because these two identify
 /// the tenant.
-fn check_others<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn check_others(
+    ctx: &mut Context<'_>,
     command: &SetOauthClient,
     client: &OauthClient,
 ) -> Result<(), Error> {

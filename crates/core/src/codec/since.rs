@@ -26,7 +26,7 @@ macro_rules! since {
 }
 
 since! {
-    "CreateFamily" { grant: OF_GRANTS, parent: OF_GRANTS, issued_at: OF_BUDGETS }
+    "CreateFamily" { grant: OF_GRANTS, parent: OF_GRANTS, issued_at: OF_ISSUE_TIMES }
     "CreateSession" { proof: OF_GRANTS }
     "TouchSession" { client: OF_GRANTS, proof: OF_GRANTS }
     "Consume" { keep_value: OF_GRANTS }
@@ -37,23 +37,26 @@ since! {
     "RecordRoots" { grant: OF_GRANTS }
     "RecordRow" {
         value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS,
-        end_set: OF_BUDGETS, is_end_absolute: OF_BUDGETS, renewed_at: OF_BUDGETS,
+        end_set: OF_EXACT_CLOCK_CORRECTION, is_end_absolute: OF_EXACT_CLOCK_CORRECTION,
+        renewed_at: OF_EXACT_CLOCK_CORRECTION,
     }
-    "CutoffRow" { series: OF_BUDGETS }
-    "Remembered" { kept_until: OF_BUDGETS }
+    "CutoffRow" { series: OF_REPLACED_CUTOFFS }
+    "Remembered" { kept_until: OF_DOUBTED_JUMPS }
     "RecordView" { idle: OF_GRANTS }
-    "Links" { trail: OF_BUDGETS }
+    "Links" { trail: OF_ROTATION_TRAILS }
     "SessionRow" { proof: OF_GRANTS }
     "TenantRow" { older_tokens_until: OF_SIGNALS }
-    "Restored" { ends_records: OF_BUDGETS }
+    "Restored" { ends_records: OF_RESTORED_RECORDS }
     "Places" { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
     "Erased" { open: OF_LASTING_REVOCATIONS }
-    "Place" { after_record: OF_BUDGETS }
-    "RunKeys" { owner_rules: OF_BUDGETS }
-    "KeysRan" { unreadable: OF_BUDGETS, late: OF_BUDGETS, refused: OF_BUDGETS }
-    "StoredKey" { pages: OF_BUDGETS, long_name: OF_BUDGETS }
-    "KeyOwner" { has_unique_name: OF_BUDGETS }
-    "Stream" { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS, redirected: OF_BUDGETS }
+    "Place" { after_record: OF_SUBJECT_INDEX }
+    "RunKeys" { owner_rules: OF_OWNER_RULES }
+    "KeysRan" { unreadable: OF_OWNER_RULES, late: OF_OWNER_RULES, refused: OF_OWNER_RULES }
+    "StoredKey" { pages: OF_PAGED_COLLECTIONS, long_name: OF_LONG_KEY_NAMES }
+    "KeyOwner" { has_unique_name: OF_OWNER_RULES }
+    "Stream" {
+        pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS, redirected: OF_REDIRECTED_STREAMS,
+    }
     #[cfg(test)] "Inner" { more: OF_CREATED }
     #[cfg(test)] "Outer" { older: OF_GRANTS, newer: OF_CREATED, list: OF_CREATED }
 }

@@ -1,4 +1,8 @@
 //! Levels, and the level that each operation needs.
+//!
+//! No match here has a wildcard arm: a new operation doesn't compile until it names its level.
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use std::fmt;
 
@@ -43,11 +47,73 @@ impl Level {
     /// Nothing that was revoked becomes active again by a later revocation, by an interrupted
     /// erasure, or since its session had expired before.
     pub const OF_LASTING_REVOCATIONS: Self = Self(12);
-    /// The work of commands and entries has a budget. All rules and rows that are new in release
-    /// 0.3 share this level.
-    pub const OF_BUDGETS: Self = Self(13);
+
+    /// The level of release 0.3.0. Its rules follow; code names the rule, not the release.
+    pub const RELEASE_0_3: Self = Self(13);
+    /// The work of commands and entries has a budget.
+    pub const OF_BUDGETS: Self = Self::RELEASE_0_3;
+    /// An imported token has a time of issue, and a revocation of an unknown token is remembered
+    /// for its import.
+    pub const OF_ISSUE_TIMES: Self = Self::RELEASE_0_3;
+    /// Tenants can be deleted.
+    pub const OF_TENANT_DELETION: Self = Self::RELEASE_0_3;
+    /// Nodes may check tokens and sessions locally.
+    pub const OF_LOCAL_CHECKS: Self = Self::RELEASE_0_3;
+    /// A doubted jump of the clock ends no revocation, and forgets no reply or record.
+    pub const OF_DOUBTED_JUMPS: Self = Self::RELEASE_0_3;
+    /// Rows record how their ends were set, so that setting the clock back corrects exactly those
+    /// that the jump has moved.
+    pub const OF_EXACT_CLOCK_CORRECTION: Self = Self::RELEASE_0_3;
+    /// Rows are indexed by their subject, and an erasure finds all of them through that index.
+    pub const OF_SUBJECT_INDEX: Self = Self::RELEASE_0_3;
+    /// An erased subject stays suspended.
+    pub const OF_LASTING_SUSPENSIONS: Self = Self::RELEASE_0_3;
+    /// A code that was replayed prevents the creation of its family.
+    pub const OF_REPLAYED_CODES: Self = Self::RELEASE_0_3;
+    /// The feed reports the revocation of a login that had already ended in a way that views can't
+    /// see.
+    pub const OF_INDIRECT_ENDS: Self = Self::RELEASE_0_3;
+    /// The rows of families have a shorter encoding.
+    pub const OF_BRIEF_FAMILIES: Self = Self::RELEASE_0_3;
+    /// A family remembers the request ids of all its recent rotations.
+    pub const OF_ROTATION_TRAILS: Self = Self::RELEASE_0_3;
+    /// A cutoff is in force as long as its row exists, and that of a whole tenant stays for ever.
+    pub const OF_LASTING_CUTOFFS: Self = Self::RELEASE_0_3;
+    /// A cutoff is saved when a later one replaces it.
+    pub const OF_REPLACED_CUTOFFS: Self = Self::RELEASE_0_3;
+    /// An exception from a revocation spares nothing that has ended by an earlier cutoff or with
+    /// its ancestor.
+    pub const OF_STRICT_EXCEPTIONS: Self = Self::RELEASE_0_3;
+    /// A record that names only a session ends with that session, whatever has ended it.
+    pub const OF_SESSION_ROOTS: Self = Self::RELEASE_0_3;
+    /// Revocations reach access tokens that outlive the rows of their login.
+    pub const OF_OUTLIVING_TOKENS: Self = Self::RELEASE_0_3;
+    /// A restore can end the records of a tenant.
+    pub const OF_RESTORED_RECORDS: Self = Self::RELEASE_0_3;
+    /// Large Redis collections are stored in pages, and can be scanned and combined.
+    pub const OF_PAGED_COLLECTIONS: Self = Self::RELEASE_0_3;
+    /// The fields of a Redis hash can expire.
+    pub const OF_FIELD_LIFETIMES: Self = Self::RELEASE_0_3;
+    /// Redis keys may have long names.
+    pub const OF_LONG_KEY_NAMES: Self = Self::RELEASE_0_3;
+    /// Redis messages are published through the log, and the sweep visits expired keys soon enough
+    /// to report them.
+    pub const OF_PUBLISH: Self = Self::RELEASE_0_3;
+    /// Lua scripts are stored in a database of their own.
+    pub const OF_STORED_SCRIPTS: Self = Self::RELEASE_0_3;
+    /// The state machine finds the owners of Redis keys by rules, and remembers ended sessions.
+    pub const OF_OWNER_RULES: Self = Self::RELEASE_0_3;
+    /// A stream records that its receiver has changed the address of delivery.
+    pub const OF_REDIRECTED_STREAMS: Self = Self::RELEASE_0_3;
+    /// Members answer the requests for their reports, which the console shows.
+    pub const OF_MEMBER_REPORTS: Self = Self::RELEASE_0_3;
+
+    /// The level of release 0.4.0. All rules and rows that are new in that release share it, and
+    /// each gets a constant of its own below this one.
+    pub const RELEASE_0_4: Self = Self(14);
+
     /// The highest level that this release supports.
-    pub const KNOWN: Self = Self::OF_BUDGETS;
+    pub const KNOWN: Self = Self::RELEASE_0_4;
 
     /// Checks whether a release that supports levels up to `known` can work in a cluster at this
     /// level.
@@ -66,7 +132,7 @@ impl Operation {
     pub fn level(&self) -> Level {
         match self {
             Self::SetClockBack(_) => Level::OF_CLOCK,
-            Self::SetIdentity(it) if it.grants(Role::Support) => Level::OF_KEYS,
+            Self::SetIdentity(identity) if identity.grants(Role::Support) => Level::OF_KEYS,
             Self::SetIdentity(_) | Self::NameMember(_) => Level::OF_IDENTITIES,
             Self::NoteAudit(_) => Level::OF_AUDIT,
             Self::SetOauthClient(_) | Self::EraseSubject(_) => Level::OF_OAUTH_CLIENTS,
@@ -76,35 +142,76 @@ impl Operation {
             | Self::TrackAccessToken(_)
             | Self::SendSignal(_) => Level::OF_SIGNALS,
             Self::UpdateRecord(_) | Self::RevokeGrant(_) => Level::OF_GRANTS,
-            Self::DeleteTenant(_) | Self::SetLocalChecks(_) => Level::OF_BUDGETS,
-            Self::RunKeys(it) => it.level(),
-            Self::CreateFamily(it) => of_grace(it.grace),
-            Self::UpdateFamily(it) => of_grace(it.grace),
-            Self::PutRecord(it) => of_value(&it.value),
-            Self::Transact(it) => it.parts().map(Part::level).max().unwrap_or_default(),
-            _ => Level::FIRST,
+            Self::DeleteTenant(_) => Level::OF_TENANT_DELETION,
+            Self::SetLocalChecks(_) => Level::OF_LOCAL_CHECKS,
+            Self::RunKeys(run) => run.level(),
+            Self::CreateFamily(create) => of_grace(create.grace),
+            Self::UpdateFamily(update) => of_grace(update.grace),
+            Self::PutRecord(put) => of_value(&put.value),
+            Self::Transact(transaction) => {
+                transaction.parts().map(Part::level).max().unwrap_or_default()
+            }
+            Self::CreateTenant(_)
+            | Self::SetTenant(_)
+            | Self::RotateTenantKey(_)
+            | Self::MarkKeyCompromised(_)
+            | Self::Rotate(_)
+            | Self::Touch(_)
+            | Self::RevokeFamily(_)
+            | Self::RevokeToken(_)
+            | Self::RevokeWhere(_)
+            | Self::Sweep(_)
+            | Self::DigestAt
+            | Self::RequireReauthentication(_)
+            | Self::Acquire(_)
+            | Self::Renew(_)
+            | Self::Release(_)
+            | Self::Publish(_)
+            | Self::Withdraw(_)
+            | Self::ExpireLeases(_)
+            | Self::CreateSession(_)
+            | Self::TouchSession(_)
+            | Self::EndSession(_)
+            | Self::Suspend(_)
+            | Self::Resume(_)
+            | Self::SetRecordKind(_)
+            | Self::LookUpRecord(_)
+            | Self::DeleteRecord(_)
+            | Self::DeleteRecords(_)
+            | Self::CollectExpired(_)
+            | Self::Consume(_)
+            | Self::SeenOnce(_)
+            | Self::RevokeAccessToken(_)
+            | Self::SweepRevocation(_)
+            | Self::RaiseLevel(_) => Level::FIRST,
         }
     }
 }
 
 impl Part {
-    /// The same for an operation in a transaction.
+    /// The first level with this operation of a transaction.
     fn level(&self) -> Level {
         match self {
             Self::UpdateRecord(_) => Level::OF_GRANTS,
-            Self::CreateFamily(it) => of_grace(it.grace),
-            Self::UpdateFamily(it) => of_grace(it.grace),
-            Self::PutRecord(it) => of_value(&it.value),
-            _ => Level::FIRST,
+            Self::CreateFamily(create) => of_grace(create.grace),
+            Self::UpdateFamily(update) => of_grace(update.grace),
+            Self::PutRecord(put) => of_value(&put.value),
+            Self::DeleteRecord(_)
+            | Self::DeleteRecords(_)
+            | Self::Consume(_)
+            | Self::SeenOnce(_)
+            | Self::Rotate(_)
+            | Self::Touch(_)
+            | Self::RevokeFamily(_)
+            | Self::CreateSession(_)
+            | Self::TouchSession(_)
+            | Self::EndSession(_) => Level::FIRST,
         }
     }
 }
 
 fn of_grace(grace: Option<Grace>) -> Level {
-    match grace.is_some_and(Grace::is_until_used) {
-        true => Level::OF_AWAITED_USE,
-        false => Level::FIRST,
-    }
+    if grace.is_some_and(Grace::is_until_used) { Level::OF_AWAITED_USE } else { Level::FIRST }
 }
 
 /// Earlier releases refuse larger values.

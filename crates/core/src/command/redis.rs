@@ -9,6 +9,7 @@ mod args;
 mod error;
 mod field;
 mod hash;
+mod level;
 mod list;
 mod owner_rule;
 mod set;
@@ -71,7 +72,8 @@ impl RunKeys {
 
     /// The first level with its database and all its steps.
     pub(crate) fn level(&self) -> Level {
-        let of_db = if self.db == Self::SCRIPTS_DB { Level::OF_BUDGETS } else { Level::OF_KEYS };
+        let of_db =
+            if self.db == Self::SCRIPTS_DB { Level::OF_STORED_SCRIPTS } else { Level::OF_KEYS };
         self.steps.iter().map(RedisCommand::level).fold(of_db, Level::max)
     }
 
@@ -132,20 +134,6 @@ impl MemberScan {
 }
 
 impl RedisCommand {
-    /// The first level with this command.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        use SortedCommand::{Combine, RankAndScore, ScanFrom};
-        match self {
-            Self::Any(AnyCommand::Publish { .. })
-            | Self::Field(_)
-            | Self::Hash(HashCommand::ScanFrom(_))
-            | Self::Set(SetCommand::ScanFrom(_))
-            | Self::Sorted(Combine(_) | RankAndScore { .. } | ScanFrom(_)) => Level::OF_BUDGETS,
-            _ => Level::OF_KEYS,
-        }
-    }
-
     /// Whether it deletes all keys of a database.
     #[must_use]
     pub fn flushes(&self) -> bool {

@@ -21,7 +21,7 @@ use crate::context::level::Level;
 use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
+use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRow;
 
 /// How long after a jump no expired row is removed.
@@ -48,7 +48,7 @@ impl Jump {
     ///
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
-    pub fn last(tables: &impl ReadTables) -> Result<Option<Self>, TablesError> {
+    pub fn last(tables: &dyn ReadTables) -> Result<Option<Self>, TablesError> {
         Ok(read_row(tables, &keys::clock_jump())?.filter(|jump: &Self| !jump.is_undone()))
     }
 
@@ -88,29 +88,30 @@ impl Jump {
 ///
 /// # Errors
 /// [`TablesError`] if the store below can't answer.
-pub fn surely(tables: &impl ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
+pub fn surely(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
     let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
     Ok(jump.map_or(now, |jump| jump.without(now)))
 }
 
 /// The same, if it differs from `now` and the level has rules for that.
 pub(crate) fn without_doubted_jump(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     now: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
     let then = surely(tables, now)?;
-    Ok((then < now && Level::in_force(tables)? >= Level::OF_BUDGETS).then_some(then))
+    Ok((then < now && Level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(then))
 }
 
 /// Whether something that refuses until `end` is in force. A doubted jump does not end it.
-pub(crate) fn lasts(tables: &impl ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
-    Ok(now < end || Level::in_force(tables)? >= Level::OF_BUDGETS && surely(tables, now)? < end)
+pub(crate) fn lasts(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
+    Ok(now < end
+        || Level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && surely(tables, now)? < end)
 }
 
 /// The earliest time to which the clock can be set back. What had not expired by then may become
 /// active again, so revocations and deletions must still reach it.
-pub(crate) fn earliest<T: Tables>(ctx: &Context<'_, T>) -> RowsResult<UnixMs> {
-    if ctx.level < Level::OF_BUDGETS {
+pub(crate) fn earliest(ctx: &Context<'_>) -> RowsResult<UnixMs> {
+    if ctx.level < Level::OF_DOUBTED_JUMPS {
         return Ok(ctx.now);
     }
     let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() > DurationMs(0));
@@ -118,7 +119,7 @@ pub(crate) fn earliest<T: Tables>(ctx: &Context<'_, T>) -> RowsResult<UnixMs> {
 }
 
 /// Advances the clock to an entry's stamp. `ctx` must belong to the entry.
-pub(crate) fn advance<T: Tables>(ctx: &mut Context<'_, T>, stamp: UnixMs) -> RowsResult<()> {
+pub(crate) fn advance(ctx: &mut Context<'_>, stamp: UnixMs) -> RowsResult<()> {
     let from = ctx.now;
     ctx.now = from.max(stamp);
     if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > GAP_MIN {
@@ -134,7 +135,7 @@ pub(crate) fn advance<T: Tables>(ctx: &mut Context<'_, T>, stamp: UnixMs) -> Row
 
 /// Begins to record jumps. If all data in the state is new, its first clock counts as a jump,
 /// because hosts that start for the first time are most likely to have wrong clocks.
-pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
+pub(crate) fn begin(ctx: &mut Context<'_>) -> RowsResult<()> {
     let tenants: Vec<(_, TenantRow)> =
         read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::tenant_of)?;
     let made = tenants.iter().map(|(_, tenant)| tenant.created_at);
@@ -147,18 +148,18 @@ pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
 }
 
 /// Records that the clock has just been set back.
-pub(crate) fn note_set_back<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
-    if ctx.level < Level::OF_BUDGETS {
+pub(crate) fn note_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
+    if ctx.level < Level::OF_DOUBTED_JUMPS {
         return ctx.remove(&keys::clock_jump());
     }
     note(ctx, Jump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now })
 }
 
 /// The position at which the clock was set back, if it has not jumped since.
-pub(crate) fn set_back_at(tables: &impl ReadTables) -> RowsResult<Option<Position>> {
+pub(crate) fn set_back_at(tables: &dyn ReadTables) -> RowsResult<Option<Position>> {
     Ok(read_row(tables, &keys::clock_jump())?.filter(Jump::is_undone).map(|jump| jump.since))
 }
 
-fn note<T: Tables>(ctx: &mut Context<'_, T>, jump: Jump) -> RowsResult<()> {
+fn note(ctx: &mut Context<'_>, jump: Jump) -> RowsResult<()> {
     ctx.write(keys::clock_jump().to_vec(), &jump)
 }

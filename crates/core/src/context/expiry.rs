@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::context::subject_index::{self, NameDigest};
 use crate::ids::UnixMs;
 use crate::rows::keys::{self, kind};
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 
 /// Kinds of rows whose keys may name a subject. An erasure removes their entries in the expiry
 /// index only after the rows.
@@ -17,8 +17,8 @@ pub(crate) const LED_TO: [u8; 4] =
     [kind::CUTOFF, kind::REAUTHENTICATION, kind::SESSION_INDEX, kind::FAMILY_INDEX];
 
 /// Writes a row that expires, whether or not it exists, and schedules the sweep's visit at `due`.
-pub(crate) fn write<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn write(
+    ctx: &mut Context<'_>,
     key: Vec<u8>,
     row: &impl Serialize,
     due: UnixMs,
@@ -29,8 +29,8 @@ pub(crate) fn write<T: Tables>(
 
 /// Like [`write`], but the caller has already read the current value, `old`. A second search for a
 /// missing row would go through all layers of the store.
-pub(crate) fn put<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn put(
+    ctx: &mut Context<'_>,
     key: Vec<u8>,
     old: Option<&Bytes>,
     row: &impl Serialize,
@@ -42,8 +42,8 @@ pub(crate) fn put<T: Tables>(
 }
 
 /// Creates the index entry of a row that is about to be written, if the row is new.
-pub(crate) fn schedule_new<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn schedule_new(
+    ctx: &mut Context<'_>,
     target: &[u8],
     old: Option<&Bytes>,
     due: UnixMs,
@@ -57,11 +57,7 @@ pub(crate) fn schedule_new<T: Tables>(
 
 /// Schedules a visit to a row at `due`. An erased row with the same key may have left the same
 /// entry.
-pub(crate) fn lead<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    target: &[u8],
-    due: UnixMs,
-) -> RowsResult<()> {
+pub(crate) fn lead(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsResult<()> {
     let entry = keys::expiry(due, target);
     if LED_TO.contains(&target[0]) {
         if ctx.tables.get(&entry)?.is_some() {
@@ -74,11 +70,7 @@ pub(crate) fn lead<T: Tables>(
 }
 
 /// Removes an entry that may lead to a row of any kind. `value` is its current value.
-pub(crate) fn remove<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    entry: &[u8],
-    value: &Bytes,
-) -> RowsResult<()> {
+pub(crate) fn remove(ctx: &mut Context<'_>, entry: &[u8], value: &Bytes) -> RowsResult<()> {
     ctx.delete(entry, value);
     subject_index::update(ctx, entry, NameDigest::in_expiry(entry).as_slice(), &[])
 }

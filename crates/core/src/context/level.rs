@@ -20,7 +20,7 @@ use crate::context::{Context, clock};
 use crate::error::Outcome;
 use crate::reply::Done;
 use crate::rows::keys;
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::level::{BeyondLevel, Level};
 
@@ -29,13 +29,13 @@ impl Level {
     ///
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
-    pub fn in_force(tables: &impl ReadTables) -> Result<Self, TablesError> {
+    pub fn in_force(tables: &dyn ReadTables) -> Result<Self, TablesError> {
         Ok(read_row(tables, &keys::level())?.unwrap_or(Self::FIRST))
     }
 }
 
 /// Puts a level in force. Does nothing if the current level is the same or higher.
-pub(crate) fn raise<T: Tables>(ctx: &mut Context<'_, T>, level: Level) -> Outcome {
+pub(crate) fn raise(ctx: &mut Context<'_>, level: Level) -> Outcome {
     if level > ctx.level {
         ctx.write(keys::level().to_vec(), &level)?;
         if ctx.level < Level::OF_CLOCK && level >= Level::OF_CLOCK {

@@ -14,7 +14,7 @@
 //! A row that is rewritten with the same names costs nothing here, and neither does a rotation.
 //! Entries contain digests instead of names.
 //!
-//! The index exists from [`Level::OF_BUDGETS`] on. Older rows have no entries until
+//! The index exists from [`Level::OF_SUBJECT_INDEX`] on. Older rows have no entries until
 //! `personal_data/backfill.rs` has reached them. So a row may lack its entry, but no entry lacks
 //! its row.
 
@@ -23,19 +23,19 @@ use crate::context::Context;
 use crate::context::level::Level;
 use crate::ids::SubjectId;
 use crate::rows::keys;
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 
 pub(crate) use crate::rows::keys::subject::NameDigest;
 
 /// Updates the entries of the row `target`, whose names change. `before` is empty for a new row,
 /// and `after` for a removed one. Neither may contain a name twice.
-pub(crate) fn update<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn update(
+    ctx: &mut Context<'_>,
     target: &[u8],
     before: &[NameDigest],
     after: &[NameDigest],
 ) -> RowsResult<()> {
-    if ctx.level < Level::OF_BUDGETS {
+    if ctx.level < Level::OF_SUBJECT_INDEX {
         return Ok(());
     }
     for name in before.iter().filter(|name| !after.contains(name)) {

@@ -27,7 +27,7 @@ use crate::limits;
 use crate::reply::{Refusal, RevocationCause};
 use crate::revocation::liveness::Liveness;
 use crate::rows::keys::{self, index};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
 /// The families that may be active, oldest first.
@@ -75,10 +75,7 @@ fn names(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
 
 /// Checks whether there is room for a new family, and which families must be evicted for it.
 /// Changes nothing.
-pub(crate) fn plan_room(
-    rows: TenantRows<'_, impl ReadTables>,
-    command: &CreateFamily,
-) -> Result<Room, Error> {
+pub(crate) fn plan_room(rows: TenantRows<'_>, command: &CreateFamily) -> Result<Room, Error> {
     let mut room = Room::default();
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
         let cap = command.cap.filter(|cap| cap.scope == scope);
@@ -105,7 +102,7 @@ pub(crate) fn plan_room(
 }
 
 /// Builds the roster of a key that is capped for the first time, or whose roster grew too long.
-fn first_roster(rows: TenantRows<'_, impl ReadTables>, index: &[u8]) -> Result<Roster, Error> {
+fn first_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let (mut roster, mut seen, mut after) = (Roster::default(), 0, None);
     loop {
         let found = scan(rows.tables, index, after, 1_000)?;
@@ -127,11 +124,7 @@ fn first_roster(rows: TenantRows<'_, impl ReadTables>, index: &[u8]) -> Result<R
     }
 }
 
-fn member(
-    rows: TenantRows<'_, impl ReadTables>,
-    created: Position,
-    family: FamilyId,
-) -> RowsResult<Member> {
+fn member(rows: TenantRows<'_>, created: Position, family: FamilyId) -> RowsResult<Member> {
     let member = member_at(rows, created, family)?;
     if let Member::Dead = member
         && let Some(then) = clock::without_doubted_jump(rows.tables, rows.now)?
@@ -142,11 +135,7 @@ fn member(
     Ok(member)
 }
 
-fn member_at(
-    rows: TenantRows<'_, impl ReadTables>,
-    created: Position,
-    family: FamilyId,
-) -> RowsResult<Member> {
+fn member_at(rows: TenantRows<'_>, created: Position, family: FamilyId) -> RowsResult<Member> {
     let loaded = super::load(rows, family)?;
     // Another family may have been created with this id since.
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created == created) else {
@@ -166,7 +155,7 @@ fn member_at(
 
 /// Checks one cap. Keeps the remaining families in the roster, and adds the others to `room`.
 fn make_room(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     cap: FamilyCap,
     read: &mut LoadedRoster,
     room: &mut Room,
@@ -210,7 +199,7 @@ fn make_room(
 }
 
 /// Refuses the creation if its budget is spent, or has no room for this work.
-fn afford(rows: TenantRows<'_, impl ReadTables>, work: Work) -> Result<(), Error> {
+fn afford(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     match rows.tables.budget() {
         Some(budget) if budget.is_spent() || work > budget.left() => {
             Err(Refusal::too_costly().into())
@@ -220,7 +209,7 @@ fn afford(rows: TenantRows<'_, impl ReadTables>, work: Work) -> Result<(), Error
 }
 
 /// Removes inactive members, as far as the budget lasts. A roster may contain inactive ones.
-fn strike_dead(rows: TenantRows<'_, impl ReadTables>, roster: &mut Roster) -> RowsResult<()> {
+fn strike_dead(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut staying = Vec::new();
     for named in &roster.members {
         if rows.tables.is_spent() || !matches!(member(rows, named.0, named.1)?, Member::Dead) {
@@ -234,9 +223,9 @@ fn strike_dead(rows: TenantRows<'_, impl ReadTables>, roster: &mut Roster) -> Ro
 impl Room {
     /// Evicts families and adds the new one to the rosters. Returns the evicted families, oldest
     /// first.
-    pub(crate) fn take<T: Tables>(
+    pub(crate) fn take(
         self,
-        ctx: &mut Context<'_, T>,
+        ctx: &mut Context<'_>,
         id: &TenantId,
         family: FamilyId,
     ) -> RowsResult<Vec<FamilyId>> {
@@ -261,11 +250,7 @@ fn next_visit(now: UnixMs) -> UnixMs {
 }
 
 /// Called by the sweep for a roster. Removes the row if no member is active any more.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    row: &Bytes,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResult<VisitResult> {
     let mut roster: Roster = decode_row(row)?;
     let Some((id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };

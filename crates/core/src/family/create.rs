@@ -21,15 +21,10 @@ use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal};
 use crate::request::admission;
 use crate::revocation::{denial, outliving, roots};
 use crate::rows::keys::{self, Root};
-use crate::tables::{ReadTables, Tables};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
-pub(crate) fn create<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &CreateFamily,
-) -> Outcome {
+pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFamily) -> Outcome {
     let id = &tenant.id;
     command.check()?;
     admission::lifetime(command.lifetime, &tenant.settings)?;
@@ -115,8 +110,8 @@ pub(crate) fn create<T: Tables>(
 }
 
 /// Checks that the id is free. `old` is the row with this id.
-fn check_id<T: Tables>(
-    ctx: &Context<'_, T>,
+fn check_id(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     CreateFamily { family, code, .. }: &CreateFamily,
     old: Option<&Bytes>,
@@ -129,7 +124,7 @@ fn check_id<T: Tables>(
         return Err(Refusal::AlreadyExists.into());
     }
     // If an earlier command has consumed the code, it may have been presented again since.
-    if ctx.level >= Level::OF_BUDGETS
+    if ctx.level >= Level::OF_REPLAYED_CODES
         && code.is_none()
         && let Some(by) = denial::of_replay(ctx.rows_of(tenant), *family)?
     {
@@ -139,7 +134,7 @@ fn check_id<T: Tables>(
 }
 
 /// Returns when the parent family expires. Its revocation is checked with all other roots.
-fn end_of(rows: TenantRows<'_, impl ReadTables>, parent: FamilyId) -> Result<UnixMs, Error> {
+fn end_of(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error> {
     let (mut next, mut end) = (Some(parent), None);
     for _ in 0..limits::PARENTS_MAX {
         let Some(family) = next else { break };

@@ -20,7 +20,7 @@ use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::predicate::{self, MatchedFields};
 use crate::revocation::{self, roots};
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
+use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRows;
 
 /// Digests in one row. A tenant has at most 65,536 rows, so made-up tokens can't fill the store.
@@ -54,12 +54,12 @@ impl UnknownTokens {
 ///
 /// # Errors
 /// [`TablesError`] if the store below can't answer.
-pub fn is_moving_in(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+pub fn is_moving_in(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
     Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT))?.is_some())
 }
 
 /// Notes that the tenant has imported a token.
-pub(super) fn note<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId) -> RowsResult<()> {
+pub(super) fn note(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     let key = keys::unknown_tokens(id, LAST_IMPORT);
     let last: Option<UnknownTokens> = read_row(ctx.tables, &key)?;
     if last.is_some_and(|last| !last.at.passed(NOTED_EVERY, ctx.now)) {
@@ -70,12 +70,12 @@ pub(super) fn note<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId) -> RowsRe
 }
 
 /// Remembers that an unknown token was presented for revocation.
-pub(super) fn remember_revoked<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(super) fn remember_revoked(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     digest: SecretDigest,
 ) -> RowsResult<()> {
-    if ctx.level < Level::OF_BUDGETS {
+    if ctx.level < Level::OF_ISSUE_TIMES {
         return Ok(());
     }
     let key = UnknownTokens::key(id, digest);
@@ -90,7 +90,7 @@ pub(super) fn remember_revoked<T: Tables>(
 
 /// Returns what would have revoked a new family if the store had created it at `issued_at`.
 pub(super) fn revoked_since(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     family: FamilyId,
     row: &FamilyRow,
     issued_at: UnixMs,

@@ -13,7 +13,7 @@ use crate::context::subject_index::{self, NameDigest};
 use crate::ids::{FamilyId, Position, TenantId};
 use crate::reply::EventKind;
 use crate::rows::keys::{self, index};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 
 /// The keys of the indexes that contain a family.
 fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
@@ -53,20 +53,15 @@ pub(crate) fn smallest(
 }
 
 /// Adds a new family to its indexes.
-pub(crate) fn insert<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    family: FamilyId,
-    row: &FamilyRow,
-) {
+pub(crate) fn insert(ctx: &mut Context<'_>, id: &TenantId, family: FamilyId, row: &FamilyRow) {
     for index in indexes(id, row) {
         ctx.put(keys::index_entry(index, row.created, family), None, vec![FORMAT]);
     }
 }
 
 /// Removes a family from its indexes. Does nothing if it was removed before.
-pub(crate) fn remove<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn remove(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
@@ -79,8 +74,8 @@ pub(crate) fn remove<T: Tables>(
 
 /// Removes a family from its indexes while its row stays. An erasure must still find the row, so
 /// the index by subject lists it from now on.
-pub(crate) fn retire<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn retire(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
@@ -91,7 +86,7 @@ pub(crate) fn retire<T: Tables>(
 
 /// Returns the name under which the index by subject must list a family's row, if it was retired.
 pub(crate) fn retired_name(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     key: &[u8],
     value: &[u8],
 ) -> RowsResult<Option<NameDigest>> {
@@ -107,8 +102,8 @@ fn name(row: &FamilyRow) -> Option<NameDigest> {
 }
 
 /// Counts a new family row. Returns whether the tenant now exceeds its soft quota.
-pub(crate) fn count_new<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn count_new(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     settings: &TenantSettings,
 ) -> RowsResult<bool> {
@@ -121,20 +116,16 @@ pub(crate) fn count_new<T: Tables>(
 }
 
 /// Counts a removed family row.
-pub(crate) fn count_gone<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId) -> RowsResult<()> {
+pub(crate) fn count_gone(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     count(ctx, id, |kept| kept.saturating_sub(1)).map(drop)
 }
 
 /// Returns the number of the tenant's family rows, including those of ended families.
-pub(crate) fn kept(tables: &impl ReadTables, id: &TenantId) -> RowsResult<u64> {
+pub(crate) fn kept(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<u64> {
     Ok(read_row(tables, &keys::family_index(id, index::KEPT, &[]))?.unwrap_or_default())
 }
 
-fn count<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    change: impl Fn(u64) -> u64,
-) -> RowsResult<u64> {
+fn count(ctx: &mut Context<'_>, id: &TenantId, change: impl Fn(u64) -> u64) -> RowsResult<u64> {
     let key = keys::family_index(id, index::KEPT, &[]);
     let old = ctx.tables.get(&key)?;
     let kept = change(old.as_ref().map_or(Ok(0), |row| decode_row(row))?);
@@ -151,7 +142,7 @@ pub(crate) struct IndexedFamily {
 
 /// Returns up to `rows_max` families of an index after `after`, in the order of creation.
 pub(crate) fn scan(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     index: &[u8],
     after: Option<IndexedFamily>,
     rows_max: usize,

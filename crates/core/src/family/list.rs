@@ -100,7 +100,7 @@ pub struct FamilySlice {
 /// Returns up to `most` active families from the smallest index, and whether there may be more. It
 /// skips ended families, at most about ten times as many, and stops when the budget is spent.
 pub(crate) fn open(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     query: &FamilyQuery,
     most: usize,
 ) -> RowsResult<(Vec<FamilyId>, bool)> {
@@ -136,7 +136,7 @@ pub(crate) fn open(
 /// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::Invalid`] if the query names no
 /// subject, client, device, session or grant. Failed if the rows can't be read.
 pub fn families(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
     query: &FamilyQuery,

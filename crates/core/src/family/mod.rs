@@ -28,7 +28,7 @@ use crate::revocation::suspension::Suspended;
 use crate::revocation::{self, denial, predicate, roots};
 use crate::rows::keys::{self, Root};
 use crate::session;
-use crate::tables::{ReadTables, RowsResult};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 pub use row::FamilyView;
@@ -56,7 +56,7 @@ impl LoadedFamily {
 }
 
 /// Whether a family exists and has not ended. A suspended family has not ended.
-pub(crate) fn lives(rows: TenantRows<'_, impl ReadTables>, family: FamilyId) -> RowsResult<bool> {
+pub(crate) fn lives(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool> {
     let loaded = load(rows, family)?.map(LoadedFamily::without_suspension);
     Ok(loaded.is_some_and(|loaded| loaded.liveness(rows.now, rows.now) == Liveness::Alive))
 }
@@ -76,10 +76,7 @@ pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResu
 }
 
 /// Reads a family and the state of its roots. `None` if it never existed or is forgotten.
-pub(crate) fn load(
-    rows: TenantRows<'_, impl ReadTables>,
-    family: FamilyId,
-) -> RowsResult<Option<LoadedFamily>> {
+pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<LoadedFamily>> {
     let key = keys::family(rows.id(), family);
     let Some(bytes) = rows.tables.get(&key)? else { return Ok(None) };
     let row = read(rows.tenant, family, &bytes)?;
@@ -93,10 +90,7 @@ pub(crate) fn load(
 
 /// Returns what revoked a family or one of its roots, however long ago. An expiry does not count,
 /// but a revocation before the expiry does.
-pub(crate) fn killed(
-    rows: TenantRows<'_, impl ReadTables>,
-    family: FamilyId,
-) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn killed(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
     let (mut killed, mut next) = (None, Some((family, None)));
     while let Some((family, bound_at)) = next.take() {
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), family))? else {
@@ -121,9 +115,6 @@ pub(crate) fn killed(
 }
 
 /// Returns what revoked or suspended a family; `None` if it is active or does not exist.
-pub(crate) fn dead_by(
-    rows: TenantRows<'_, impl ReadTables>,
-    family: FamilyId,
-) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn dead_by(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
     Ok(load(rows, family)?.and_then(|loaded| loaded.revoked))
 }

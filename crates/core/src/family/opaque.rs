@@ -33,7 +33,7 @@ use crate::ids::{DurationMs, FamilyId, Generation, Kid, Position, SecretDigest, 
 use crate::limits;
 use crate::revocation::outliving;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
 /// The key number of opaque tokens, which have no mac.
@@ -63,7 +63,7 @@ impl Ancestor {
 /// Returns the family that a digest belongs to, if any. Digests that the sweep may remove don't
 /// count.
 pub(crate) fn find(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     digest: SecretDigest,
 ) -> RowsResult<Option<(Ancestor, LoadedFamily)>> {
     let Some(row) = rows.tables.get(&keys::ancestor(rows.id(), digest))? else { return Ok(None) };
@@ -87,7 +87,7 @@ pub(crate) fn find(
 /// Returns the family of a presented token, and the token in the form of a native one. An opaque
 /// token keeps its digest and gets its generation from its row. `None` if there is no such token.
 pub(crate) fn resolve(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     presented: &Presented,
 ) -> RowsResult<Option<(PresentedToken, LoadedFamily)>> {
     match *presented {
@@ -107,8 +107,8 @@ pub(crate) fn resolve(
 }
 
 /// Saves a digest as a token of `generation`.
-pub(crate) fn remember<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn remember(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     created: Position,
@@ -125,8 +125,8 @@ pub(crate) fn remember<T: Tables>(
 }
 
 /// Saves the first digest of a new family, and schedules the removal of its digests.
-pub(crate) fn begin<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn begin(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
@@ -140,8 +140,8 @@ pub(crate) fn begin<T: Tables>(
 
 /// Updates the digests after a rotation, which `row` already contains. Adds the successor. Removes
 /// the oldest generation, and the aliases of the generation before the head's predecessor.
-pub(crate) fn follow<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn follow(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
@@ -163,8 +163,8 @@ pub(crate) fn follow<T: Tables>(
     remember(ctx, id, family, created, head.generation, head.digest)
 }
 
-fn forget_generation<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn forget_generation(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     created: Position,
@@ -182,8 +182,8 @@ fn forget_generation<T: Tables>(
 }
 
 /// Removes a link and its digest, unless the digest now belongs to another life.
-fn forget<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn forget(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     created: Position,
@@ -204,11 +204,7 @@ fn forget<T: Tables>(
 
 /// Called by the sweep for a chain; may visit up to `rows_max` more rows. Digests are not needed
 /// once the family has ended, the retention has passed, and its access tokens have expired.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    rows_max: u32,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let (id, family, created) = keys::chain_of(key).expect("only chains of their kind are due");
     if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
         let row = FamilyRow::decode(&row)?;

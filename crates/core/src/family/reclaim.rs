@@ -9,13 +9,9 @@ use crate::ids::UnixMs;
 use crate::limits;
 use crate::revocation::outliving;
 use crate::rows::keys::{self, Root};
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    bytes: &Bytes,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row = FamilyRow::decode(bytes)?;
     let (id, family) = keys::family_of(key).expect("only keys of families are of their kind");
     if let Some(until) = outliving::kept_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {

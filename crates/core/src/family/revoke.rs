@@ -10,12 +10,12 @@ use crate::reply::{Done, EventKind, LoginEventKind, Refusal, RevocationCause, Re
 use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
 use crate::revocation::{ended, outliving};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// Marks a family as revoked. It must not be revoked already.
-pub(crate) fn kill<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn kill(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     loaded: &mut LoadedFamily,
@@ -33,14 +33,14 @@ pub(crate) fn kill<T: Tables>(
 /// Marks a family that has already ended with one of its roots, so that views learn of it. A view
 /// knows no parents, and an access token need not name its session or device. Nobody else is told
 /// again.
-pub(crate) fn tell_views<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn tell_views(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     mut loaded: LoadedFamily,
     by: RevokedBy,
 ) -> RowsResult<()> {
-    if ctx.level < Level::OF_BUDGETS || loaded.row.dead.is_some() {
+    if ctx.level < Level::OF_INDIRECT_ENDS || loaded.row.dead.is_some() {
         return Ok(());
     }
     if ended::wants_to_know(ctx, id)? {
@@ -52,8 +52,8 @@ pub(crate) fn tell_views<T: Tables>(
     Ok(())
 }
 
-pub(crate) fn revoke_family<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn revoke_family(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeFamily,
 ) -> Outcome {
@@ -69,8 +69,8 @@ pub(crate) fn revoke_family<T: Tables>(
 
 /// Any authenticated ancestor revokes the family just like the head. Another client's token is
 /// refused, and the reply reveals nothing about it.
-pub(crate) fn revoke_token<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn revoke_token(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeToken,
 ) -> Outcome {
@@ -110,8 +110,8 @@ pub(crate) fn revoke_token<T: Tables>(
 }
 
 /// Revokes a family that was read as of `then`: see [`outliving::revocable`].
-fn end<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn end(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     then: UnixMs,
     family: FamilyId,
@@ -131,7 +131,7 @@ fn end<T: Tables>(
 /// family must also be revoked, because a request that began before the expiry may still use it,
 /// and its access tokens may live longer. The same if its session or its parent has expired.
 pub(crate) fn is_left(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     level: Level,
     family: FamilyId,
     loaded: &LoadedFamily,

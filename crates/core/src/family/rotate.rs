@@ -32,7 +32,7 @@ use crate::reply::{
     Reuse, ReuseClass, RevocationCause,
 };
 use crate::request::REMEMBERED;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// A presented token and its request.
@@ -275,7 +275,7 @@ fn allowance(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, Du
 
 /// Reads the rows for a rotation and evaluates it. `None` if there is no such family.
 pub(crate) fn decide(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     shown: &Presentation<'_>,
 ) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
     if let Err(wrong) = shown.command.check() {
@@ -299,7 +299,7 @@ pub(crate) fn decide(
 }
 
 fn decide_at(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     shown: &Presentation<'_>,
 ) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
     let found = opaque::resolve(rows, &shown.command.token)?;
@@ -362,8 +362,8 @@ pub(crate) fn answer(
 }
 
 /// Applies `Rotate` in an entry.
-pub(crate) fn rotate<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn rotate(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     command: &Rotate,
@@ -377,8 +377,8 @@ pub(crate) fn rotate<T: Tables>(
 }
 
 /// Writes the changes of a verdict and raises its events.
-fn carry_out<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn carry_out(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     shown: &Presentation<'_>,
     case: &mut RotationCase,
@@ -428,8 +428,8 @@ fn carry_out<T: Tables>(
 }
 
 /// Row 6: the head becomes the newest predecessor, and the successor becomes the head.
-fn advance<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn advance(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     shown: &Presentation<'_>,
     case: &mut RotationCase,
@@ -453,7 +453,7 @@ fn advance<T: Tables>(
         confirmed_at: None,
         seal: Some(shown.command.seal.clone()),
     };
-    row.is_brief = ctx.level >= Level::OF_BUDGETS;
+    row.is_brief = ctx.level >= Level::OF_BRIEF_FAMILIES;
     row.idle_expires_at = now.plus(row.idle).min(row.expires_at);
     if shown.command.origin.ip.is_some() {
         row.ip = shown.command.origin.ip.clone();
@@ -475,8 +475,8 @@ fn advance<T: Tables>(
 }
 
 /// Row 8: the loser's own successor becomes an alias of the head, until the head is rotated.
-fn adopt<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn adopt(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     shown: &Presentation<'_>,
     case: &mut RotationCase,

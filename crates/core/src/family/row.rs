@@ -319,9 +319,9 @@ impl FamilyRow {
     }
 
     /// An event of this login, from the device and the address that are known.
-    pub(crate) fn event<T>(
+    pub(crate) fn event(
         &self,
-        ctx: &Context<'_, T>,
+        ctx: &Context<'_>,
         family: FamilyId,
         kind: LoginEventKind,
     ) -> LoginEvent {
@@ -339,9 +339,9 @@ impl FamilyRow {
     }
 
     /// Raises such an event.
-    pub(crate) fn note<T>(
+    pub(crate) fn note(
         &self,
-        ctx: &mut Context<'_, T>,
+        ctx: &mut Context<'_>,
         tenant: &TenantId,
         family: FamilyId,
         kind: LoginEventKind,
@@ -362,8 +362,8 @@ impl FamilyRow {
 }
 
 /// The row of a new family. `session` is the one that it is bound to.
-pub(super) fn new<T>(
-    ctx: &Context<'_, T>,
+pub(super) fn new(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     command: &CreateFamily,
     session: Option<&SessionRow>,
@@ -383,7 +383,7 @@ pub(super) fn new<T>(
     let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
     let idle = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {
-        is_brief: ctx.level >= Level::OF_BUDGETS,
+        is_brief: ctx.level >= Level::OF_BRIEF_FAMILIES,
         head: Head {
             generation: Generation(0),
             digest: command.digest,

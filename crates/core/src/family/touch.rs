@@ -10,13 +10,12 @@ use crate::error::Outcome;
 #[cfg(doc)]
 use crate::limits;
 use crate::reply::{Done, EventKind, Refusal};
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 use super::{ChainPlace, opaque};
 
-pub(crate) fn touch<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn touch(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     command: &Touch,

@@ -27,8 +27,8 @@ use crate::limits;
 use crate::planted::Fault;
 use crate::request::REMEMBERED;
 use crate::rows::keys;
+use crate::tables::RowsResult;
 use crate::tables::digest::bytes_digest;
-use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
 
 /// Generations of one page.
@@ -70,8 +70,8 @@ fn newest(row: &FamilyRow) -> Option<u64> {
 }
 
 /// Adds the rotation that has just left the ring of `row`.
-pub(super) fn extend<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(super) fn extend(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
@@ -79,7 +79,7 @@ pub(super) fn extend<T: Tables>(
 ) -> RowsResult<()> {
     let earlier = std::mem::take(&mut row.links.trail);
     let (Some(generation), Some(next)) = (newest(row), row.ring.last()) else { return Ok(()) };
-    if ctx.level < Level::OF_BUDGETS || left.rotated_at.passed(REMEMBERED, ctx.now) {
+    if ctx.level < Level::OF_ROTATION_TRAILS || left.rotated_at.passed(REMEMBERED, ctx.now) {
         return Ok(());
     }
     // Shorter than `REMEMBERED`, so it fits.
@@ -96,7 +96,7 @@ pub(super) fn extend<T: Tables>(
 
 /// Whether `request` rotated this generation lately. `false` for generations in the ring.
 pub(super) fn contains(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     family: FamilyId,
     row: &FamilyRow,
     Generation(generation): Generation,

@@ -5,11 +5,10 @@ use crate::command::{RequestName, UpdateFamily};
 use crate::context::Context;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal};
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
-pub(crate) fn update<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn update(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     command: &UpdateFamily,

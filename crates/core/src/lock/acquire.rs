@@ -26,10 +26,10 @@ use crate::limits;
 use crate::reply::{Done, Refusal, Reply};
 use crate::request::{self, RecallOutcome, admission};
 use crate::rows::keys;
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 
-pub(crate) fn acquire<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn acquire(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     name: RequestName,
     operation: &Operation,
@@ -65,8 +65,8 @@ pub(crate) fn acquire<T: Tables>(
 }
 
 /// The reply to a request that was seen before; `None` if nothing remains of it.
-fn answer_again<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn answer_again(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     command: &Acquire,
     lock: &mut LoadedLock<'_>,
@@ -93,8 +93,8 @@ fn answer_again<T: Tables>(
 }
 
 /// The reply to a request that neither waits for the lock nor holds it.
-fn grant_or_queue<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn grant_or_queue(
+    ctx: &mut Context<'_>,
     name: RequestName,
     command: &Acquire,
     lock: &mut LoadedLock<'_>,
@@ -117,11 +117,7 @@ fn grant_or_queue<T: Tables>(
 
 /// `Withdraw`. It can be repeated without harm, so its reply is not remembered. A node can propose
 /// it without a request id.
-pub(crate) fn withdraw<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    command: &Command,
-    withdraw: &Withdraw,
-) -> Outcome {
+pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &Withdraw) -> Outcome {
     if command.request.is_some() {
         admission::request(command.request.as_ref())?;
     }

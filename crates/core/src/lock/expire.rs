@@ -15,11 +15,11 @@ use crate::error::Outcome;
 use crate::ids::{LeaseMs, LockName, TenantId};
 use crate::reply::Done;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::{limits, tenant};
 
 /// Visits what is due, at most `rows_max` entries, in the order in which they were due.
-pub(crate) fn expire<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Outcome {
+pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let behind = LeaseMs(ctx.lease_now.0.saturating_add(1));
     let (from, to) = (keys::lease_due_from(LeaseMs(0)), keys::lease_due_from(behind));
@@ -60,8 +60,8 @@ pub(crate) fn expire<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Out
 }
 
 /// If the lock was renewed, it is visited again later.
-fn visit_lock<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn visit_lock(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     name: &LockName,
     at: LeaseMs,
@@ -86,8 +86,8 @@ fn visit_lock<T: Tables>(
 }
 
 /// Ends a wait. The caller gets the current result, which may be the lock itself.
-fn visit_waiter<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn visit_waiter(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     name: &LockName,
     key: &[u8],
@@ -112,7 +112,7 @@ fn visit_waiter<T: Tables>(
     Ok(true)
 }
 
-fn visit_result<T: Tables>(ctx: &mut Context<'_, T>, at: LeaseMs, key: &[u8]) -> RowsResult<bool> {
+fn visit_result(ctx: &mut Context<'_>, at: LeaseMs, key: &[u8]) -> RowsResult<bool> {
     unschedule(ctx, at, key);
     let Some(bytes) = ctx.tables.get(key)? else { return Ok(false) };
     ctx.delete(key, &bytes);
@@ -123,7 +123,7 @@ fn visit_result<T: Tables>(ctx: &mut Context<'_, T>, at: LeaseMs, key: &[u8]) ->
 ///
 /// # Errors
 /// If the store below failed.
-pub fn next_lease_due(tables: &impl ReadTables) -> RowsResult<Option<LeaseMs>> {
+pub fn next_lease_due(tables: &dyn ReadTables) -> RowsResult<Option<LeaseMs>> {
     let (from, to) = keys::all(kind::LEASE_DUE);
     let first = tables.scan(&from, &to, 1)?;
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| LeaseMs(due)))

@@ -11,15 +11,10 @@ use crate::error::Outcome;
 use crate::ids::TenantId;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
-use crate::tables::Tables;
 
 /// Each lease lasts for its ttl from now on. A late copy of the request can extend a lease, but
 /// never shorten it.
-pub(crate) fn renew<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    command: &Renew,
-) -> Outcome {
+pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Outcome {
     command.check()?;
     let mut lost = Vec::new();
     for (place, lease) in (0..).zip(&command.leases) {
@@ -36,11 +31,7 @@ pub(crate) fn renew<T: Tables>(
 }
 
 /// Releases a lock. The same command grants it to the next waiter.
-pub(crate) fn release<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    command: &Release,
-) -> Outcome {
+pub(crate) fn release(ctx: &mut Context<'_>, id: &TenantId, command: &Release) -> Outcome {
     let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
     let held = lock.is_held_by(ctx, &command.lease);
     if held {
@@ -52,11 +43,7 @@ pub(crate) fn release<T: Tables>(
 }
 
 /// Publishes a result for the waiters. The holder keeps the lock or releases it.
-pub(crate) fn publish<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    command: &Publish,
-) -> Outcome {
+pub(crate) fn publish(ctx: &mut Context<'_>, id: &TenantId, command: &Publish) -> Outcome {
     command.check()?;
     let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
     let held = lock.is_held_by(ctx, &command.lease);

@@ -30,14 +30,14 @@ use crate::codec::{FORMAT, read_row};
 use crate::context::Context;
 use crate::ids::{Fence, LeaseMs, LockName, TenantId};
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 
 pub(crate) use row::{Landed, LockRow, Waiter};
 
 /// Whether the lock is still held with this fence. Transactions compare it so that a late holder
 /// changes nothing.
 pub(crate) fn held(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     lock: &LockName,
     fence: Fence,
@@ -49,13 +49,13 @@ pub(crate) fn held(
 }
 
 /// Schedules a visit to the row `target` when lease time reaches `due`.
-fn schedule<T: Tables>(ctx: &mut Context<'_, T>, due: LeaseMs, target: &[u8]) {
+fn schedule(ctx: &mut Context<'_>, due: LeaseMs, target: &[u8]) {
     ctx.put(keys::lease_due(due, target), None, vec![FORMAT]);
     ctx.replies.lease_due(due);
 }
 
 /// Undoes [`schedule`].
-fn unschedule<T: Tables>(ctx: &mut Context<'_, T>, due: LeaseMs, target: &[u8]) {
+fn unschedule(ctx: &mut Context<'_>, due: LeaseMs, target: &[u8]) {
     ctx.delete(&keys::lease_due(due, target), &bytes::Bytes::from_static(&[FORMAT]));
 }
 

@@ -13,7 +13,7 @@ use crate::planted::Fault;
 use crate::reply::{Done, Granted, LeaseNotice, Reply};
 use crate::request;
 use crate::rows::keys;
-use crate::tables::{Pages, RowsResult, Tables};
+use crate::tables::{Pages, RowsResult};
 
 /// Number of waiters in one read. Waiters whose time has run out stay until their own expiry is
 /// visited.
@@ -33,8 +33,8 @@ pub(super) struct LoadedLock<'a> {
 
 impl<'a> LoadedLock<'a> {
     /// Reads the lock. The caller must call [`LoadedLock::store`] after changes.
-    pub(super) fn load<T: Tables>(
-        ctx: &Context<'_, T>,
+    pub(super) fn load(
+        ctx: &Context<'_>,
         id: &'a TenantId,
         name: &'a LockName,
     ) -> RowsResult<Self> {
@@ -46,7 +46,7 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Ends a lease whose time has run out, and grants a free lock to the first waiter.
-    pub(super) fn settle<T: Tables>(&mut self, ctx: &mut Context<'_, T>) -> RowsResult<()> {
+    pub(super) fn settle(&mut self, ctx: &mut Context<'_>) -> RowsResult<()> {
         if self.row.held.as_ref().is_some_and(|held| held.expires <= ctx.lease_now) {
             self.vacate(ctx);
         }
@@ -54,14 +54,14 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Whether `lease` is the current lease, and has not ended.
-    pub(super) fn is_held_by<T>(&self, ctx: &Context<'_, T>, lease: &LeaseName) -> bool {
+    pub(super) fn is_held_by(&self, ctx: &Context<'_>, lease: &LeaseName) -> bool {
         self.row.held.as_ref().is_some_and(|held| {
             held.fence == lease.fence && held.holder == lease.holder && held.expires > ctx.lease_now
         })
     }
 
     /// Ends the current lease.
-    pub(super) fn vacate<T: Tables>(&mut self, ctx: &mut Context<'_, T>) {
+    pub(super) fn vacate(&mut self, ctx: &mut Context<'_>) {
         if let Some(held) = self.row.held.take() {
             unschedule(ctx, held.visit, &self.key);
             self.changed(ctx);
@@ -69,18 +69,13 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Notifies callers that wait for a result of a change.
-    pub(super) fn changed<T: Tables>(&self, ctx: &mut Context<'_, T>) {
+    pub(super) fn changed(&self, ctx: &mut Context<'_>) {
         let (tenant, lock) = (self.id.clone(), self.name.clone());
         ctx.replies.lease(LeaseNotice::Changed { tenant, lock });
     }
 
     /// Grants the lock to a caller that asks now, or has `waited` for it. The lock must be free.
-    pub(super) fn grant<T: Tables>(
-        &mut self,
-        ctx: &mut Context<'_, T>,
-        to: Waiter,
-        waited: bool,
-    ) -> Reply {
+    pub(super) fn grant(&mut self, ctx: &mut Context<'_>, to: Waiter, waited: bool) -> Reply {
         assert!(self.row.held.is_none(), "a lock that is held is granted to nobody");
         assert!(
             self.granted.is_none(),
@@ -98,7 +93,7 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Grants the lock, if it is free, to the first waiter whose time has not run out.
-    fn grant_next<T: Tables>(&mut self, ctx: &mut Context<'_, T>) -> RowsResult<()> {
+    fn grant_next(&mut self, ctx: &mut Context<'_>) -> RowsResult<()> {
         if self.row.held.is_some() || self.row.waiters == 0 {
             return Ok(());
         }
@@ -116,9 +111,9 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Ends a wait with a grant. The lock must be free.
-    pub(super) fn grant_to_waiter<T: Tables>(
+    pub(super) fn grant_to_waiter(
         &mut self,
-        ctx: &mut Context<'_, T>,
+        ctx: &mut Context<'_>,
         key: &[u8],
         bytes: &Bytes,
         waiter: Waiter,
@@ -132,9 +127,9 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Removes a waiter from the queue.
-    pub(super) fn remove_waiter<T: Tables>(
+    pub(super) fn remove_waiter(
         &mut self,
-        ctx: &mut Context<'_, T>,
+        ctx: &mut Context<'_>,
         key: &[u8],
         bytes: &Bytes,
         waiter: &Waiter,
@@ -146,14 +141,14 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Sends the reply to the caller that waited at the place under `key`.
-    pub(super) fn send_reply<T: Tables>(&self, ctx: &mut Context<'_, T>, key: &[u8], reply: Reply) {
+    pub(super) fn send_reply(&self, ctx: &mut Context<'_>, key: &[u8], reply: Reply) {
         if let Some((_, _, Some(place))) = keys::lock_of(key) {
             ctx.replies.lease(LeaseNotice::Settled { place, reply });
         }
     }
 
     /// Adds a waiter at the end of the queue.
-    pub(super) fn queue<T: Tables>(&mut self, ctx: &mut Context<'_, T>, waiter: &Waiter) -> Reply {
+    pub(super) fn queue(&mut self, ctx: &mut Context<'_>, waiter: &Waiter) -> Reply {
         let key = keys::lock_waiter(self.id, self.name, ctx.position);
         schedule(ctx, waiter.deadline, &key);
         ctx.put(key, None, encode(waiter));
@@ -162,7 +157,7 @@ impl<'a> LoadedLock<'a> {
     }
 
     /// Writes the row if it changed.
-    pub(super) fn store<T: Tables>(self, ctx: &mut Context<'_, T>) {
+    pub(super) fn store(self, ctx: &mut Context<'_>) {
         if self.row == self.before {
             return;
         }

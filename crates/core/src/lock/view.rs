@@ -16,8 +16,8 @@ use crate::tenant::Tenant;
 ///
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
-pub fn lock<T: ReadTables>(
-    tables: &T,
+pub fn lock(
+    tables: &dyn ReadTables,
     meta: &Meta,
     tenant: &TenantId,
     lock: &LockName,
@@ -33,8 +33,8 @@ pub fn lock<T: ReadTables>(
 ///
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
-pub fn flight<T: ReadTables>(
-    tables: &T,
+pub fn flight(
+    tables: &dyn ReadTables,
     meta: &Meta,
     tenant: &TenantId,
     lock: &LockName,
@@ -56,8 +56,8 @@ pub fn flight<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn settled<T: ReadTables>(
-    tables: &T,
+pub fn settled(
+    tables: &dyn ReadTables,
     meta: &Meta,
     tenant: &TenantId,
     lock: &LockName,

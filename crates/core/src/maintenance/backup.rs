@@ -260,8 +260,8 @@ impl Replies for NoReplies {
 ///
 /// # Errors
 /// [`RestoreError`].
-pub fn restore<T: Tables>(
-    tables: &mut T,
+pub fn restore(
+    tables: &mut dyn Tables,
     header: &Header,
     survey: &Survey,
     plan: &Plan,
@@ -307,8 +307,8 @@ pub fn restore<T: Tables>(
     Ok(meta)
 }
 
-fn mark<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn mark(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     tenant: TenantRow,
     survey: &Survey,

@@ -35,7 +35,7 @@ use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
 use crate::session::SessionRow;
 use crate::signals::issuer::Issuer;
-use crate::tables::{Pages, ReadTables, RowsResult, Tables};
+use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::{self, TenantRow};
 
 /// Number of rows in one read.
@@ -55,10 +55,7 @@ pub(crate) struct ClockCorrection {
 }
 
 /// Sets the clock back, and corrects everything that was written since it jumped.
-pub(crate) fn set_clock_back<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    command: SetClockBack,
-) -> Outcome {
+pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Outcome {
     let Some(jump) = Jump::last(ctx.tables)? else {
         let problem = "it has not jumped since it was last set back: there is nothing to take back";
         return Err(Refusal::invalid("clock", problem).into());
@@ -81,7 +78,7 @@ pub(crate) fn set_clock_back<T: Tables>(
 
 impl ClockCorrection {
     /// Corrects all rows with wrong instants, and their entries in the expiry index.
-    fn move_rows<T: Tables>(&self, ctx: &mut Context<'_, T>) -> RowsResult<()> {
+    fn move_rows(&self, ctx: &mut Context<'_>) -> RowsResult<()> {
         let mut made = BTreeSet::new();
         // The expiry index is between these two ranges. It is processed afterwards.
         for (from, to) in [(kind::TENANT, kind::EXPIRY), (kind::EXPIRY + 1, u8::MAX)] {
@@ -140,7 +137,8 @@ impl ClockCorrection {
     /// jump.
     fn made_without_instants(&self, key: &[u8]) -> bool {
         // Older releases take every key of the same length for a chain.
-        let may_be_chain = key[0] == kind::ANCESTOR || self.level < Level::OF_BUDGETS;
+        let may_be_chain =
+            key[0] == kind::ANCESTOR || self.level < Level::OF_EXACT_CLOCK_CORRECTION;
         matches!(
             key[0],
             kind::RECORD_CUT
@@ -153,7 +151,7 @@ impl ClockCorrection {
 
     pub(crate) fn family(
         &self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         key: &[u8],
         bytes: &Bytes,
         whole: &mut bool,
@@ -166,7 +164,7 @@ impl ClockCorrection {
 
     pub(crate) fn session(
         &self,
-        _: &impl ReadTables,
+        _: &dyn ReadTables,
         _: &[u8],
         bytes: &Bytes,
         whole: &mut bool,
@@ -179,7 +177,7 @@ impl ClockCorrection {
     /// Only the rows that lead from a digest have an instant.
     pub(crate) fn ancestor(
         &self,
-        _: &impl ReadTables,
+        _: &dyn ReadTables,
         key: &[u8],
         bytes: &Bytes,
         _: &mut bool,
@@ -193,13 +191,13 @@ impl ClockCorrection {
     /// An end by the client's own clock stays. The entry in the expiry index moves with the end.
     pub(crate) fn redis_key(
         &self,
-        _: &impl ReadTables,
+        _: &dyn ReadTables,
         _: &[u8],
         bytes: &Bytes,
         whole: &mut bool,
     ) -> CorrectedRow {
         change(bytes, |row: &mut StoredKey| {
-            let is_exact = self.level >= Level::OF_BUDGETS;
+            let is_exact = self.level >= Level::OF_EXACT_CLOCK_CORRECTION;
             *whole = row.end.as_mut().is_some_and(|end| self.key_end(end, row.changed));
             // The sweep must visit a key with an owner before a cutoff of that owner is removed.
             let is_late = row.due.is_some_and(|due| due > self.to.plus(redis::VISIT_EVERY));
@@ -213,7 +211,8 @@ impl ClockCorrection {
 
     /// Corrects the end of a key or of a field. It was set at `changed`, or before.
     fn key_end(&self, end: &mut KeyEnd, changed: Position) -> bool {
-        let is_absolute = self.level >= Level::OF_BUDGETS && end.set == Position::default();
+        let is_absolute =
+            self.level >= Level::OF_EXACT_CLOCK_CORRECTION && end.set == Position::default();
         self.made(if is_absolute { changed } else { end.set }) && self.end(&mut end.at, is_absolute)
     }
 
@@ -223,7 +222,10 @@ impl ClockCorrection {
 
     /// The row of the jump is replaced, so a reply from before it notes how long it must be kept.
     pub(crate) fn reply(&self, row: &mut Remembered) -> bool {
-        let kept = self.jump.keeps_reply(row.reply.at).filter(|_| self.level >= Level::OF_BUDGETS);
+        let kept = self
+            .jump
+            .keeps_reply(row.reply.at)
+            .filter(|_| self.level >= Level::OF_EXACT_CLOCK_CORRECTION);
         let moved = self.instant(&mut row.reply.at);
         let kept = kept.map(|until| until.minus(self.by)).filter(|it| *it > row.forgotten_at());
         row.kept_until = kept.unwrap_or(row.kept_until);
@@ -256,7 +258,7 @@ impl ClockCorrection {
     /// Whether a family's absolute expiry is that of a session or family from before the jump.
     fn ends_with_older_root(
         &self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         key: &[u8],
         row: &FamilyRow,
     ) -> RowsResult<bool> {
@@ -267,7 +269,8 @@ impl ClockCorrection {
             let parent = FamilyRow::decode(&parent)?;
             // A newer parent may have the end from an older root of its own.
             let has_it_from_older = |parent: &FamilyRow| -> RowsResult<bool> {
-                let looks = self.level >= Level::OF_BUDGETS && parent.created < row.created;
+                let looks =
+                    self.level >= Level::OF_EXACT_CLOCK_CORRECTION && parent.created < row.created;
                 Ok(looks && self.ends_with_older_root(tables, key, parent)?)
             };
             if parent.expires_at == row.expires_at
@@ -316,18 +319,13 @@ impl ClockCorrection {
     }
 
     /// A record's expiry is also in its index entries.
-    fn record<T: Tables>(
-        &self,
-        ctx: &mut Context<'_, T>,
-        key: &[u8],
-        bytes: &Bytes,
-    ) -> RowsResult<()> {
+    fn record(&self, ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
         let Some((id, kind, name)) = keys::record::record_of(key) else { return Ok(()) };
         let old: RecordRow = decode_row(bytes)?;
         let mut new = old.clone();
         self.instant(&mut new.created_at);
         self.perhaps(new.consumed_at.as_mut());
-        if self.level >= Level::OF_BUDGETS {
+        if self.level >= Level::OF_EXACT_CLOCK_CORRECTION {
             self.ends_of_record(&mut new);
         } else if self.made(new.rooted) {
             self.perhaps(new.expires_at.as_mut());
@@ -371,10 +369,10 @@ pub(crate) fn change<T: Serialize + DeserializeOwned>(
 }
 
 /// Visits all rows between two keys, but none of deleted tenants. A visit may change its row.
-fn each<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn each(
+    ctx: &mut Context<'_>,
     range: (Vec<u8>, Vec<u8>),
-    mut visit: impl FnMut(&mut Context<'_, T>, &Bytes, &Bytes) -> RowsResult<()>,
+    mut visit: impl FnMut(&mut Context<'_>, &Bytes, &Bytes) -> RowsResult<()>,
 ) -> RowsResult<()> {
     let mut pages = Pages::new(range, PAGE);
     while let Some(page) = pages.next(ctx.tables)? {

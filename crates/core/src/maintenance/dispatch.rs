@@ -16,7 +16,7 @@ use crate::maintenance::clock_correction::{ClockCorrection, change};
 use crate::maintenance::personal_data::{Candidate, Remainder, rows as personal};
 use crate::rows::keys::{self, kind};
 use crate::rows::kinds::every_kind;
-use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
+use crate::tables::{ReadTables, RowsResult, TablesError};
 
 /// Decodes a row of a type.
 pub(crate) type DecodeRow<T> = fn(&[u8]) -> RowsResult<T>;
@@ -155,7 +155,7 @@ macro_rules! dispatch {
         /// `whole` to `false` if the row is older than the jump.
         pub(crate) fn correct(
             correction: &ClockCorrection,
-            tables: &impl ReadTables,
+            tables: &dyn ReadTables,
             key: &[u8],
             bytes: &Bytes,
             whole: &mut bool,
@@ -168,7 +168,7 @@ macro_rules! dispatch {
 
         /// Whether a row contains data about a person.
         pub(crate) fn is_about(
-            tables: &impl ReadTables,
+            tables: &dyn ReadTables,
             row: Candidate<'_>,
         ) -> RowsResult<bool> {
             match row.key[0] {
@@ -178,8 +178,8 @@ macro_rules! dispatch {
         }
 
         /// What remains of a row when a person is erased, as of a cutoff.
-        pub(crate) fn erase<T: Tables>(
-            ctx: &mut Context<'_, T>,
+        pub(crate) fn erase(
+            ctx: &mut Context<'_>,
             row: Candidate<'_>,
             cutoff: Position,
         ) -> RowsResult<Remainder> {
@@ -207,8 +207,8 @@ macro_rules! dispatch {
 
         /// Decides what the sweep does with a row that is due. If the row must be removed, this
         /// removes its entries in the index by subject.
-        pub(crate) fn fate<T: Tables>(
-            ctx: &mut Context<'_, T>,
+        pub(crate) fn fate(
+            ctx: &mut Context<'_>,
             key: &[u8],
             bytes: &Bytes,
             rows_max: u32,

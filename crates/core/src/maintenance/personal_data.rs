@@ -37,7 +37,7 @@ use crate::maintenance::dispatch;
 use crate::reply::{Done, EventKind, Refusal};
 use crate::revocation::{self, Cutoff, feed, suspension};
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 use crate::tenant::Tenant;
 use rows::names_in;
 use step::Step;
@@ -68,8 +68,8 @@ const ENTRIES_BYTES: usize = 8 * 1024;
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn page<T: ReadTables>(
-    tables: &T,
+pub fn page(
+    tables: &dyn ReadTables,
     id: &TenantId,
     subject: &SubjectId,
     place: Option<&SubjectCursor>,
@@ -85,7 +85,7 @@ pub fn page<T: ReadTables>(
 }
 
 /// Performs one step of an erasure.
-pub(crate) fn erase<T: Tables>(ctx: &mut Context<'_, T>, command: &EraseSubject) -> Outcome {
+pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member can erase subjects yet: upgrade all of them first";
         return Err(Refusal::invalid("subject", problem).into());
@@ -109,7 +109,7 @@ pub(crate) fn erase<T: Tables>(ctx: &mut Context<'_, T>, command: &EraseSubject)
         let problem = "is of another time: begin anew";
         return Err(Refusal::invalid("page_token", problem).into());
     };
-    let (erased, next) = if ctx.level < Level::OF_BUDGETS {
+    let (erased, next) = if ctx.level < Level::OF_SUBJECT_INDEX {
         unindexed::erase(ctx, command, cutoff)?
     } else if backfill::resume(ctx, command.rows_max)? {
         (0, Some(SubjectCursor::default()))
@@ -123,8 +123,8 @@ pub(crate) fn erase<T: Tables>(ctx: &mut Context<'_, T>, command: &EraseSubject)
 }
 
 /// Erases the next rows that the indexes lead to. Returns their number, and where to continue.
-fn erase_indexed<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn erase_indexed(
+    ctx: &mut Context<'_>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> Result<(u32, Option<SubjectCursor>), TablesError> {
@@ -142,8 +142,8 @@ fn erase_indexed<T: Tables>(
 
 /// Keeps the subject's suspension, if there is one. The erasure removes the subject's older entries
 /// from the feed, which watchers may not have read yet. So an event repeats the present state.
-fn restate_suspension<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn restate_suspension(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     subject: &SubjectId,
 ) -> Result<(), TablesError> {
@@ -151,7 +151,9 @@ fn restate_suspension<T: Tables>(
         return Ok(());
     }
     let what = Suspendable::Subject(subject.clone());
-    if ctx.level >= Level::OF_BUDGETS && suspension::has_row(ctx.tables, &tenant.id, &what)? {
+    if ctx.level >= Level::OF_LASTING_SUSPENSIONS
+        && suspension::has_row(ctx.tables, &tenant.id, &what)?
+    {
         suspension::renew(ctx, &tenant.id, &what)?;
         ctx.event(&tenant.id, None, EventKind::Suspended { what });
     } else {
@@ -162,12 +164,12 @@ fn restate_suspension<T: Tables>(
     Ok(())
 }
 
-/// Whether a subject is suspended. From [`Level::OF_BUDGETS`] on, it stays so when it is erased.
+/// Whether a subject is suspended. From [`Level::OF_LASTING_SUSPENSIONS`] on, it stays so when it is erased.
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn is_suspended<T: ReadTables>(
-    tables: &T,
+pub fn is_suspended(
+    tables: &dyn ReadTables,
     id: &TenantId,
     subject: &SubjectId,
 ) -> Result<bool, TablesError> {
@@ -194,8 +196,8 @@ pub(crate) enum Remainder {
 }
 
 /// Erases the subject's data from a row that is older than the cutoff. Returns whether it did.
-fn remove<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn remove(
+    ctx: &mut Context<'_>,
     row: Candidate<'_>,
     cutoff: Position,
 ) -> Result<bool, TablesError> {
@@ -223,8 +225,8 @@ pub type Erasure = ((TenantId, SubjectId), Position);
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn erased<T: ReadTables>(
-    tables: &T,
+pub fn erased(
+    tables: &dyn ReadTables,
     after: Option<&Erasure>,
     rows_max: usize,
 ) -> Result<Vec<Erasure>, TablesError> {
@@ -240,8 +242,8 @@ fn cutoff_of(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
 }
 
 /// Called by the sweep for the mark of an erased subject.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn visit(
+    ctx: &mut Context<'_>,
     key: &[u8],
     value: &Bytes,
 ) -> Result<VisitResult, TablesError> {

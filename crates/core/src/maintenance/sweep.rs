@@ -17,21 +17,21 @@ use crate::maintenance::dispatch;
 use crate::record::reclaim;
 use crate::reply::Done;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::{limits, tenant};
 
 /// Returns when the next row is due for a visit of the sweep.
 ///
 /// # Errors
 /// If the store below failed.
-pub fn next_expiry_due(tables: &impl ReadTables) -> RowsResult<Option<UnixMs>> {
+pub fn next_expiry_due(tables: &dyn ReadTables) -> RowsResult<Option<UnixMs>> {
     let (from, to) = keys::all(kind::EXPIRY);
     let first = tables.scan(&from, &to, 1)?;
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| UnixMs(due)))
 }
 
 /// Visits rows that are due, at most `rows_max`, until the budget is spent.
-pub(crate) fn sweep<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Outcome {
+pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     if Jump::last(ctx.tables)?.is_some_and(|jump| jump.is_doubted(ctx.now)) {
         return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
     }

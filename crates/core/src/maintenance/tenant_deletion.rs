@@ -24,7 +24,7 @@ use crate::limits;
 use crate::reply::{Done, LeaseNotice, Refusal};
 use crate::revocation::{self, feed};
 use crate::rows::keys::{self, kind};
-use crate::tables::{Pages, RowsResult, Tables};
+use crate::tables::{Pages, RowsResult};
 use crate::tenant::{DeletedTenant, Tenant};
 
 /// Nodes act on these rows without a caller, so they go at once. Their number is limited.
@@ -34,8 +34,8 @@ const REMOVED_FIRST: [u8; 5] =
 const PAGE_ROWS: usize = 16;
 
 /// Begins a deletion, or continues it.
-pub(crate) fn delete<T: Tables>(ctx: &mut Context<'_, T>, command: &DeleteTenant) -> Outcome {
-    if ctx.level < Level::OF_BUDGETS {
+pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
+    if ctx.level < Level::OF_TENANT_DELETION {
         let problem = "can't be deleted before every member knows how: upgrade all of them first";
         return Err(Refusal::invalid("tenant", problem).into());
     }
@@ -48,11 +48,7 @@ pub(crate) fn delete<T: Tables>(ctx: &mut Context<'_, T>, command: &DeleteTenant
 }
 
 /// Called by the sweep for the mark.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    rows_max: u32,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let id = keys::tenant_of(key).expect("the mark's key names its tenant");
     Ok(match step(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
         Some(step) => VisitResult::Bulk { rows: step.visited, next: Some(ctx.now) },
@@ -60,7 +56,7 @@ pub(crate) fn visit<T: Tables>(
     })
 }
 
-fn begin<T: Tables>(ctx: &mut Context<'_, T>, tenant: &Tenant) -> RowsResult<()> {
+fn begin(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     let id = &tenant.id;
     revocation::cut_at_once(ctx, tenant, Criteria::default())?;
     feed::record(ctx)?;
@@ -84,11 +80,7 @@ struct Step {
 }
 
 /// Removes some leftovers. `None`: no such tenant was deleted.
-fn step<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    rows_max: u32,
-) -> RowsResult<Option<Step>> {
+fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Option<Step>> {
     let own = keys::deleted_tenant(id);
     let Some(mut mark) = read_row::<DeletedTenant>(ctx.tables, &own)? else { return Ok(None) };
     // Watchers still need the last revocation. It expires as any other.
@@ -111,7 +103,7 @@ fn step<T: Tables>(
     Ok(Some(Step { more: mark.next.is_some(), ..step }))
 }
 
-fn remove<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], value: &Bytes) -> RowsResult<()> {
+fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {
     ctx.delete(key, value);
     if key[0] == kind::OAUTH_CLIENT {
         oauth_client::count_removal(ctx)?;
@@ -125,8 +117,8 @@ fn remove<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], value: &Bytes) -> Row
 }
 
 /// The next rows that may be the tenant's; none at the end.
-fn next_page<T: Tables>(
-    ctx: &Context<'_, T>,
+fn next_page(
+    ctx: &Context<'_>,
     id: &TenantId,
     from: &[u8],
     rows_max: usize,

@@ -50,7 +50,7 @@ impl NewestLogins {
     /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
     pub fn step(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         now: UnixMs,
         id: &TenantId,
     ) -> Result<(Vec<FamilyView>, Option<Position>), Error> {
@@ -70,7 +70,7 @@ impl NewestLogins {
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
 pub fn locks(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     meta: &Meta,
     id: &TenantId,
     after: Option<&LockName>,

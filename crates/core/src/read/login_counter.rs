@@ -124,7 +124,7 @@ impl LoginCounter {
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn restart<T: ReadTables>(&mut self, tables: &T) -> Result<(), TablesError> {
+    pub fn restart(&mut self, tables: &dyn ReadTables) -> Result<(), TablesError> {
         *self = Self::default();
         let (from, to) = keys::all(kind::TENANT);
         let tenants = tables.scan(&from, &to, limits::TENANTS_MAX)?;
@@ -137,9 +137,9 @@ impl LoginCounter {
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn catch_up<T: ReadTables>(
+    pub fn catch_up(
         &mut self,
-        tables: &T,
+        tables: &dyn ReadTables,
         now: UnixMs,
         rows_max: usize,
     ) -> Result<bool, TablesError> {
@@ -215,7 +215,7 @@ impl LoginCounter {
     /// Evaluates the row with this key, or finds the rows that it concerns.
     fn recount_row(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         now: UnixMs,
         key: Vec<u8>,
     ) -> RowsResult<()> {
@@ -290,7 +290,7 @@ impl LoginCounter {
     /// Evaluates up to `rows_max` rows of a range, and returns their number.
     fn walk(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         now: UnixMs,
         mut walk: RowsToCount,
         rows_max: usize,
@@ -316,7 +316,7 @@ impl LoginCounter {
         Ok(found.len())
     }
 
-    fn family(&mut self, rows: TenantRows<'_, impl ReadTables>, key: Vec<u8>) -> RowsResult<()> {
+    fn family(&mut self, rows: TenantRows<'_>, key: Vec<u8>) -> RowsResult<()> {
         let Some((_, family)) = keys::family_of(&key) else { return Ok(()) };
         let loaded = family::load(rows, family)?;
         let mut active = None;
@@ -346,7 +346,7 @@ impl LoginCounter {
         Ok(())
     }
 
-    fn session(&mut self, rows: TenantRows<'_, impl ReadTables>, key: &[u8]) -> RowsResult<()> {
+    fn session(&mut self, rows: TenantRows<'_>, key: &[u8]) -> RowsResult<()> {
         let Some(name) = keys::session_of(key) else { return Ok(()) };
         let loaded = session::load(rows, &name)?;
         let active = loaded.filter(|loaded| only_expires(loaded.revoked.as_ref()));
@@ -400,7 +400,7 @@ fn only_expires(revoked: Option<&RevokedBy>) -> bool {
 
 /// When a family ends by itself: with its own lifetime, or that of its session or of the family
 /// that it was created from.
-fn ends_at(rows: TenantRows<'_, impl ReadTables>, row: &FamilyRow) -> RowsResult<UnixMs> {
+fn ends_at(rows: TenantRows<'_>, row: &FamilyRow) -> RowsResult<UnixMs> {
     // One that was created later is another one with the same id.
     let depends = |created: Position, revoked: &Option<RevokedBy>| {
         created <= row.created && only_expires(revoked.as_ref())

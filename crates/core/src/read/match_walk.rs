@@ -60,9 +60,9 @@ impl MatchWalk {
     /// # Errors
     /// Refused with [`crate::reply::Refusal::TenantUnknown`], or like the same
     /// [`crate::command::Operation::RevokeWhere`]. Failed if the rows can't be read.
-    pub fn count_more<T: ReadTables>(
+    pub fn count_more(
         &mut self,
-        tables: &T,
+        tables: &dyn ReadTables,
         now: UnixMs,
         tenant: &TenantId,
         rows_max: usize,
@@ -93,7 +93,7 @@ impl MatchWalk {
     /// Counts the next rows of a kind. Returns whether they were the last.
     fn count_page(
         &mut self,
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         kind: u8,
         count: &mut MatchCount,
     ) -> RowsResult<bool> {
@@ -128,12 +128,7 @@ impl MatchWalk {
         Ok(found.len() < PAGE_ROWS)
     }
 
-    fn hits_record(
-        &self,
-        rows: TenantRows<'_, impl ReadTables>,
-        key: &[u8],
-        row: &[u8],
-    ) -> RowsResult<bool> {
+    fn hits_record(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let row: RecordRow = decode_row(row)?;
         let Some((_, kind, _)) = keys::record::record_of(key) else { return Ok(false) };
         Ok(row.consumed_at.is_none()
@@ -141,12 +136,7 @@ impl MatchWalk {
             && !delete::is_cut(rows.tables, rows.id(), &kind, &row.index)?)
     }
 
-    fn hits_key(
-        &self,
-        rows: TenantRows<'_, impl ReadTables>,
-        key: &[u8],
-        row: &[u8],
-    ) -> RowsResult<bool> {
+    fn hits_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let head = redis::KeyHead::decode(rows.tables, row)?;
         let Some(owner) = &head.owner else { return Ok(false) };
         Ok(self.hits(rows, &owner.roots(), head.end.map(|end| end.at))?
@@ -156,7 +146,7 @@ impl MatchWalk {
     /// Whether the revocation names these roots, and is what ends them.
     fn hits(
         &self,
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         roots: &Roots<'_>,
         expires_at: Option<UnixMs>,
     ) -> RowsResult<bool> {

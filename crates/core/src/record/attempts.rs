@@ -16,7 +16,7 @@ use crate::ids::{KeyDigest, RecordKind, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::{Done, RecordView, Refusal};
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// The misses of one guesser, or of the whole tenant, in the window that ends at `ends_at`.
@@ -35,7 +35,7 @@ pub(crate) struct Guard<'a> {
 
 /// Checks whether a look-up is allowed, and returns its limits.
 pub(crate) fn guard<'a>(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     kind: &RecordKind,
     guesser: Option<&'a KeyDigest>,
 ) -> Result<Option<Guard<'a>>, Error> {
@@ -60,8 +60,8 @@ pub(crate) fn guard<'a>(
 }
 
 /// Counts a miss.
-pub(crate) fn miss<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn miss(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     kind: &RecordKind,
     guard: Option<Guard<'_>>,
@@ -80,11 +80,7 @@ pub(crate) fn miss<T: Tables>(
 }
 
 /// Whether a record existed under this key, as far as the store still knows.
-fn was_there<T: Tables>(
-    ctx: &Context<'_, T>,
-    id: &TenantId,
-    command: &LookUpRecord,
-) -> RowsResult<bool> {
+fn was_there(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> RowsResult<bool> {
     let kind = &command.kind;
     match &command.by {
         RecordName::Key(key) => Ok(ctx.tables.get(&keys::record(id, kind, key))?.is_some()),
@@ -97,8 +93,8 @@ fn was_there<T: Tables>(
 
 /// Returns the first record with an index key. Earlier releases give up after one page of ended
 /// ones.
-fn first<T: Tables>(
-    ctx: &Context<'_, T>,
+fn first(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     kind: &RecordKind,
     index: &KeyDigest,
@@ -119,11 +115,7 @@ fn first<T: Tables>(
 }
 
 /// `LookUpRecord`.
-pub(crate) fn look_up<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &LookUpRecord,
-) -> Outcome {
+pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRecord) -> Outcome {
     let guard = guard(ctx.rows_of(tenant), &command.kind, Some(&command.guesser))?;
     let found = match &command.by {
         RecordName::Key(key) => view::one(ctx.rows_of(tenant), &command.kind, key)?,

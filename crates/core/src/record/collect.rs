@@ -10,19 +10,14 @@ use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 use crate::reply::Done;
 use crate::rows::keys;
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 /// Counts only records that still existed for readers. The others are removed, too.
-pub(crate) fn collect<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &CollectExpired,
-) -> Outcome {
+pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectExpired) -> Outcome {
     let id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
     // Like the sweep, this leaves what has only expired because of a doubted jump of the clock.
-    let now = match ctx.level >= Level::OF_BUDGETS {
+    let now = match ctx.level >= Level::OF_DOUBTED_JUMPS {
         true => clock::surely(ctx.tables, ctx.now)?,
         false => ctx.now,
     };

@@ -35,15 +35,11 @@ use crate::reply::{
     CodeRefusal, ConsumedRecord, Done, EventKind, Refusal, RevocationCause, RevokedBy,
 };
 use crate::revocation::{denial, grant, outliving};
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
 /// Applies `Consume` in an entry.
-pub(crate) fn consume<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &Consume,
-) -> Outcome {
+pub(crate) fn consume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Consume) -> Outcome {
     command.check("record.preconditions")?;
     let loaded = check_code(ctx, tenant, command)?;
     let consumed = spend(ctx, &tenant.id, command, loaded, command.family)?;
@@ -51,8 +47,8 @@ pub(crate) fn consume<T: Tables>(
 }
 
 /// Evaluates the table, and writes the changes of its refusals.
-pub(crate) fn check_code<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn check_code(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &Consume,
 ) -> Result<LoadedRecord, Error> {
@@ -93,11 +89,7 @@ pub(crate) fn check_code<T: Tables>(
 }
 
 /// Revokes what was created from a code that was presented again.
-fn revoke<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    family: FamilyId,
-) -> RowsResult<()> {
+fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, family: FamilyId) -> RowsResult<()> {
     let rows = outliving::revocable(ctx, tenant)?;
     let Some(mut loaded) = family::load(rows, family)? else {
         // Earlier releases do nothing here.
@@ -116,8 +108,8 @@ fn revoke<T: Tables>(
 
 /// Row 5: replaces the record with a tombstone, which names the family that will be created from
 /// it.
-pub(crate) fn spend<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn spend(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     command: &Consume,
     loaded: LoadedRecord,

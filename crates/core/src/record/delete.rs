@@ -15,7 +15,7 @@ use crate::error::Outcome;
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::Tenant;
 
 /// A cut: deletes records that had its index key before `position`.
@@ -28,7 +28,7 @@ pub(crate) struct RecordCut {
 
 /// Whether a cut applies to a record with these index keys.
 pub(crate) fn is_cut(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     kind: &RecordKind,
     index: &[IndexKey],
@@ -43,11 +43,7 @@ pub(crate) fn is_cut(
     Ok(false)
 }
 
-pub(crate) fn delete<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &DeleteRecord,
-) -> Outcome {
+pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRecord) -> Outcome {
     let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
     let named = loaded.as_ref().filter(|loaded| loaded.is_named(command.created));
     let there = named.and_then(|loaded| loaded.there(ctx.now));
@@ -67,8 +63,8 @@ pub(crate) fn delete<T: Tables>(
 }
 
 /// Deletes a record that is only hidden because the clock has jumped. The reply doesn't show it.
-fn delete_if_it_may_return<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn delete_if_it_may_return(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     DeleteRecord { kind, key, version, .. }: &DeleteRecord,
 ) -> RowsResult<()> {
@@ -91,11 +87,7 @@ pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
     Some(RecordRow { deleted: true, index: Vec::new(), value, value_kept, ..row.clone() })
 }
 
-pub(crate) fn cut<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    command: &DeleteRecords,
-) -> Outcome {
+pub(crate) fn cut(ctx: &mut Context<'_>, id: &TenantId, command: &DeleteRecords) -> Outcome {
     let key = keys::record_cut(id, &command.kind, &command.index);
     let old: Option<RecordCut> = read_row(ctx.tables, &key)?;
     assert!(old.is_none_or(|old| old.position < ctx.position), "cuts only move forward");

@@ -8,22 +8,18 @@ use crate::ids::{RecordKind, TenantId};
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 
 /// Returns the settings of a kind. They are pinned, so this reads no disk.
 pub(crate) fn settings(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     kind: &RecordKind,
 ) -> RowsResult<RecordKindSettings> {
     Ok(read_row(tables, &keys::record_kind(id, kind))?.unwrap_or_default())
 }
 
-pub(crate) fn set<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    command: &SetRecordKind,
-) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, id: &TenantId, command: &SetRecordKind) -> Outcome {
     command.check()?;
     let key = keys::record_kind(id, &command.kind);
     if ctx.tables.get(&key)?.is_none() {

@@ -35,7 +35,7 @@ use crate::planted::Fault;
 use crate::reply::RevokedBy;
 use crate::revocation::roots;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
 pub(crate) use row::{IndexKey, RecordRow};
@@ -101,7 +101,7 @@ impl LoadedRecord {
 
 /// Reads a record and its state. `None` if there is no row.
 pub(crate) fn load(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<LoadedRecord>> {
@@ -131,7 +131,7 @@ pub(crate) fn load(
 
 /// Returns what revoked or suspended a root of the record under `key`, if the record exists.
 pub(crate) fn dead_by(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RevokedBy>> {
@@ -148,8 +148,8 @@ pub(crate) struct RecordPath<'a> {
 }
 
 /// Writes or removes a record together with all its index entries. `old` is the current row.
-pub(crate) fn write<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn write(
+    ctx: &mut Context<'_>,
     place: RecordPath<'_>,
     old: Option<(&Bytes, &RecordRow)>,
     new: Option<&RecordRow>,

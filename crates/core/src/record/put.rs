@@ -10,15 +10,10 @@ use crate::planted::Fault;
 use crate::reply::{Done, Refusal};
 use crate::request::admission;
 use crate::revocation::roots;
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 use crate::{limits, session};
 
-pub(crate) fn put<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &PutRecord,
-) -> Outcome {
+pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -> Outcome {
     let id = &tenant.id;
     command.check()?;
     admission::authenticated_at(command.authenticated_at, ctx.position)?;
@@ -55,9 +50,9 @@ pub(crate) fn put<T: Tables>(
 }
 
 /// Checks whether the current record can be replaced. A consumed record never can.
-fn replaceable<T>(
+fn replaceable(
     loaded: Option<&LoadedRecord>,
-    ctx: &Context<'_, T>,
+    ctx: &Context<'_>,
     command: &PutRecord,
 ) -> Result<(), Refusal> {
     if command.created.is_some() && !loaded.is_some_and(|it| it.is_named(command.created)) {
@@ -85,8 +80,8 @@ fn replaceable<T>(
 }
 
 /// When a record expires: after `lifetime`, or at the time that the caller gave.
-pub(super) fn ends_at<T>(
-    ctx: &Context<'_, T>,
+pub(super) fn ends_at(
+    ctx: &Context<'_>,
     lifetime: Option<DurationMs>,
     ends_at: Option<UnixMs>,
 ) -> Result<Option<UnixMs>, Refusal> {
@@ -116,8 +111,8 @@ pub(super) fn index_keys(
 
 /// A record that is created from another one gets its origin and its grant. The other one may be
 /// consumed already, which is the usual case.
-fn inherit<T: Tables>(
-    ctx: &Context<'_, T>,
+fn inherit(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     source: &RecordKey,
     row: &mut RecordRow,
@@ -139,8 +134,8 @@ fn inherit<T: Tables>(
     Ok(())
 }
 
-fn new_row<T>(
-    ctx: &Context<'_, T>,
+fn new_row(
+    ctx: &Context<'_>,
     before: Option<&RecordRow>,
     command: &PutRecord,
     keep: bool,
@@ -169,7 +164,7 @@ fn new_row<T>(
         idle: command.idle,
         last: ends_at.filter(|_| command.idle.is_some()),
         end_set: None,
-        is_end_absolute: command.ends_at.is_some() && ctx.level >= Level::OF_BUDGETS,
+        is_end_absolute: command.ends_at.is_some() && ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION,
         renewed_at: None,
     };
     row.renew(ctx.now, ctx.level);

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::ids::DurationMs;
 use crate::limits;
 use crate::rows::keys::{self, kind};
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 
 /// The result of a visit.
 #[derive(Default)]
@@ -20,11 +20,7 @@ pub(crate) struct Visit {
 }
 
 /// Visits the row `target`, which is due by the index entry `entry`.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    entry: &[u8],
-    target: &[u8],
-) -> RowsResult<Visit> {
+pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
     match target[0] {
         kind::RECORD => forget(ctx, entry, target),
         _ => sweep_cut(ctx, entry, target),
@@ -32,7 +28,7 @@ pub(crate) fn visit<T: Tables>(
 }
 
 /// A record has exactly one entry in the expiry index. When that is due, the record can be removed.
-fn forget<T: Tables>(ctx: &mut Context<'_, T>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
+fn forget(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
     let (id, kind, key) = keys::record::record_of(target).expect("only records are due as such");
     let bytes = ctx.tables.get(target)?;
     let row: Option<RecordRow> = bytes.as_deref().map(decode_row).transpose()?;
@@ -50,11 +46,7 @@ fn forget<T: Tables>(ctx: &mut Context<'_, T>, entry: &[u8], target: &[u8]) -> R
 }
 
 /// Removes some of the records of a cut. After the last one, removes the cut itself.
-fn sweep_cut<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    entry: &[u8],
-    target: &[u8],
-) -> RowsResult<Visit> {
+fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
     let mark = ctx.tables.get(entry)?;
     if let Some(mark) = &mark {
         ctx.delete(entry, mark);

@@ -139,7 +139,8 @@ impl RecordRow {
             let idle_end = now.plus(span);
             self.expires_at = Some(self.last.map_or(idle_end, |last| idle_end.min(last)));
             let is_cut_short = self.expires_at == self.last;
-            self.renewed_at = (is_cut_short && level >= Level::OF_BUDGETS).then_some(now);
+            self.renewed_at =
+                (is_cut_short && level >= Level::OF_EXACT_CLOCK_CORRECTION).then_some(now);
         }
     }
 

@@ -11,7 +11,6 @@ use crate::ids::UnixMs;
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 /// A proof that was presented, until it expires.
@@ -20,11 +19,7 @@ pub(crate) struct Seen {
     pub(crate) expires_at: UnixMs,
 }
 
-pub(crate) fn seen_once<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &SeenOnce,
-) -> Outcome {
+pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOnce) -> Outcome {
     let expires_at = command.expires_at;
     if ctx.now >= expires_at {
         return Err(Refusal::Expired { absolute: expires_at, idle: expires_at }.into());

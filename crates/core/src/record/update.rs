@@ -12,14 +12,9 @@ use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal};
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
-pub(crate) fn update<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &UpdateRecord,
-) -> Outcome {
+pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRecord) -> Outcome {
     command.check()?;
     let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
     let loaded = loaded.filter(|loaded| loaded.is_named(command.created));
@@ -60,7 +55,7 @@ pub(crate) fn update<T: Tables>(
         row.expires_at = end;
         row.last = end.filter(|_| row.idle.is_some());
     }
-    if ctx.level >= Level::OF_BUDGETS {
+    if ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION {
         if end.is_some() {
             (row.end_set, row.is_end_absolute) = (None, command.ends_at.is_some());
         } else if command.changes() && old.expires_at.is_some() {

@@ -6,7 +6,7 @@ use crate::ids::{KeyDigest, RecordKind, UnixMs};
 use crate::limits;
 use crate::reply::{RecordPage, RecordView, Refusal};
 use crate::rows::keys;
-use crate::tables::{Pages, ReadTables, RowsResult};
+use crate::tables::{Pages, RowsResult};
 use crate::tenant::TenantRows;
 
 fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
@@ -31,7 +31,7 @@ fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> Rec
 
 /// Returns the record under `key` if reads may return it.
 pub(crate) fn one(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
@@ -41,7 +41,7 @@ pub(crate) fn one(
 
 /// Returns the record under `key` if there is one to delete: a suspended one, too.
 pub(crate) fn to_delete(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
@@ -51,7 +51,7 @@ pub(crate) fn to_delete(
 
 /// Returns the newest record with an index key, if reads may return one.
 pub(crate) fn newest(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<Option<RecordView>, Error> {
@@ -78,7 +78,7 @@ pub(crate) fn newest(
 /// Returns up to `rows_max` records with an index key after `after`. A page may have few records or
 /// none although another page follows, because many of the visited records may be gone.
 pub(crate) fn page(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     kind: &RecordKind,
     index: &KeyDigest,
     after: Option<&KeyDigest>,

@@ -1,6 +1,6 @@
 //! Commands on keys of any type.
 
-use super::draft::{CommandResult, Draft, KeySource};
+use super::draft::{CommandResult, Draft};
 use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
 use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
@@ -20,7 +20,7 @@ impl EndWhen {
 }
 
 impl AnyCommand {
-    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
+    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { names } => {
                 let mut count = 0;
@@ -93,8 +93,8 @@ impl AnyCommand {
 }
 
 /// -2: there is no such key. -1: it never ends.
-fn time<S: KeySource>(
-    keys: &mut Draft<S>,
+fn time(
+    keys: &mut Draft<'_>,
     name: &bytes::Bytes,
     of_end: impl FnOnce(UnixMs) -> u64,
 ) -> CommandResult {

@@ -11,11 +11,10 @@ use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::limits;
 use crate::reply::{Done, KeyNotice, KeysRan, RedisAnswer, Refusal};
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
-pub(crate) fn run<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn run(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,
     command: &RunKeys,
@@ -75,9 +74,9 @@ struct Plan {
 
 /// Runs as many steps as can be written together. A refusal is that of the first step, or of all
 /// steps if they are wanted whole. `work` becomes that of the longest attempt.
-fn plan<T: Tables>(
-    ctx: &Context<'_, T>,
-    rows: DatabaseRows<'_, T>,
+fn plan(
+    ctx: &Context<'_>,
+    rows: DatabaseRows<'_>,
     command: &RunKeys,
     work: &mut Work,
 ) -> Result<Plan, Stop> {
@@ -103,7 +102,7 @@ fn plan<T: Tables>(
             (false, ..) => {}
         }
         let notices = std::mem::take(&mut draft.notices);
-        if ctx.level < Level::OF_BUDGETS {
+        if ctx.level < Level::OF_OWNER_RULES {
             draft.own(&command.owners);
             let (flushed, keys) = draft.into_changes();
             let changes = OwnedChanges { keys, ..OwnedChanges::default() };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::collection::{Member, score_of};
-use super::draft::{Draft, KeySource, Stop};
+use super::draft::{Draft, Stop};
 use super::row::KeyType;
 use crate::command::{Aggregate, Combination, SortedCombination};
 
@@ -46,8 +46,8 @@ impl Aggregate {
 }
 
 /// Combines sets. The scores mean nothing.
-pub(super) fn combine_sets<S: KeySource>(
-    keys: &mut Draft<S>,
+pub(super) fn combine_sets(
+    keys: &mut Draft<'_>,
     names: &[Bytes],
     how: Combination,
 ) -> Result<Scores, Stop> {
@@ -63,7 +63,7 @@ pub(super) fn combine_sets<S: KeySource>(
 
 impl SortedCombination {
     /// Combines sorted sets, and sets whose members count with a score of 1.
-    pub(super) fn scores<S: KeySource>(&self, keys: &mut Draft<S>) -> Result<Scores, Stop> {
+    pub(super) fn scores(&self, keys: &mut Draft<'_>) -> Result<Scores, Stop> {
         let mut operands = Vec::new();
         for (name, weight) in &self.weighted {
             let is_set = keys.get(name)?.is_some_and(|key| key.value.kind() == KeyType::Set);
@@ -75,8 +75,8 @@ impl SortedCombination {
     }
 }
 
-fn combine<S: KeySource>(
-    keys: &mut Draft<S>,
+fn combine(
+    keys: &mut Draft<'_>,
     mut operands: Vec<Operand<'_>>,
     how: Combination,
     aggregate: Aggregate,

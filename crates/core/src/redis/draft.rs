@@ -79,8 +79,8 @@ impl Touched {
 }
 
 /// The keys that commands have read and changed, before any row is written.
-pub struct Draft<S> {
-    source: S,
+pub struct Draft<'a> {
+    source: Box<dyn KeySource + 'a>,
     pub(super) now: UnixMs,
     pub(super) position: Position,
     touched: BTreeMap<Bytes, Touched>,
@@ -141,14 +141,14 @@ fn check_value(bytes: usize) -> Result<(), RedisError> {
     fits.then_some(()).ok_or(RedisError::ValueTooLarge { bytes: bytes as u64 })
 }
 
-impl<S: KeySource> Draft<S> {
+impl<'a> Draft<'a> {
     /// A draft over the keys of `source`. `position` is that of the entry, if there is one.
     #[must_use]
-    pub fn new(source: S, now: UnixMs, position: Position) -> Self {
+    pub fn new(source: impl KeySource + 'a, now: UnixMs, position: Position) -> Self {
         let (touched, flushed, notices, empty, searches) = Default::default();
         let (budget, level) = (Budget::new(Work::COMMAND), Level::KNOWN);
         Self {
-            source,
+            source: Box::new(source),
             now,
             position,
             touched,
@@ -292,7 +292,7 @@ impl<S: KeySource> Draft<S> {
 
     /// Checks the length of a key's name, and the size of a value in its row.
     pub(super) fn check(&self, name: &Bytes, bytes: usize) -> Result<(), RedisError> {
-        let max = match self.level >= Level::OF_BUDGETS {
+        let max = match self.level >= Level::OF_LONG_KEY_NAMES {
             true => limits::KEY_NAME_BYTES_MAX,
             false => limits::KEY_SHORT_NAME_BYTES,
         };
@@ -320,7 +320,7 @@ impl<S: KeySource> Draft<S> {
                 if state == KeyState::Exists {
                     let (changed, mut key) = (key.changed, Key::stored(name, key));
                     let ended = key.collection.as_mut().map_or(Ok(0), |collection| {
-                        collection.open(&self.source, &self.budget, self.now).ended()
+                        collection.open(&*self.source, &self.budget, self.now).ended()
                     })?;
                     self.searches = self.searches.map(|before| before + key.search_work());
                     self.read += bytes;
@@ -351,7 +351,7 @@ impl<S: KeySource> Draft<S> {
     /// Creates or replaces a key. Its value counts as newly built.
     pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), Stop> {
         self.pay(Work::built(key.value.elements()))?;
-        let may_have_pages = key.collection.is_some() && self.level >= Level::OF_BUDGETS;
+        let may_have_pages = key.collection.is_some() && self.level >= Level::OF_PAGED_COLLECTIONS;
         self.check(name, if may_have_pages { 0 } else { key.bytes() })?;
         let key = Some(key).filter(|key| key.end.is_none_or(|end| end.at > self.now));
         let touched = self.touch(name)?;
@@ -401,7 +401,7 @@ impl<S: KeySource> Draft<S> {
     /// would return unchanged if the clock was set back.
     pub(super) fn delete_ended(&mut self, name: &Bytes) -> Result<(), Stop> {
         let touched = self.touch(name)?;
-        if touched.has_ended && touched.key.is_none() && self.level >= Level::OF_BUDGETS {
+        if touched.has_ended && touched.key.is_none() && self.level >= Level::OF_DOUBTED_JUMPS {
             self.delete(name)?;
         }
         Ok(())

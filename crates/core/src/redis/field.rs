@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::collection::{Member, Members};
-use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::draft::{CommandResult, Draft, Stop};
 use super::hash::for_each;
 use super::row::KeyEnd;
 use super::row::KeyType::Hash;
@@ -26,7 +26,7 @@ enum FieldChange {
 }
 
 impl FieldChange {
-    fn of<S: KeySource>(keys: &Draft<S>, change: EndChange) -> Self {
+    fn of(keys: &Draft<'_>, change: EndChange) -> Self {
         match keys.end(change, None) {
             Some(end) if end.at <= keys.now => Self::Delete,
             Some(end) => Self::EndAt(end, keys.position),
@@ -46,9 +46,9 @@ impl FieldChange {
     }
 
     /// Changes the fields that exist, if `decide` agrees. It also returns the answer for each.
-    fn apply<S: KeySource>(
+    fn apply(
         self,
-        keys: &mut Draft<S>,
+        keys: &mut Draft<'_>,
         (name, fields): (&Bytes, &[Bytes]),
         absent: &RedisAnswer,
         decide: impl Fn(&Member) -> (bool, RedisAnswer),
@@ -76,7 +76,7 @@ fn end_of(field: &Member) -> Option<UnixMs> {
 }
 
 impl FieldCommand {
-    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
+    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         match self {
             Self::Time { name, fields, is_left, in_seconds } => {
                 let since = if *is_left { keys.now } else { UnixMs(0) };

@@ -14,7 +14,7 @@ use crate::context::expiry::{self, VisitResult};
 use crate::ids::{DurationMs, Position, TenantId};
 use crate::limits;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 
 /// Keys that a sweep reads at once.
 const PAGE_ROWS: usize = 8;
@@ -28,23 +28,19 @@ pub(crate) struct Flush {
 }
 
 /// Keys whose last change is older than this position were flushed.
-pub(super) fn position(tables: &impl ReadTables, id: &TenantId, db: u8) -> RowsResult<Position> {
+pub(super) fn position(tables: &dyn ReadTables, id: &TenantId, db: u8) -> RowsResult<Position> {
     let flush: Option<Flush> = read_row(tables, &keys::redis::flush(id, db))?;
     Ok(flush.map_or(Position::default(), |flush| flush.position))
 }
 
 /// Whether the key with this row was flushed.
-pub(crate) fn has_removed(
-    tables: &impl ReadTables,
-    key: &[u8],
-    head: &KeyHead,
-) -> RowsResult<bool> {
+pub(crate) fn has_removed(tables: &dyn ReadTables, key: &[u8], head: &KeyHead) -> RowsResult<bool> {
     let Some(key) = keys::redis::RedisKey::of(key) else { return Ok(false) };
     Ok(head.changed < position(tables, &key.tenant, key.db)?)
 }
 
 /// Deletes all keys of a database that are older than this command.
-pub(super) fn begin<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, db: u8) -> RowsResult<()> {
+pub(super) fn begin(ctx: &mut Context<'_>, id: &TenantId, db: u8) -> RowsResult<()> {
     let (from, to) = keys::range(keys::redis::database(id, db));
     if ctx.tables.scan(&from, &to, 1)?.is_empty() {
         return Ok(());
@@ -55,16 +51,12 @@ pub(super) fn begin<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, db: u8) 
 
 /// Deletes all keys of a tenant. A restore from a backup does this, too: sessions may have ended
 /// after the backup.
-pub(crate) fn begin_all<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId) -> RowsResult<()> {
+pub(crate) fn begin_all(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     (0..limits::KEY_DATABASES).try_for_each(|db| begin(ctx, id, db))
 }
 
 /// Called by the sweep: removes some of the flushed rows.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    rows_max: u32,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let (id, db) = keys::redis::flush_of(key).expect("only flushes of their kind are due");
     let bytes = ctx.tables.get(key)?.expect("the sweep has found it");
     let mut flush: Flush = decode_row(&bytes)?;

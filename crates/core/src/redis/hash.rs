@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::collection::Member;
-use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::draft::{CommandResult, Draft, Stop};
 use super::number::add_float;
 use super::row::KeyType::Hash;
 use crate::budget::Work;
@@ -11,7 +11,7 @@ use crate::command::{HashCommand, MemberScan, RedisError, integer};
 use crate::reply::RedisAnswer;
 
 impl HashCommand {
-    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
+    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Get { name, field } => RedisAnswer::text(keys.members(name, Hash)?.value(field)?),
             Self::GetMany { name, fields } => {
@@ -85,8 +85,8 @@ impl HashCommand {
 }
 
 /// Sets a field, which keeps its end.
-fn set_value<S: KeySource>(
-    keys: &mut Draft<S>,
+fn set_value(
+    keys: &mut Draft<'_>,
     name: &Bytes,
     field: &Bytes,
     value: &Bytes,

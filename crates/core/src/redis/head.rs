@@ -59,7 +59,7 @@ impl Visitor<'_> for SkippedBytes {
 
 impl KeyHead {
     /// Decodes a row, and pays for the elements that it skips.
-    pub(crate) fn decode(tables: &impl ReadTables, row: &[u8]) -> RowsResult<Self> {
+    pub(crate) fn decode(tables: &dyn ReadTables, row: &[u8]) -> RowsResult<Self> {
         let head: Self = decode_row(row)?;
         tables.spend(Work::visited(head.elements()));
         Ok(head)

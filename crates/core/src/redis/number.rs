@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::draft::{Draft, KeySource, Stop};
+use super::draft::{Draft, Stop};
 use crate::budget::Work;
 use crate::command::{RedisError, float};
 
 /// Adds to the number in a text, which may have any number of digits. Without a text, it is 0.
-pub(super) fn add_float<S: KeySource>(
-    keys: &Draft<S>,
+pub(super) fn add_float(
+    keys: &Draft<'_>,
     text: Option<&Bytes>,
     by: f64,
     no_number: RedisError,

@@ -21,23 +21,16 @@ use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 
 /// The rows of a database at one moment.
-pub(super) struct DatabaseRows<'a, T> {
-    pub(super) rows: TenantRows<'a, T>,
+#[derive(Clone, Copy)]
+pub(super) struct DatabaseRows<'a> {
+    pub(super) rows: TenantRows<'a>,
     pub(super) db: u8,
     /// Keys whose last change is older were deleted together.
     flushed: Position,
 }
 
-impl<T> Clone for DatabaseRows<'_, T> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<T> Copy for DatabaseRows<'_, T> {}
-
-impl<'a, T: ReadTables> DatabaseRows<'a, T> {
-    pub(super) fn open(rows: TenantRows<'a, T>, db: u8) -> RowsResult<Self> {
+impl<'a> DatabaseRows<'a> {
+    pub(super) fn open(rows: TenantRows<'a>, db: u8) -> RowsResult<Self> {
         let flushed = flush::position(rows.tables, rows.id(), db)?;
         Ok(Self { rows, db, flushed })
     }
@@ -104,7 +97,7 @@ impl<'a, T: ReadTables> DatabaseRows<'a, T> {
     }
 }
 
-impl<T: ReadTables> KeySource for DatabaseRows<'_, T> {
+impl KeySource for DatabaseRows<'_> {
     fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
         let key = keys::redis::key(self.rows.id(), self.db, name);
         let Some(bytes) = self.rows.tables.get(&key)? else { return Ok(None) };
@@ -120,7 +113,7 @@ impl<T: ReadTables> KeySource for DatabaseRows<'_, T> {
 
 /// The head of a row whose key exists, or is only revoked or suspended with its owner.
 pub(crate) fn unexpired_head(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     db: u8,
     row_key: &[u8],
 ) -> RowsResult<Option<KeyHead>> {
@@ -135,8 +128,8 @@ pub(crate) fn unexpired_head(
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::LimitReached`] for their cost.
 /// Failed if the rows can't be read.
-pub fn answer<T: ReadTables>(
-    tables: &T,
+pub fn answer(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     db: u8,
@@ -168,7 +161,7 @@ pub fn answer<T: ReadTables>(
 
 /// Makes the budget of the rows pay for a draft's work. Both have counted the rows that the draft
 /// has read and written, so the budget pays the difference.
-pub(super) fn pay_for_draft(tables: &impl ReadTables, work: Work) {
+pub(super) fn pay_for_draft(tables: &dyn ReadTables, work: Work) {
     if let Some(budget) = tables.budget() {
         budget.spend(work - budget.spent());
     }
@@ -178,8 +171,8 @@ pub(super) fn pay_for_draft(tables: &impl ReadTables, work: Work) {
 ///
 /// # Errors
 /// As [`answer`].
-pub fn guard<T: ReadTables>(
-    tables: &T,
+pub fn guard(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     db: u8,
@@ -194,8 +187,8 @@ pub fn guard<T: ReadTables>(
 ///
 /// # Errors
 /// As [`answer`].
-pub fn find<T: ReadTables>(
-    tables: &T,
+pub fn find(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     db: u8,
@@ -210,8 +203,8 @@ pub fn find<T: ReadTables>(
 ///
 /// # Errors
 /// If the rows can't be read.
-pub fn find_page<T: ReadTables>(
-    tables: &T,
+pub fn find_page(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     db: u8,
     origin: &PagesOrigin,
@@ -229,8 +222,8 @@ pub fn find_page<T: ReadTables>(
 ///
 /// # Errors
 /// As [`answer`].
-pub fn holds<T: ReadTables>(
-    tables: &T,
+pub fn holds(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     db: u8,
@@ -267,8 +260,8 @@ const NEIGHBOURS_MAX: usize = 1_000;
 ///
 /// # Errors
 /// As [`answer`].
-pub fn page<T: ReadTables>(
-    tables: &T,
+pub fn page(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     db: u8,

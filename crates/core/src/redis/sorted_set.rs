@@ -5,7 +5,7 @@ use std::ops::{Bound, Range, RangeBounds as _};
 use bytes::Bytes;
 
 use super::collection::{Member, Members, order_of, score_of};
-use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::draft::{CommandResult, Draft, Stop};
 use super::hash::{for_each, page};
 use super::list::span;
 use super::row::KeyType::Sorted;
@@ -145,7 +145,7 @@ fn rank(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResult {
 }
 
 impl SortedCommand {
-    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
+    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { name } => RedisAnswer::count(keys.members(name, Sorted)?.len()?),
             Self::Score { name, member } => score(&keys.members(name, Sorted)?, member)?,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::draft::{CommandResult, Draft, KeySource, Stop};
+use super::draft::{CommandResult, Draft, Stop};
 use super::key::Key;
 use super::list::span;
 use super::number::add_float;
@@ -13,7 +13,7 @@ use crate::limits;
 use crate::reply::RedisAnswer;
 
 impl TextCommand {
-    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
+    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Get { name } => RedisAnswer::text(keys.text(name)?),
             Self::GetMany { names } => {
@@ -95,19 +95,19 @@ impl TextCommand {
 }
 
 /// A string, for a command that works through all of it.
-fn read_whole<S: KeySource>(keys: &mut Draft<S>, name: &Bytes) -> Result<Option<Bytes>, Stop> {
+fn read_whole(keys: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, Stop> {
     let text = keys.text(name)?.cloned();
     keys.pay(Work::read(text.as_ref().map_or(0, Bytes::len))).map(|()| text)
 }
 
 /// Replaces a string, and answers with its length.
-fn write_whole<S: KeySource>(keys: &mut Draft<S>, name: &Bytes, text: Vec<u8>) -> CommandResult {
+fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResult {
     let length = RedisAnswer::count(text.len());
     keys.put_value(name, KeyValue::Text(text.into())).map(|()| length)
 }
 
 impl SetText {
-    fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         let old = keys.get(&self.name)?.map(|key| key.end);
         let shown = match self.answer {
             SetAnswer::Old => RedisAnswer::text(keys.text(&self.name)?),

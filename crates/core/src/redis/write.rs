@@ -25,7 +25,7 @@ use crate::limits;
 use crate::reply::KeyNotice;
 use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
-use crate::tables::{RowsResult, Tables, TablesError};
+use crate::tables::{RowsResult, TablesError};
 
 /// How much longer than needed a row may stay, so that its entry in the expiry index stays, too.
 const SLACK: DurationMs = DurationMs::from_secs(1);
@@ -40,8 +40,8 @@ const NEVER: UnixMs = UnixMs(u64::MAX);
 const FIELDS_WORK: Work = Work(Work::STEP.0 / 8);
 
 /// Writes the keys that a command has changed, or removes their rows.
-pub(super) fn all<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(super) fn all(
+    ctx: &mut Context<'_>,
     tenant: &TenantId,
     db: u8,
     changes: Vec<(Bytes, Option<Key>)>,
@@ -82,7 +82,7 @@ fn parts(key: &[u8]) -> RedisKey<'_> {
 }
 
 /// Notifies subscribers of a key that has ended without a command. As in Redis, a flush doesn't.
-fn announce_end<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
+fn announce_end(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
     if !flush::has_removed(ctx.tables, key, head)? {
         let RedisKey { tenant, db, name, .. } = parts(key);
         let has_expired = head.end.is_some_and(|end| end.at <= ctx.now);
@@ -92,13 +92,13 @@ fn announce_end<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], head: &KeyHead)
     Ok(())
 }
 
-fn drop_pages<T: Tables>(ctx: &mut Context<'_, T>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
+fn drop_pages(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
     head.pages.as_ref().map_or(Ok(()), |it| pages::drop_later(ctx, &parts(key).tenant, it.id))
 }
 
 /// Updates the index by subject, which lists a key under its owner.
-fn change_owner<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn change_owner(
+    ctx: &mut Context<'_>,
     key: &[u8],
     old: Option<&KeyOwner>,
     new: Option<&KeyOwner>,
@@ -117,12 +117,8 @@ fn visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
 }
 
 /// Moves the sweep's visit to a key if it would be too late.
-fn schedule<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    row: &mut StoredKey,
-) -> RowsResult<()> {
-    let slack = if ctx.level >= Level::OF_BUDGETS { SLACK } else { OLDER_SLACK };
+fn schedule(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
+    let slack = if ctx.level >= Level::OF_PUBLISH { SLACK } else { OLDER_SLACK };
     // While the sweep removes ended fields, the key waits in line behind the other rows.
     let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
     let is_earlier = |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
@@ -134,22 +130,14 @@ fn schedule<T: Tables>(
 }
 
 /// Removes a key, and leaves its pages to the sweep.
-pub(super) fn remove<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    bytes: &Bytes,
-) -> RowsResult<()> {
+pub(super) fn remove(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let head = KeyHead::decode(ctx.tables, bytes)?;
     drop_pages(ctx, key, &head)?;
     remove_row(ctx, key, bytes, &head)
 }
 
 /// Removes the key of a subject. Its pages go at once, unless there are more than a session has.
-pub(crate) fn erase<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    bytes: &Bytes,
-) -> RowsResult<()> {
+pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let (mut head, mut next) = (KeyHead::decode(ctx.tables, bytes)?, 0);
     if let Some(few) = head.pages.take_if(|it| it.bytes <= limits::KEY_VALUE_BYTES_MAX as u64) {
         while pages::drop_some(ctx, &parts(key).tenant, few.id, &mut next)? > 0 {}
@@ -159,12 +147,7 @@ pub(crate) fn erase<T: Tables>(
     remove_row(ctx, key, bytes, &head)
 }
 
-fn remove_row<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    bytes: &Bytes,
-    head: &KeyHead,
-) -> RowsResult<()> {
+fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) -> RowsResult<()> {
     mark_if_ended(ctx, key, head)?;
     if let Some(due) = head.due {
         ctx.remove(&keys::expiry(due, key))?;
@@ -175,11 +158,7 @@ fn remove_row<T: Tables>(
 }
 
 /// Called by the sweep for a key that is due.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    bytes: &Bytes,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let RedisKey { tenant: id, db, .. } = parts(key);
     let mut row: StoredKey = decode_row(bytes)?;
     ctx.tables.spend(Work::built(row.value.elements()));
@@ -224,8 +203,8 @@ fn remove_ended_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, S
 
 /// Corrects the ends of a hash's fields after the clock was set back. `correct` also gets the
 /// position at which one was set, and returns whether it has changed the end.
-pub(crate) fn correct_field_ends<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn correct_field_ends(
+    ctx: &mut Context<'_>,
     key: &[u8],
     bytes: &Bytes,
     correct: impl Fn(&mut KeyEnd, Position) -> bool,
@@ -257,8 +236,8 @@ pub(crate) fn correct_field_ends<T: Tables>(
 }
 
 /// Changes the pages of a hash outside of a draft. The caller must write the row.
-fn edit_fields<T: Tables, A: Default>(
-    ctx: &mut Context<'_, T>,
+fn edit_fields<A: Default>(
+    ctx: &mut Context<'_>,
     key: &[u8],
     row: &mut StoredKey,
     now: UnixMs,

@@ -23,7 +23,7 @@ use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::suspension::{self, Suspended};
 use crate::revocation::{self, MASKS, denial, outliving};
 use crate::rows::keys::{self, Root};
-use crate::tables::{ReadTables, RowsResult, TablesError};
+use crate::tables::{RowsResult, TablesError};
 use crate::tenant::TenantRows;
 use crate::{family, limits, session};
 
@@ -235,7 +235,7 @@ fn first_cutoff<F: RevocationFacts>(
     Ok(first)
 }
 
-impl<T: ReadTables> RevocationFacts for TenantRows<'_, T> {
+impl RevocationFacts for TenantRows<'_> {
     type Error = TablesError;
 
     fn denial(&self, jti: &str, client: &str) -> RowsResult<Option<Mark>> {

@@ -14,7 +14,7 @@ use crate::limits;
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
 use crate::revocation::access::Mark;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// A denied access token.
@@ -39,17 +39,14 @@ impl Denial {
 }
 
 /// Returns the denial under this key, if it is in force.
-pub(crate) fn in_force(
-    rows: TenantRows<'_, impl ReadTables>,
-    key: &[u8],
-) -> RowsResult<Option<Denial>> {
+pub(crate) fn in_force(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<Denial>> {
     let Some(denial) = read_row::<Denial>(rows.tables, key)? else { return Ok(None) };
     Ok(clock::lasts(rows.tables, rows.now, denial.until)?.then_some(denial))
 }
 
 /// Denies all access tokens of a family that was never created in this store.
-pub(crate) fn deny_family<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn deny_family(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     family: FamilyId,
 ) -> RowsResult<()> {
@@ -65,10 +62,7 @@ pub(crate) fn deny_family<T: Tables>(
 }
 
 /// Returns the replay of a code that has denied the access tokens of a family before its creation.
-pub(crate) fn of_replay(
-    rows: TenantRows<'_, impl ReadTables>,
-    family: FamilyId,
-) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn of_replay(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
     let denial = in_force(rows, &keys::denied_family(rows.id(), family))?;
     Ok(denial.map(|denial| denial.killed_by(RevocationCause::CodeReplay)))
 }
@@ -84,8 +78,8 @@ pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, 
     Ok(expires_at.plus(limits::ACCESS_SKEW))
 }
 
-pub(crate) fn revoke_access_token<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn revoke_access_token(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeAccessToken,
 ) -> Outcome {

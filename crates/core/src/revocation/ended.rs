@@ -12,7 +12,7 @@ use crate::family::list::FamilyQuery;
 use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
 use crate::revocation::feed::Change;
 use crate::rows::keys::{self, kind};
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
 
@@ -32,20 +32,20 @@ pub struct Ended {
 }
 
 /// Whether the tenant has any stream.
-pub(crate) fn wants_to_know<T: Tables>(ctx: &Context<'_, T>, id: &TenantId) -> RowsResult<bool> {
+pub(crate) fn wants_to_know(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, id);
     Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())
 }
 
 /// Records that what the next change revokes had already ended: another revocation ended it, or it
 /// expired so long ago that all its access tokens have expired, too.
-pub(crate) fn was_over<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, clients_know: bool) {
+pub(crate) fn was_over(ctx: &mut Context<'_>, id: &TenantId, clients_know: bool) {
     ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
 }
 
 /// Lists what a cutoff may end, before the cutoff is written. `None` if the tenant has no stream.
-pub(super) fn before<T: Tables>(
-    ctx: &Context<'_, T>,
+pub(super) fn before(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     matching: &Criteria,
     spares: bool,
@@ -79,11 +79,7 @@ pub(super) fn before<T: Tables>(
 }
 
 /// Saves which of these the cutoff really ended.
-pub(super) fn after<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    ended: Option<Ended>,
-) -> RowsResult<()> {
+pub(super) fn after(ctx: &mut Context<'_>, id: &TenantId, ended: Option<Ended>) -> RowsResult<()> {
     let Some(mut ended) = ended else { return Ok(()) };
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
     let rows = ctx.rows_of(&tenant);

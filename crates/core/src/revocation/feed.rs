@@ -30,7 +30,7 @@ pub use crate::revocation::Ended;
 use crate::revocation::suspension::{self, Suspended};
 use crate::rows::keys::{self, kind};
 use crate::rows::meta::Meta;
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 /// The revocations and resumptions of one command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,7 +208,7 @@ impl FeedRow {
 }
 
 /// Writes the changes of the current command, if any.
-pub(crate) fn record<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
+pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let mut changed = std::mem::take(&mut ctx.changes);
     if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
         changed.clear();
@@ -226,8 +226,8 @@ pub(crate) fn record<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesEr
 }
 
 /// Writes the row with the current command's changes in a tenant.
-pub(crate) fn write<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn write(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     until: UnixMs,
     changes: Vec<Change>,
@@ -267,7 +267,7 @@ impl FeedClock {
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn of(tables: &impl ReadTables, meta: &Meta) -> Result<Self, TablesError> {
+    pub fn of(tables: &dyn ReadTables, meta: &Meta) -> Result<Self, TablesError> {
         let doubted = meta.clock.since(clock::surely(tables, meta.clock)?);
         Ok(Self { now: meta.clock, doubted, set_back_at: clock::set_back_at(tables)? })
     }
@@ -302,8 +302,8 @@ impl FeedClock {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn entries<T: ReadTables>(
-    tables: &T,
+pub fn entries(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     after: Position,
     rows_max: usize,
@@ -338,9 +338,9 @@ impl Snapshot {
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn part<T: ReadTables>(
+    pub fn part(
         &mut self,
-        tables: &T,
+        tables: &dyn ReadTables,
         meta: &Meta,
         tenant: &TenantId,
         rows_max: usize,
@@ -371,8 +371,8 @@ impl Snapshot {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn suspensions<T: ReadTables>(
-    tables: &T,
+pub fn suspensions(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     after: Option<&[u8]>,
     rows_max: usize,

@@ -20,15 +20,11 @@ use crate::ids::{GrantId, Position};
 use crate::limits;
 use crate::reply::{Done, EventKind, RevocationCause, RevokedWhere};
 use crate::rows::keys;
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
 /// `RevokeGrant`.
-pub(crate) fn revoke<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &RevokeGrant,
-) -> Outcome {
+pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGrant) -> Outcome {
     command.check()?;
     end(ctx, tenant, &command.grant, command.reason.as_ref(), RevocationCause::Cutoff)?;
     let (predicate, kept) = (false, Except::default());
@@ -38,8 +34,8 @@ pub(crate) fn revoke<T: Tables>(
 /// Revokes the grant of a code that was presented again, unless the grant was already revoked since
 /// the code was created. What belongs to the grant now was created after that revocation. A caller
 /// with a spent code must not be able to revoke it again and again.
-pub(crate) fn end_since<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn end_since(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     grant: &GrantId,
     origin: Position,
@@ -52,8 +48,8 @@ pub(crate) fn end_since<T: Tables>(
 }
 
 /// Revokes a grant. `cause` is the cause that its families report.
-fn end<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn end(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     grant: &GrantId,
     reason: Option<&Arc<str>>,

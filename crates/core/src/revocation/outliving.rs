@@ -16,7 +16,7 @@ use crate::ids::{Position, TenantId, UnixMs};
 use crate::reply::RevokedBy;
 use crate::revocation::denial::{self, Denial};
 use crate::rows::keys::{self, Root};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, session};
 
@@ -33,14 +33,14 @@ pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
 
 /// Until when the sweep must leave a login as it is, if its retention has passed. One that was
 /// marked after its end is kept while views have that mark, so that its id stays taken.
-pub(crate) fn kept_until<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn kept_until(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     mark: Option<&RevokedBy>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
     let has_ended_by_mark = mark.is_some_and(|by| by.at <= ended_at);
-    if ctx.level < Level::OF_BUDGETS
+    if ctx.level < Level::OF_OUTLIVING_TOKENS
         || has_ended_by_mark
         || !ended_at.passed(limits::RETENTION, ctx.now)
     {
@@ -53,11 +53,11 @@ pub(crate) fn kept_until<T: Tables>(
 
 /// The rows as a revocation sees them: at a time so early that no login is forgotten that may still
 /// be used. That is the present, unless access tokens last long or the clock has jumped.
-pub(crate) fn revocable<'a, T: Tables>(
-    ctx: &'a Context<'_, T>,
+pub(crate) fn revocable<'a>(
+    ctx: &'a Context<'_>,
     tenant: &'a Tenant,
-) -> RowsResult<TenantRows<'a, T>> {
-    if ctx.level < Level::OF_BUDGETS {
+) -> RowsResult<TenantRows<'a>> {
+    if ctx.level < Level::OF_OUTLIVING_TOKENS {
         return Ok(ctx.rows_of(tenant));
     }
     let earliest = clock::earliest(ctx)?;
@@ -71,13 +71,13 @@ pub(crate) fn revocable<'a, T: Tables>(
 
 /// Whether access tokens of a forgotten login with this id may still be in use. They would count as
 /// those of a new login. `ended_at` is the [`last_end`] of its row, if that still exists.
-pub(crate) fn is_taken<T: Tables>(
-    ctx: &Context<'_, T>,
+pub(crate) fn is_taken(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     root: Root<'_>,
     ended_at: Option<UnixMs>,
 ) -> RowsResult<bool> {
-    if ctx.level < Level::OF_BUDGETS {
+    if ctx.level < Level::OF_OUTLIVING_TOKENS {
         return Ok(false);
     }
     if let Some(ended_at) = ended_at {
@@ -92,11 +92,11 @@ pub(crate) fn is_taken<T: Tables>(
 /// If a forgotten login, which expired at `ended_at`, was revoked: a denial until its last access
 /// token has expired.
 pub(crate) fn denial(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     root: Root<'_>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<Denial>> {
-    let counts_late_ones = Level::in_force(rows.tables)? >= Level::OF_BUDGETS;
+    let counts_late_ones = Level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
     let issued_at = if counts_late_ones { last_issue(ended_at) } else { ended_at };
     if !clock::lasts(rows.tables, rows.now, rows.tenant.tokens_end(issued_at))? {
         return Ok(None);
@@ -112,8 +112,8 @@ pub(crate) fn denial(
 }
 
 /// Saves that denial before the row of a family or session is removed.
-pub(crate) fn leave_denial<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn leave_denial(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     root: Root<'_>,
     ended_at: UnixMs,

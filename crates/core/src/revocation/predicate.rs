@@ -32,7 +32,7 @@ use crate::limits;
 use crate::reply::{EventKind, Refusal, RevocationCause, RevocationView, RevokedBy, SweepProgress};
 use crate::revocation::roots::Roots;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 
 /// A predicate and the progress of its sweep.
@@ -135,7 +135,7 @@ impl Predicate {
 }
 
 /// Returns all active predicates, oldest first.
-pub(crate) fn active(tables: &impl ReadTables, id: &TenantId) -> RowsResult<Vec<Predicate>> {
+pub(crate) fn active(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Vec<Predicate>> {
     let (from, to) = keys::all_of_tenant(kind::PREDICATE, id);
     let rows = tables.scan(&from, &to, limits::PREDICATES_MAX)?;
     rows.iter().map(|(_, row)| decode_row(row)).collect()
@@ -152,7 +152,7 @@ pub(crate) fn hit_by(
 
 /// Returns a predicate, active or finished, that came after `facts.created_at` and matches.
 pub(crate) fn hit_since(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     facts: &MatchedFields<'_>,
 ) -> Result<Option<RevokedBy>, Error> {
     let hits = |it: &Predicate| facts.created_at <= it.at && it.matching.matches(facts);
@@ -175,8 +175,8 @@ pub(crate) fn hit_since(
 }
 
 /// Creates a predicate. The caller has checked that the tenant may have another one.
-pub(super) fn begin<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(super) fn begin(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
     spared: Spared,

@@ -19,7 +19,7 @@ use crate::ids::{Position, TenantId, UnixMs};
 use crate::limits;
 use crate::revocation::roots::Roots;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::Tenant;
 
 /// A cutoff that a newer one with the same key has replaced.
@@ -31,13 +31,13 @@ pub(crate) struct ReplacedCutoff {
 }
 
 /// Saves a cutoff that is being replaced. Returns the series that the new cutoff continues.
-pub(super) fn save<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(super) fn save(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     cutoff: Cutoff,
 ) -> RowsResult<Option<Position>> {
     let until = cutoff.at.plus(tenant.settings.family_lifetime_max).plus(limits::RETENTION);
-    if ctx.level < Level::OF_BUDGETS || ctx.erases || until <= ctx.now {
+    if ctx.level < Level::OF_REPLACED_CUTOFFS || ctx.erases || until <= ctx.now {
         return Ok(None);
     }
     let series = cutoff.series.unwrap_or(cutoff.position);
@@ -48,7 +48,7 @@ pub(super) fn save<T: Tables>(
 
 /// Returns the cutoff at a position: `newest` itself, or one that it has replaced.
 pub(super) fn at(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     newest: Cutoff,
     position: Position,
@@ -67,7 +67,7 @@ pub(super) fn at(
 /// That is the next cutoff after `compared`, unless this one spared it. No cutoff spares what an
 /// earlier one has revoked, so a binary search finds the first one that did not.
 pub(super) fn first_to_revoke(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     newest: Cutoff,
     compared: Position,

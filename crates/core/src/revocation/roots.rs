@@ -23,7 +23,7 @@ use crate::context::level::Level;
 use crate::ids::{ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, UnixMs};
 use crate::reply::{Refusal, RevocationCause, RevokedBy};
 use crate::revocation::{self, suspension};
-use crate::tables::{ReadTables, RowsResult};
+use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 use crate::{family, session};
 
@@ -74,10 +74,7 @@ pub(crate) fn first(one: Option<RevokedBy>, other: Option<RevokedBy>) -> Option<
 
 /// Returns what revoked something with these roots: the first cause in the order of positions, or
 /// else what suspends it. `None` if it is active.
-pub(crate) fn dead_by(
-    rows: TenantRows<'_, impl ReadTables>,
-    roots: &Roots<'_>,
-) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn dead_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
     let mut dead = revocation::cut_by(rows, roots)?;
     if let Some(session) = roots.session {
         let ended = session::ended(rows, session, roots.created)?;
@@ -85,7 +82,7 @@ pub(crate) fn dead_by(
         // A record may name a session without its subject.
         if roots.subject.is_none()
             && let Some(by) = session::dead_by(rows, session)?.filter(|by| !by.is_for_ever())
-            && Level::in_force(rows.tables)? >= Level::OF_BUDGETS
+            && Level::in_force(rows.tables)? >= Level::OF_SESSION_ROOTS
         {
             dead = first(dead, Some(by));
         }
@@ -98,7 +95,7 @@ pub(crate) fn dead_by(
 
 /// Returns the first suspension of the subject, client or tenant that these roots name.
 pub(crate) fn suspended_by(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     roots: &Roots<'_>,
 ) -> RowsResult<Option<RevokedBy>> {
     let (subject, client) =
@@ -108,7 +105,7 @@ pub(crate) fn suspended_by(
 
 /// Why a family is not active, for what depends on it: revoked, suspended, expired or forgotten.
 fn family_dead(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     family: FamilyId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {

@@ -17,16 +17,13 @@ use crate::revocation::access::Claims;
 use crate::revocation::liveness::Liveness;
 use crate::revocation::roots::{Roots, RootsOwner};
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult};
+use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 use crate::{family, limits, session};
 
 /// The cutoff that a new one with the same keys replaces, if it is in force. Earlier releases
 /// ignore it.
-fn earlier(
-    rows: TenantRows<'_, impl ReadTables>,
-    matching: &Criteria,
-) -> RowsResult<Option<Cutoff>> {
+fn earlier(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutoff>> {
     if !matching.is_exact() || Level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
         return Ok(None);
     }
@@ -48,7 +45,7 @@ impl Spared {
     /// Returns the exceptions that are active. If `matching` ends a family's session or one of its
     /// ancestors, the family is not spared: it ends with them.
     pub(crate) fn alive(
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         matching: &Criteria,
         except: &Except,
     ) -> RowsResult<Self> {
@@ -88,7 +85,7 @@ impl Spared {
             if let Some(earlier) = &earlier
                 && loaded.row.origin < earlier.position
                 && !earlier.spared.spares(&loaded.row.roots(*family))
-                && Level::in_force(rows.tables)? >= Level::OF_BUDGETS
+                && Level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS
             {
                 continue;
             }
@@ -96,7 +93,7 @@ impl Spared {
                 spared.families.push((*family, loaded.row.created));
             }
         }
-        if Level::in_force(rows.tables)? >= Level::OF_BUDGETS {
+        if Level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS {
             for (family, _) in spared.families.clone() {
                 if spared.loses_ancestor(rows, matching, family)? {
                     spared.families.retain(|(other, _)| *other != family);
@@ -109,7 +106,7 @@ impl Spared {
     /// Whether `matching` ends the session to which a family is bound.
     fn loses_session(
         &self,
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         matching: &Criteria,
         row: &FamilyRow,
     ) -> RowsResult<bool> {
@@ -122,7 +119,7 @@ impl Spared {
     /// Whether `matching` ends a family from which an active one was exchanged.
     fn loses_ancestor(
         &self,
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         matching: &Criteria,
         family: FamilyId,
     ) -> RowsResult<bool> {

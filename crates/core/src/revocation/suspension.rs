@@ -21,7 +21,7 @@ use crate::ids::{ClientId, FamilyId, Position, SubjectId, TenantId, UnixMs};
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
 use crate::revocation::roots;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 
 /// A suspension in force: since when, and why.
@@ -47,7 +47,7 @@ pub(crate) const TENANT: u8 = 4;
 
 /// Returns the first suspension of the named roots.
 pub(crate) fn suspended_by(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     subject: Option<&str>,
     client: Option<&str>,
 ) -> RowsResult<Option<RevokedBy>> {
@@ -63,11 +63,7 @@ pub(crate) fn suspended_by(
 
 /// `Suspend`: writes one row, in force from its position on. If the root is already suspended, the
 /// first suspension stays.
-pub(crate) fn suspend<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &Suspend,
-) -> Outcome {
+pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend) -> Outcome {
     command.check()?;
     let reason = command.reason.clone();
     let suspended = Suspended { position: ctx.position, at: ctx.now, reason };
@@ -90,11 +86,7 @@ pub(crate) fn suspend<T: Tables>(
 }
 
 /// `Resume`: removes the row. Everything that was not also revoked is active again.
-pub(crate) fn resume<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &Resume,
-) -> Outcome {
+pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -> Outcome {
     let key = match &command.what {
         Suspendable::Family(family) => {
             return change_family(ctx, tenant, *family, &command.what, None);
@@ -111,7 +103,7 @@ pub(crate) fn resume<T: Tables>(
 
 /// Whether a subject, a client or the tenant has a suspension of its own.
 pub(crate) fn has_row(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     what: &Suspendable,
 ) -> RowsResult<bool> {
@@ -120,11 +112,7 @@ pub(crate) fn has_row(
 
 /// Replaces the suspension of a subject by one that begins now and has no reason. It is newer than
 /// the cutoff of an erasure at this position, so the erasure leaves it.
-pub(crate) fn renew<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    what: &Suspendable,
-) -> RowsResult<()> {
+pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, what: &Suspendable) -> RowsResult<()> {
     let suspended = Suspended { position: ctx.position, at: ctx.now, reason: None };
     ctx.write(named(id, what).1, &suspended)
 }
@@ -151,8 +139,8 @@ pub(crate) fn what(kind: u8, name: &str) -> Option<Suspendable> {
 }
 
 /// A family that is revoked or expired can't be suspended or resumed: the reply contains its state.
-fn change_family<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn change_family(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     family: FamilyId,
     what: &Suspendable,

@@ -22,7 +22,7 @@ use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::reply::{Done, EventKind};
 use crate::rows::keys::{self, SessionIndex, kind};
 use crate::session::{self, SessionRow};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 use crate::{limits, revocation};
 
@@ -84,12 +84,7 @@ impl Candidates {
     }
 
     /// Returns the row of a key that was found here with this value.
-    fn row(
-        &self,
-        tables: &impl ReadTables,
-        key: &[u8],
-        found: &Bytes,
-    ) -> RowsResult<Option<Bytes>> {
+    fn row(&self, tables: &dyn ReadTables, key: &[u8], found: &Bytes) -> RowsResult<Option<Bytes>> {
         match self {
             Self::All => Ok(Some(found.clone())),
             Self::Index(_) => tables.get(key),
@@ -103,7 +98,7 @@ pub(crate) fn hits_sessions(matching: &Criteria) -> bool {
 }
 
 /// Performs one step. Does nothing for any other predicate than the tenant's oldest active one.
-pub(crate) fn sweep<T: Tables>(ctx: &mut Context<'_, T>, command: &SweepRevocation) -> Outcome {
+pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> Outcome {
     let nothing = Done::Swept { visited: 0, reclaimed: 0, more: false };
     let Some(tenant) = ctx.tenant(&command.tenant)? else { return Ok(nothing) };
     if tenant.active.first().is_none_or(|oldest| oldest.position != command.revocation) {
@@ -127,7 +122,7 @@ struct SweptPredicate {
 struct SweepPass(Vec<SweptPredicate>);
 
 impl SweepPass {
-    fn of(rows: TenantRows<'_, impl ReadTables>, oldest: Position) -> RowsResult<Option<Self>> {
+    fn of(rows: TenantRows<'_>, oldest: Position) -> RowsResult<Option<Self>> {
         let mut walkers: Vec<SweptPredicate> = Vec::new();
         for active in &rows.tenant.active {
             let key = keys::predicate(rows.id(), active.position);
@@ -167,8 +162,8 @@ impl SweepPass {
 
 /// Visits up to `rows_max` rows. Returns how many it visited and marked, and whether it has
 /// finished.
-fn step<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn step(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     revocation: Position,
     rows_max: u32,
@@ -205,7 +200,7 @@ fn step<T: Tables>(
 }
 
 /// Ends the predicates. Their results remain available for a while.
-fn end<T: Tables>(ctx: &mut Context<'_, T>, tenant: &Tenant, walk: SweepPass) -> RowsResult<()> {
+fn end(ctx: &mut Context<'_>, tenant: &Tenant, walk: SweepPass) -> RowsResult<()> {
     let predicates = tenant.predicates.saturating_sub(walk.0.len() as u16);
     for SweptPredicate { key, old, mut predicate } in walk.0 {
         ctx.delete(&key, &old);
@@ -222,8 +217,8 @@ fn end<T: Tables>(ctx: &mut Context<'_, T>, tenant: &Tenant, walk: SweepPass) ->
 
 /// Visits the next rows of the current stage, until the budget is spent. Returns how many it
 /// visited, and how many of them matched.
-fn sweep_rows<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn sweep_rows(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     walk: &mut SweepPass,
     rows_max: usize,
@@ -253,13 +248,13 @@ fn sweep_rows<T: Tables>(
 }
 
 /// Whether nothing can depend on the mark of a login that answers forget at `at`.
-fn is_forgotten<T: Tables>(ctx: &Context<'_, T>, tenant: &Tenant, at: UnixMs) -> RowsResult<bool> {
+fn is_forgotten(ctx: &Context<'_>, tenant: &Tenant, at: UnixMs) -> RowsResult<bool> {
     Ok(ctx.now >= at && outliving::revocable(ctx, tenant)?.now >= at)
 }
 
 /// Marks a family's row as revoked if a predicate matches. Returns whether it did.
-fn mark_family<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn mark_family(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     walk: &mut SweepPass,
     source: &Candidates,
@@ -296,8 +291,8 @@ fn mark_family<T: Tables>(
 }
 
 /// Marks a session's row as ended if a predicate matches. Returns whether it did.
-fn mark_session<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn mark_session(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     walk: &mut SweepPass,
     source: &Candidates,

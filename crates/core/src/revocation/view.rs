@@ -28,8 +28,8 @@ const INDEX_COUNTED_MAX: usize = 100_000;
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`] or [`Refusal::NotFound`]. Failed if the rows can't be
 /// read.
-pub fn revocation<T: ReadTables>(
-    tables: &T,
+pub fn revocation(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     revocation: Position,
@@ -49,7 +49,7 @@ pub fn revocation<T: ReadTables>(
 
 /// Returns a cutoff from its entry in the feed.
 fn cutoff(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
     revocation: Position,
@@ -97,8 +97,8 @@ pub struct DueSweep {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn next_revocation_sweep<T: ReadTables>(
-    tables: &T,
+pub fn next_revocation_sweep(
+    tables: &dyn ReadTables,
     after: Option<&TenantId>,
 ) -> Result<Option<DueSweep>, TablesError> {
     for after in [after, None] {
@@ -118,7 +118,7 @@ pub fn next_revocation_sweep<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn sweep_due_since(tables: &impl ReadTables, due: &DueSweep) -> RowsResult<Option<UnixMs>> {
+pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Option<UnixMs>> {
     let predicate = read_row::<Predicate>(tables, &keys::predicate(&due.tenant, due.revocation))?;
     Ok(predicate.map(|predicate| predicate.at))
 }
@@ -162,9 +162,9 @@ impl LoginWalk {
     /// # Errors
     /// Refused with [`Refusal::TenantUnknown`], or like the same
     /// [`crate::command::Operation::RevokeWhere`]. Failed if the rows can't be read.
-    pub(crate) fn count_more<T: ReadTables>(
+    pub(crate) fn count_more(
         &mut self,
-        tables: &T,
+        tables: &dyn ReadTables,
         now: UnixMs,
         tenant: &TenantId,
         rows_max: usize,
@@ -197,7 +197,7 @@ impl LoginWalk {
     }
 
     /// Ends the current stage.
-    fn close(&mut self, rows: TenantRows<'_, impl ReadTables>, through: bool) -> RowsResult<()> {
+    fn close(&mut self, rows: TenantRows<'_>, through: bool) -> RowsResult<()> {
         self.count.exact &= through;
         if self.sessions {
             self.count.sessions = self.found;
@@ -246,11 +246,7 @@ impl LoginWalk {
         }
     }
 
-    fn look_at_families(
-        &mut self,
-        rows: TenantRows<'_, impl ReadTables>,
-        rows_max: usize,
-    ) -> RowsResult<usize> {
+    fn look_at_families(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
         let source = Candidates::of_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let found = rows.tables.scan(&from, &to, rows_max)?;
@@ -278,11 +274,7 @@ impl LoginWalk {
         Ok(seen)
     }
 
-    fn look_at_sessions(
-        &mut self,
-        rows: TenantRows<'_, impl ReadTables>,
-        rows_max: usize,
-    ) -> RowsResult<usize> {
+    fn look_at_sessions(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
         let source = Candidates::of_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
         let (names, looked) = match &self.matching.session {

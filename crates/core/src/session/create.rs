@@ -9,14 +9,9 @@ use crate::reply::{Done, Refusal, SessionCreated};
 use crate::request::admission;
 use crate::revocation::{self, outliving, suspension};
 use crate::rows::keys::{self, Root};
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
-pub(crate) fn create<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &CreateSession,
-) -> Outcome {
+pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSession) -> Outcome {
     command.check()?;
     admission::lifetime(command.lifetime, &tenant.settings)?;
     admission::authenticated_at(command.authenticated_at, ctx.position)?;
@@ -49,11 +44,7 @@ pub(crate) fn create<T: Tables>(
     }))
 }
 
-fn new_row<T: Tables>(
-    ctx: &Context<'_, T>,
-    tenant: &Tenant,
-    command: &CreateSession,
-) -> SessionRow {
+fn new_row(ctx: &Context<'_>, tenant: &Tenant, command: &CreateSession) -> SessionRow {
     let (now, settings) = (ctx.now, &tenant.settings);
     let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
     let idle = command.idle.unwrap_or(settings.idle_default);

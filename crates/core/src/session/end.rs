@@ -13,14 +13,10 @@ use crate::reply::{Done, EventKind, RevocationCause, SessionEnded};
 use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
 use crate::revocation::{ended, outliving};
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
-pub(crate) fn end<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &EndSession,
-) -> Outcome {
+pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) -> Outcome {
     let id = &tenant.id;
     command.check()?;
     let rows = outliving::revocable(ctx, tenant)?;
@@ -41,8 +37,9 @@ pub(crate) fn end<T: Tables>(
         && super::killed(ctx.rows_of(tenant), &command.session, loaded.row.created)?.is_none();
     let is_new = !already || expired;
     // It may have ended with its device, and a view doesn't know a session's device.
-    let is_new_to_views =
-        ctx.level >= Level::OF_BUDGETS && loaded.row.device.is_some() && loaded.row.dead.is_none();
+    let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
+        && loaded.row.device.is_some()
+        && loaded.row.dead.is_none();
     if is_new || is_new_to_views {
         assert!(loaded.row.dead.is_none(), "a session dies once");
         loaded.row.dead = Some(ctx.kills(RevocationCause::Session, command.reason.clone()));
@@ -58,11 +55,7 @@ pub(crate) fn end<T: Tables>(
 }
 
 /// Puts a session that had already ended into the feed. Nobody but views is told again.
-fn tell_views<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    session: SessionId,
-) -> RowsResult<()> {
+fn tell_views(ctx: &mut Context<'_>, id: &TenantId, session: SessionId) -> RowsResult<()> {
     if ended::wants_to_know(ctx, id)? {
         ended::was_over(ctx, id, true);
     }

@@ -21,7 +21,7 @@ use crate::ids::{ClientId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::Refusal;
 use crate::rows::keys::{self, SessionIndex};
-use crate::tables::{Pages, ReadTables, RowsResult, Tables};
+use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::TenantRows;
 
 /// An entry of an index.
@@ -41,11 +41,7 @@ pub(super) fn of_subject(id: &TenantId, subject: &SubjectId, session: &SessionId
 }
 
 /// Writes an index entry for this session. Returns whether it is new.
-pub(super) fn enter<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: Vec<u8>,
-    session: &SessionRow,
-) -> RowsResult<bool> {
+pub(super) fn enter(ctx: &mut Context<'_>, key: Vec<u8>, session: &SessionRow) -> RowsResult<bool> {
     // An entry of an earlier session may still exist if the sweep has not removed it yet.
     let old = ctx.tables.get(&key)?;
     let known: Option<IndexRow> = old.as_ref().map(|row| decode_row(row)).transpose()?;
@@ -58,11 +54,7 @@ pub(super) fn enter<T: Tables>(
 }
 
 /// Keeps an index entry at least until `until`, because the sweep keeps its session that long.
-pub(super) fn keep<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: Vec<u8>,
-    until: UnixMs,
-) -> RowsResult<()> {
+pub(super) fn keep(ctx: &mut Context<'_>, key: Vec<u8>, until: UnixMs) -> RowsResult<()> {
     match read_row::<IndexRow>(ctx.tables, &key)? {
         Some(entry) if entry.forgotten_at < until => {
             ctx.write(key, &IndexRow { forgotten_at: until, ..entry })
@@ -74,8 +66,8 @@ pub(super) fn keep<T: Tables>(
 /// Adds `client` to a session, because one of the client's families is bound to it.
 ///
 /// Refused if the session has too many clients. Then nothing is changed.
-pub(crate) fn bind<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn bind(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     session: &SessionId,
     mut loaded: LoadedSession,
@@ -88,8 +80,8 @@ pub(crate) fn bind<T: Tables>(
 }
 
 /// Adds a client to a session. The caller must write `row`. Returns whether the client is new.
-pub(super) fn note<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(super) fn note(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     session: &SessionId,
     row: &mut SessionRow,
@@ -110,7 +102,7 @@ pub(super) fn note<T: Tables>(
 
 /// Whether a user signed in to a client in the session created at `created`.
 pub(super) fn has_client(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     session: &SessionId,
     created: Position,
@@ -124,7 +116,7 @@ pub(super) fn has_client(
 /// Returns up to `most` clients of the session created at `created` after `after`, and whether
 /// there are more. Sorted by the length of their names, then by bytes.
 pub(super) fn clients(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     session: &SessionId,
     created: Position,
@@ -140,7 +132,7 @@ pub(super) fn clients(
 /// Returns up to `most` sessions of a subject after `after` that are not forgotten, and whether
 /// there are more.
 pub(super) fn sessions(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     subject: &SubjectId,
     after: Option<&SessionId>,
     most: usize,
@@ -154,7 +146,7 @@ pub(super) fn sessions(
 /// Returns up to `most` entries under `prefix` after `after` for which `there` is true, and whether
 /// there are more. Entries that the sweep will remove don't count.
 fn page(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     prefix: &[u8],
     after: Option<&str>,
     most: usize,

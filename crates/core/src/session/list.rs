@@ -16,8 +16,8 @@ use crate::tenant::{Tenant, TenantRows};
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]; or with [`Refusal::NotFound`] if the session never
 /// existed or ended longer than [`limits::RETENTION`] ago. Failed if the rows can't be read.
-pub fn session<T: ReadTables>(
-    tables: &T,
+pub fn session(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     session: &SessionId,
@@ -32,8 +32,8 @@ pub fn session<T: ReadTables>(
 ///
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
-pub fn sessions<T: ReadTables>(
-    tables: &T,
+pub fn sessions(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     subject: &SubjectId,
@@ -63,8 +63,8 @@ pub fn sessions<T: ReadTables>(
 
 /// Returns up to `most` active sessions of a subject, and whether there may be more. It skips ended
 /// sessions, at most about ten times as many, and stops when the budget is spent.
-pub(crate) fn open<T: ReadTables>(
-    rows: TenantRows<'_, T>,
+pub(crate) fn open(
+    rows: TenantRows<'_>,
     subject: &SubjectId,
     most: usize,
 ) -> RowsResult<(Vec<SessionId>, bool)> {
@@ -95,8 +95,8 @@ pub(crate) fn open<T: ReadTables>(
 ///
 /// # Errors
 /// Refused as for [`session`]. Failed if the rows can't be read.
-pub fn session_clients<T: ReadTables>(
-    tables: &T,
+pub fn session_clients(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     session: &SessionId,
@@ -112,8 +112,8 @@ pub fn session_clients<T: ReadTables>(
 }
 
 /// Returns a session that answers may still contain.
-fn known<T: ReadTables>(
-    tables: &T,
+fn known(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     session: &SessionId,
@@ -151,8 +151,8 @@ fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
 ///
 /// # Errors
 /// As for [`session`].
-pub fn signed_in<T: ReadTables>(
-    tables: &T,
+pub fn signed_in(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     session: &SessionId,

@@ -29,7 +29,7 @@ use crate::reply::{Refusal, RevocationCause, RevokedBy};
 use crate::revocation::liveness::Liveness;
 use crate::revocation::{self, denial, outliving, predicate, roots, suspension};
 use crate::rows::keys::{self, Root};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 pub(crate) use index::{IndexRow, bind};
@@ -69,10 +69,7 @@ pub(crate) fn read(tenant: &Tenant, session: &SessionId, bytes: &Bytes) -> RowsR
 }
 
 /// Reads a session and the state of its roots. `None` if it never existed or is forgotten.
-pub(crate) fn load(
-    rows: TenantRows<'_, impl ReadTables>,
-    session: &SessionId,
-) -> RowsResult<Option<LoadedSession>> {
+pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Option<LoadedSession>> {
     let key = keys::session(rows.id(), session);
     let Some(bytes) = rows.tables.get(&key)? else { return Ok(None) };
     let row = read(rows.tenant, session, &bytes)?;
@@ -87,10 +84,7 @@ pub(crate) fn load(
 }
 
 /// Whether a session exists and has not ended. A suspended session has not ended.
-pub(crate) fn lives(
-    rows: TenantRows<'_, impl ReadTables>,
-    session: &SessionId,
-) -> RowsResult<bool> {
+pub(crate) fn lives(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<bool> {
     let loaded = load(rows, session)?;
     Ok(loaded.is_some_and(|loaded| loaded.ended(rows.now).is_none()))
 }
@@ -98,7 +92,7 @@ pub(crate) fn lives(
 /// Returns what revoked a session, however long ago, for something that depends on it since
 /// `bound_at`.
 pub(crate) fn killed(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     session: &SessionId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
@@ -115,11 +109,7 @@ pub(crate) fn killed(
 }
 
 /// Called by the sweep for a session: removes what no answer contains any more.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    bytes: &Bytes,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
     let names = keys::tenant_of(key).zip(keys::session_of(key));
     let (id, session) = names.expect("only keys of sessions are of their kind");
@@ -138,7 +128,7 @@ pub(crate) fn visit<T: Tables>(
 /// Returns how a session ended, for something that depends on it since `bound_at`: ended, revoked,
 /// expired or forgotten. If it was created later, it is a different session with the same id.
 pub(crate) fn ended(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     session: &SessionId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
@@ -150,7 +140,7 @@ pub(crate) fn ended(
 }
 
 /// Returns the user's authentication with its time, which must not be in the future.
-fn proved<T>(ctx: &Context<'_, T>, proof: &Proof) -> Result<Proof, Refusal> {
+fn proved(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
     let at = proof.at.unwrap_or(ctx.now);
     if at > ctx.now.plus(limits::ACCESS_SKEW) {
         let problem = "lies in the future: send when the user signed in, in milliseconds";
@@ -160,10 +150,7 @@ fn proved<T>(ctx: &Context<'_, T>, proof: &Proof) -> Result<Proof, Refusal> {
 }
 
 /// Returns what revoked or suspended a session; `None` if it is active or does not exist.
-pub(crate) fn dead_by(
-    rows: TenantRows<'_, impl ReadTables>,
-    session: &SessionId,
-) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn dead_by(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Option<RevokedBy>> {
     let loaded = load(rows, session)?;
     Ok(loaded.and_then(|loaded| loaded.revoked))
 }
@@ -173,7 +160,7 @@ pub(crate) fn dead_by(
 /// A suspended session is also returned, because its suspension applies to the new family or
 /// record, too.
 pub(crate) fn to_bind(
-    rows: TenantRows<'_, impl ReadTables>,
+    rows: TenantRows<'_>,
     session: &SessionId,
     subject: &SubjectId,
 ) -> Result<LoadedSession, Error> {

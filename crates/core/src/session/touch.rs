@@ -11,14 +11,9 @@ use crate::command::TouchSession;
 use crate::context::Context;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal, SessionTouched};
-use crate::tables::Tables;
 use crate::tenant::Tenant;
 
-pub(crate) fn touch<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &TouchSession,
-) -> Outcome {
+pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSession) -> Outcome {
     command.check()?;
     let loaded = super::load(ctx.rows_of(tenant), &command.session)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;

@@ -17,7 +17,7 @@ use crate::ids::TenantId;
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::signals::issuer::{Hidden, Issuer, SetIssuer, SigningKey};
 
@@ -49,7 +49,7 @@ pub struct KeptIssuer {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn of<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<Option<KeptIssuer>, TablesError> {
+pub fn of(tables: &dyn ReadTables, tenant: &TenantId) -> Result<Option<KeptIssuer>, TablesError> {
     read_row(tables, &keys::issuer(tenant))
 }
 
@@ -57,11 +57,11 @@ pub fn of<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<Option<KeptIss
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn all<T: ReadTables>(tables: &T) -> Result<Vec<(TenantId, KeptIssuer)>, TablesError> {
+pub fn all(tables: &dyn ReadTables) -> Result<Vec<(TenantId, KeptIssuer)>, TablesError> {
     read_rows(tables, keys::all(kind::ISSUER), limits::TENANTS_MAX, keys::tenant_of)
 }
 
-pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIssuer) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
     command.check()?;
     let key = keys::issuer(&command.tenant);
     let kept: Option<KeptIssuer> = read_row(ctx.tables, &key)?;

@@ -6,11 +6,10 @@ use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::TenantId;
 use crate::reply::{Done, EventKind};
-use crate::tables::Tables;
 
 pub use crate::command::signals::signal::{Signal, event_type, types, word_of, words};
 
-pub(crate) fn send<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, signal: &Signal) -> Outcome {
+pub(crate) fn send(ctx: &mut Context<'_>, id: &TenantId, signal: &Signal) -> Outcome {
     signal.check()?;
     ctx.event(id, None, EventKind::Signal(Box::new(signal.clone())));
     Ok(Done::SignalSent)

@@ -98,9 +98,9 @@ impl StatusList {
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn part<T: ReadTables>(
+    pub fn part(
         &mut self,
-        tables: &T,
+        tables: &dyn ReadTables,
         meta: &Meta,
         id: &TenantId,
         rows_max: usize,
@@ -166,10 +166,10 @@ impl StatusList {
     }
 
     /// Returns the next known tokens that a recent change may affect.
-    fn hit<T: ReadTables>(
+    fn hit(
         &self,
         round: &mut Round,
-        rows: TenantRows<'_, T>,
+        rows: TenantRows<'_>,
         rows_max: usize,
     ) -> Result<Vec<(u64, Tracked)>, TablesError> {
         let end = round.known.min(round.compared + COMPARED_A_PART);

@@ -21,7 +21,7 @@ use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::revocation::suspension;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::signals::stream::{
     AcknowledgeEvents, Acknowledged, Delivery, EventPosition, SetStream, Status, Stream,
@@ -40,8 +40,8 @@ pub struct KeptStream {
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn of<T: ReadTables>(
-    tables: &T,
+pub fn of(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     id: &StreamId,
 ) -> Result<Option<(KeptStream, Acknowledged)>, TablesError> {
@@ -50,7 +50,7 @@ pub fn of<T: ReadTables>(
 }
 
 /// Whether a tenant has as many streams as it may have.
-fn has_no_room(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+fn has_no_room(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, tenant);
     Ok(tables.scan(&from, &to, limits::STREAMS_MAX)?.len() == limits::STREAMS_MAX)
 }
@@ -59,8 +59,8 @@ fn has_no_room(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, Tabl
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn of_tenant<T: ReadTables>(
-    tables: &T,
+pub fn of_tenant(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Vec<(StreamId, KeptStream)>, TablesError> {
     let all = keys::all_of_tenant(kind::STREAM, tenant);
@@ -74,8 +74,8 @@ pub type NamedStream = ((TenantId, StreamId), KeptStream);
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn page<T: ReadTables>(
-    tables: &T,
+pub fn page(
+    tables: &dyn ReadTables,
     after: Option<&(TenantId, StreamId)>,
     rows_max: usize,
 ) -> Result<Vec<NamedStream>, TablesError> {
@@ -89,8 +89,8 @@ pub fn page<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn is_client_suspended<T: ReadTables>(
-    tables: &T,
+pub fn is_client_suspended(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     client: &str,
 ) -> Result<bool, TablesError> {
@@ -98,7 +98,7 @@ pub fn is_client_suspended<T: ReadTables>(
     suspension::has_row(tables, tenant, &Suspendable::Client(client))
 }
 
-pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetStream) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     command.check()?;
     let SetStream { tenant, id, stream, version } = command;
     let key = keys::stream(tenant, id);
@@ -131,7 +131,7 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetStream) -> O
 
 /// Deletes the stream without acknowledgements for the longest time, if it counts as abandoned.
 /// Some receivers create a stream at every start and never delete it.
-fn end_abandoned<T: Tables>(ctx: &mut Context<'_, T>, tenant: &TenantId) -> Result<(), Error> {
+fn end_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> {
     let mut oldest: Option<(UnixMs, StreamId)> = None;
     for (id, kept) in of_tenant(ctx.tables, tenant)? {
         // Operators create the streams for logouts, so these are never deleted.
@@ -150,8 +150,8 @@ fn end_abandoned<T: Tables>(ctx: &mut Context<'_, T>, tenant: &TenantId) -> Resu
     Ok(ctx.remove(&keys::heard(tenant, &id))?)
 }
 
-pub(crate) fn note<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn note(
+    ctx: &mut Context<'_>,
     AcknowledgeEvents { tenant, id, acknowledged }: &AcknowledgeEvents,
 ) -> Outcome {
     let key = keys::heard(tenant, id);

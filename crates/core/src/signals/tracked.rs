@@ -28,7 +28,7 @@ use crate::revocation::denial;
 use crate::rows::keys;
 use crate::signals::issuer;
 use crate::signals::shuffle::{ListOrder, Shuffle};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, TablesError};
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
 
@@ -144,7 +144,7 @@ const RESTORES_MAX: usize = 16;
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn places<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<StatusPlaces, TablesError> {
+pub fn places(tables: &dyn ReadTables, tenant: &TenantId) -> Result<StatusPlaces, TablesError> {
     if let Some(places) = read_row(tables, &keys::tracked_count(tenant))? {
         return Ok(places);
     }
@@ -153,8 +153,8 @@ pub fn places<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<StatusPlac
 
 /// Skips all places that may have been given since the backup was created at `made`: one list for
 /// each second, because no list fills in one second.
-pub(crate) fn restore<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn restore(
+    ctx: &mut Context<'_>,
     id: &TenantId,
     made: UnixMs,
 ) -> Result<(), TablesError> {
@@ -174,8 +174,8 @@ pub(crate) fn restore<T: Tables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn page<T: ReadTables>(
-    tables: &T,
+pub fn page(
+    tables: &dyn ReadTables,
     tenant: &TenantId,
     places: Range<u64>,
     rows_max: usize,
@@ -185,8 +185,8 @@ pub fn page<T: ReadTables>(
 }
 
 /// Called by the sweep for a token.
-pub(crate) fn visit<T: Tables>(
-    ctx: &Context<'_, T>,
+pub(crate) fn visit(
+    ctx: &Context<'_>,
     _: &[u8],
     bytes: &Bytes,
 ) -> Result<VisitResult, TablesError> {
@@ -194,11 +194,7 @@ pub(crate) fn visit<T: Tables>(
     Ok(VisitResult::at(row.until, ctx.now))
 }
 
-pub(crate) fn track<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    tenant: &Tenant,
-    command: &TrackAccessToken,
-) -> Outcome {
+pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAccessToken) -> Outcome {
     let Some(issuer) = issuer::of(ctx.tables, &tenant.id)? else {
         let problem = "has no issuer yet, and nobody could sign its list: an operator names one \
                        with `jeton issuer set`";
@@ -238,8 +234,8 @@ pub(crate) fn track<T: Tables>(
 }
 
 /// Returns the token's claims, completed with those of its family.
-fn completed<T: Tables>(
-    ctx: &Context<'_, T>,
+fn completed(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     claims: &AccessClaims,
 ) -> Result<(AccessClaims, bool), Error> {

@@ -64,7 +64,7 @@ impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
 }
 
 /// Reads rows without paying for them, because not every replica does.
-pub(crate) fn unmetered<T: ReadTables, R>(tables: &T, read: impl FnOnce(&T) -> R) -> R {
+pub(crate) fn unmetered<R>(tables: &dyn ReadTables, read: impl FnOnce(&dyn ReadTables) -> R) -> R {
     let before = tables.budget().map(|budget| (budget, budget.spent()));
     let found = read(tables);
     if let Some((budget, spent)) = before {

@@ -11,13 +11,13 @@ use crate::error::Error;
 use crate::ids::{KeyDigest, RecordKind};
 use crate::record::{self, kind};
 use crate::reply::Refusal;
-use crate::tables::{ReadTables, RowsResult};
+use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{family, lock};
 
 /// Returns the index of the first comparison that does not hold, if any.
-pub(super) fn first_unmet<T: ReadTables>(
-    ctx: &Context<'_, T>,
+pub(super) fn first_unmet(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     comparisons: &[Comparison],
@@ -52,8 +52,8 @@ fn record_of(comparison: &Comparison) -> Option<(&RecordKind, &KeyDigest)> {
     }
 }
 
-fn holds<T: ReadTables>(
-    ctx: &Context<'_, T>,
+fn holds(
+    ctx: &Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     comparison: &Comparison,

@@ -32,12 +32,12 @@ use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::family::{create, opaque, revoke, rotate, touch, update};
 use crate::reply::{Done, Refusal, Reply, Transacted, TransactionRun};
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{limits, record, session};
 
-pub(crate) fn transact<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn transact(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,
     command: &Transact,
@@ -83,8 +83,8 @@ pub(crate) fn transact<T: Tables>(
 }
 
 /// Performs the operations in order, until one is refused, or the budget is spent.
-fn run<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn run(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,
     parts: &[Part],
@@ -116,8 +116,8 @@ fn run<T: Tables>(
 
 /// Calls the rule of one operation. This is separate from the machine's own list: a transaction
 /// can't contain another one, and its operations are not remembered individually.
-fn perform<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn perform(
+    ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,
     part: &Part,

@@ -17,13 +17,13 @@ use crate::revocation::feed::Change;
 use crate::tables::{ReadTables, RowsResult, Tables};
 
 /// The rows of `base` with some changes.
-pub(super) struct Overlay<'a, T> {
-    base: &'a T,
+pub(super) struct Overlay<'a> {
+    base: &'a dyn ReadTables,
     /// `None`: removed.
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
 }
 
-impl<T: ReadTables> ReadTables for Overlay<'_, T> {
+impl ReadTables for Overlay<'_> {
     fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         match self.changes.get(key) {
             Some(changed) => {
@@ -60,7 +60,7 @@ impl<T: ReadTables> ReadTables for Overlay<'_, T> {
     }
 }
 
-impl<T: ReadTables> Tables for Overlay<'_, T> {
+impl Tables for Overlay<'_> {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.changes.insert(key, Some(value.into()));
     }
@@ -103,9 +103,9 @@ pub(super) struct Draft {
 }
 
 /// Runs `work` over the rows of `ctx` without changing them.
-pub(super) fn draft<T: Tables, W>(
-    ctx: &Context<'_, T>,
-    work: impl FnOnce(&mut Context<'_, Overlay<'_, T>>) -> Result<W, Error>,
+pub(super) fn draft<W>(
+    ctx: &Context<'_>,
+    work: impl FnOnce(&mut Context<'_>) -> Result<W, Error>,
 ) -> Result<(W, Draft), Error> {
     let mut tables = Overlay { base: &*ctx.tables, changes: BTreeMap::new() };
     let (mut raised, mut rows) = (CollectedEvents::default(), *ctx.rows);
@@ -130,7 +130,7 @@ pub(super) fn draft<T: Tables, W>(
 impl Draft {
     /// Writes the changes. `ctx` must be the one that the draft was created from, and unchanged
     /// since.
-    pub(super) fn commit<T: Tables>(self, ctx: &mut Context<'_, T>) {
+    pub(super) fn commit(self, ctx: &mut Context<'_>) {
         for (key, value) in self.changes {
             match value {
                 Some(value) => ctx.tables.put(key, value.into()),
@@ -162,7 +162,7 @@ mod tests {
         prop::collection::vec((key(), any::<Option<u8>>()), 0..24)
     }
 
-    fn change(tables: &mut impl Tables, changes: &[(Vec<u8>, Option<u8>)]) {
+    fn change(tables: &mut dyn Tables, changes: &[(Vec<u8>, Option<u8>)]) {
         for (key, value) in changes {
             match value {
                 Some(value) => tables.put(key.clone(), vec![*value]),

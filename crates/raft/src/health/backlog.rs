@@ -32,7 +32,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    fn of(rows: &impl ReadTables, now: UnixMs) -> Result<Self, TablesError> {
+    fn of(rows: &dyn ReadTables, now: UnixMs) -> Result<Self, TablesError> {
         let age = |since: Option<UnixMs>| Duration::from_millis(now.since(since.unwrap_or(now)).0);
         let (mut revocations, mut last) = (Duration::ZERO, None);
         for _ in 0..TENANTS_MAX {

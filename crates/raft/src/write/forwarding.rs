@@ -96,7 +96,7 @@ impl Link {
                 waiting.age(now);
                 commands.push(Forwarded {
                     tag,
-                    command: codec::encode(&*waiting.command).into(),
+                    command: codec::encode_command(&waiting.command),
                     timeout_ms: millis(waiting.deadline.saturating_duration_since(now)),
                     held_ms: 0,
                     caller: waiting.caller,
@@ -245,7 +245,7 @@ impl Writes {
                 replies.reply(forwarded.tag, Err(ProposeError::NotProposed { retry_after }));
                 continue;
             }
-            match codec::decode::<Command>(&forwarded.command, COMMAND_BYTES_MAX) {
+            match codec::decode_command(&forwarded.command, COMMAND_BYTES_MAX) {
                 Ok(Command {
                     operation: Operation::RaiseLevel(_) | Operation::SetClockBack(_),
                     ..

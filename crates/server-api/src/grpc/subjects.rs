@@ -99,7 +99,7 @@ async fn erase_subject(
         Ok((personal_data::is_suspended(rows, &tenant, &subject)?, Level::in_force(rows)?))
     });
     let (still_suspended, level) = suspension.await?;
-    if still_suspended && level < Level::OF_BUDGETS && place.is_none() {
+    if still_suspended && level < Level::OF_LASTING_SUSPENSIONS && place.is_none() {
         let words = "the subject is suspended, and older members would lift the suspension: \
                      upgrade all of them first, or resume the subject";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));

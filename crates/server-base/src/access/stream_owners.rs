@@ -14,7 +14,7 @@ use super::permissions::CHECK;
 /// Whether a stream must deliver nothing, because it depends on an owner that is removed or
 /// suspended, or has lost the permission to create it.
 pub fn is_cut_off(
-    rows: &impl ReadTables,
+    rows: &dyn ReadTables,
     tenant: &TenantId,
     id: &StreamId,
     stream: &Stream,

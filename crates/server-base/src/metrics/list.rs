@@ -304,7 +304,7 @@ pub fn reference() -> String {
         "# Metrics\n\n\
          `GET /metrics` on the client port, in Prometheus' text format. Made from \
          `crates/server-base/src/metrics/list.rs` by\n\
-         `cargo run -p jeton-server --example reference -- metrics`; a test keeps them equal.\n\n\
+         `cargo run --example reference -- metrics`; a test keeps them equal.\n\n\
          Counters start at 0 with the process. No label names a subject.\n\n\
          | metric | type | unit | labels | meaning |\n|---|---|---|---|---|\n",
     );

@@ -165,15 +165,15 @@ fn part(change: &Change, of: &str) -> u64 {
 }
 
 /// Converts entries of a feed into events.
-pub(crate) struct EventConverter<'a, T> {
-    pub(crate) tables: &'a T,
+pub(crate) struct EventConverter<'a> {
+    pub(crate) tables: &'a dyn ReadTables,
     pub(crate) tenant: &'a TenantId,
     pub(crate) now: UnixMs,
     /// The issuer of the subjects' names.
     pub(crate) issuer: &'a str,
 }
 
-impl<T: ReadTables> EventConverter<'_, T> {
+impl EventConverter<'_> {
     /// The events of an entry, in its order.
     pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut all = Vec::new();

@@ -212,7 +212,7 @@ impl Outbox {
     /// The events of an entry.
     fn events(
         &self,
-        rows: &impl ReadTables,
+        rows: &dyn ReadTables,
         now: UnixMs,
         entry: &FeedEntry,
     ) -> Result<CommandEvents, TablesError> {

@@ -12,6 +12,7 @@
 //! off sends nothing that the new leader has already sent.
 
 use std::collections::{HashMap, HashSet};
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -235,7 +236,11 @@ impl ReceiverHealth {
 
 impl PushDelivery {
     /// Calls receivers whenever this node leads, until it is dropped.
-    pub async fn run(transmitter: Arc<Transmitter>) {
+    pub fn run(transmitter: Arc<Transmitter>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(Self::manage_workers(transmitter))
+    }
+
+    async fn manage_workers(transmitter: Arc<Transmitter>) {
         let this = Arc::new(Self { transmitter, turns: Turns::new() });
         let mut workers: HashMap<Name, Worker> = HashMap::new();
         loop {

@@ -68,7 +68,7 @@ impl Session {
         steps: Vec<RedisCommand>,
         writes: bool,
     ) -> Result<Vec<RedisAnswer>, RedisError> {
-        if level(&self.server.services()?.node) < Level::OF_BUDGETS {
+        if level(&self.server.services()?.node) < Level::OF_STORED_SCRIPTS {
             return Ok(Vec::new());
         }
         let run = RunKeys { db: RunKeys::SCRIPTS_DB, steps, whole: true, ..RunKeys::default() };

@@ -17,7 +17,7 @@ use jeton_core::budget::Work;
 use jeton_core::codec::encode;
 use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError, RedisKeyGuard};
 use jeton_core::limits::KEY_ANSWER_BYTES_MAX;
-use jeton_core::redis::{Draft, KeySource};
+use jeton_core::redis::Draft;
 use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::TablesError;
 use jeton_server_base::calls::failures::unreadable;
@@ -56,8 +56,8 @@ pub(super) struct Batch {
 }
 
 /// Where scripts read and write.
-struct State<S> {
-    draft: Draft<S>,
+struct State {
+    draft: Draft<'static>,
     steps: Vec<RedisCommand>,
     /// Bytes of these steps, and of their answers.
     written: usize,
@@ -75,7 +75,7 @@ struct State<S> {
 
 impl Batch {
     /// Runs jobs in order.
-    pub(super) fn run<S: KeySource + 'static>(draft: Draft<S>, jobs: &[Arc<Job>]) -> Self {
+    pub(super) fn run(draft: Draft<'static>, jobs: &[Arc<Job>]) -> Self {
         let state = Rc::new(RefCell::new(State::new(draft)));
         let (mut batch, mut step_count, begun) = (Self::default(), 0, thread_time());
         for job in jobs {
@@ -113,8 +113,8 @@ impl Batch {
 }
 
 /// `None`: a guard failed.
-fn run_job<S: KeySource + 'static>(
-    state: &Rc<RefCell<State<S>>>,
+fn run_job(
+    state: &Rc<RefCell<State>>,
     job: &Job,
     budget: &Rc<ScriptBudget>,
 ) -> mlua::Result<Option<Vec<RedisAnswer>>> {
@@ -156,8 +156,8 @@ fn run_job<S: KeySource + 'static>(
     Ok(Some(answers))
 }
 
-impl<S: KeySource> State<S> {
-    fn new(draft: Draft<S>) -> Self {
+impl State {
+    fn new(draft: Draft<'static>) -> Self {
         let (steps, time, refusal) = (Vec::new(), None, None);
         let (is_full, only_reads, swallowed) = (false, false, Vec::new());
         Self {
@@ -291,7 +291,7 @@ fn failed(budget: &ScriptBudget, error: &TablesError) -> mlua::Error {
 #[cfg(test)]
 mod tests {
     use jeton_core::ids::{Position, UnixMs};
-    use jeton_core::redis::{FoundKey, PagesOrigin};
+    use jeton_core::redis::{FoundKey, KeySource, PagesOrigin};
     use tokio::time::Instant;
 
     use super::*;

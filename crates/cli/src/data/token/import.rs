@@ -150,7 +150,7 @@ pub async fn run(
         Arc::new(Transfer {
             tenant: tenant.clone(),
             is_dry,
-            knows_issue_times: status.level >= Level::OF_BUDGETS.0,
+            knows_issue_times: status.level >= Level::OF_ISSUE_TIMES.0,
             clock: (status.clock, asked),
             lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
             timeout: timeout.max(PATIENCE),

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::ids::{TenantId, UnixMs};
 use crate::rows::keys::{self, kind};
 use crate::signals::stream::{KeptStream, Status};
-use crate::tables::{KeyRange, Pages, RowsResult, Tables};
+use crate::tables::{KeyRange, Pages, RowsResult};
 
 /// A credential in a backup. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub(super) fn of_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
 }
 
 /// Ends everything that [`of_row`] finds.
-pub(super) fn end_all<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
+pub(super) fn end_all(ctx: &mut Context<'_>) -> RowsResult<()> {
     change_all(ctx, keys::all_identities(), |kept: &mut KeptIdentity| {
         kept.identity.keys.clear();
         kept.identity.certificates.clear();
@@ -97,8 +97,8 @@ pub(super) fn end_all<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
     })
 }
 
-fn change_all<T: Tables, R: Serialize + DeserializeOwned>(
-    ctx: &mut Context<'_, T>,
+fn change_all<R: Serialize + DeserializeOwned>(
+    ctx: &mut Context<'_>,
     rows: KeyRange,
     change: impl Fn(&mut R),
 ) -> RowsResult<()> {

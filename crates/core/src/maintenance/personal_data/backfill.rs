@@ -1,4 +1,4 @@
-//! Adds the rows from before [`Level::OF_BUDGETS`] to the [index by
+//! Adds the rows from before [`Level::OF_SUBJECT_INDEX`] to the [index by
 //! subject](crate::context::subject_index).
 //!
 //! The command that raises the level takes the first step, which is enough for a new cluster. If
@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 use crate::{family, limits};
 
 /// The kinds that the index lists, in the order of their rows.
@@ -41,15 +41,15 @@ pub(crate) struct Backfill {
 }
 
 /// Whether the index lists all rows.
-pub(crate) fn is_complete(tables: &impl ReadTables) -> RowsResult<bool> {
-    let has_index = Level::in_force(tables)? >= Level::OF_BUDGETS;
+pub(crate) fn is_complete(tables: &dyn ReadTables) -> RowsResult<bool> {
+    let has_index = Level::in_force(tables)? >= Level::OF_SUBJECT_INDEX;
     Ok(has_index && tables.get(&keys::subject::backfill())?.is_none())
 }
 
 /// Takes the first step if the level has just risen from `before` to one with the index.
-pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>, before: Level) -> RowsResult<()> {
-    if before < Level::OF_BUDGETS
-        && ctx.level >= Level::OF_BUDGETS
+pub(crate) fn begin(ctx: &mut Context<'_>, before: Level) -> RowsResult<()> {
+    if before < Level::OF_SUBJECT_INDEX
+        && ctx.level >= Level::OF_SUBJECT_INDEX
         && let Some(progress) = step(ctx, Backfill::default(), limits::SWEEP_ROWS_MAX)?
     {
         expiry::put(ctx, keys::subject::backfill().to_vec(), None, &progress, ctx.now)?;
@@ -58,7 +58,7 @@ pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>, before: Level) -> RowsR
 }
 
 /// Takes another step if one is missing. Returns whether it did.
-pub(super) fn resume<T: Tables>(ctx: &mut Context<'_, T>, rows_max: u32) -> RowsResult<bool> {
+pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     let key = keys::subject::backfill();
     let Some(old) = ctx.tables.get(&key)? else { return Ok(false) };
     if let VisitResult::Bulk { next: None, .. } = visit(ctx, &key, rows_max)? {
@@ -69,11 +69,7 @@ pub(super) fn resume<T: Tables>(ctx: &mut Context<'_, T>, rows_max: u32) -> Rows
 }
 
 /// Called by the sweep: takes another step.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    rows_max: u32,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let old = ctx.tables.get(key)?.expect("the caller has found it");
     let progress = step(ctx, decode_row(&old)?, rows_max)?;
     if let Some(progress) = &progress {
@@ -83,8 +79,8 @@ pub(crate) fn visit<T: Tables>(
 }
 
 /// Writes the missing entries of the next rows. Returns the new progress; `None` at the end.
-fn step<T: Tables>(
-    ctx: &mut Context<'_, T>,
+fn step(
+    ctx: &mut Context<'_>,
     Backfill { mut after }: Backfill,
     rows_max: u32,
 ) -> RowsResult<Option<Backfill>> {

@@ -21,12 +21,12 @@ use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
 use crate::session::SessionRow;
 use crate::signals::tracked::Tracked;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::{ReadTables, RowsResult};
 
 /// The names under which the index by subject lists a row. Families are listed by
 /// [`index::retire`] instead, because their rows don't say whether they are.
 pub(super) fn names_in(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     key: &[u8],
     value: &[u8],
 ) -> RowsResult<Vec<NameDigest>> {
@@ -43,12 +43,8 @@ pub(super) fn names_in(
 }
 
 /// Removes a row from the index by subject. The caller must remove the row itself.
-pub(crate) fn unlist<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    value: &[u8],
-) -> RowsResult<()> {
-    if ctx.level < Level::OF_BUDGETS {
+pub(crate) fn unlist(ctx: &mut Context<'_>, key: &[u8], value: &[u8]) -> RowsResult<()> {
+    if ctx.level < Level::OF_SUBJECT_INDEX {
         return Ok(());
     }
     let names = names_in(ctx.tables, key, value)?;
@@ -56,27 +52,23 @@ pub(crate) fn unlist<T: Tables>(
 }
 
 /// For rows that are found by the subject's name.
-pub(crate) fn is_named(_: &impl ReadTables, _: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_named(_: &dyn ReadTables, _: Candidate<'_>) -> RowsResult<bool> {
     Ok(true)
 }
 
 /// A roster contains the families that count towards a cap. It is removed with the last family.
-pub(crate) fn roster<T: Tables>(
-    ctx: &Context<'_, T>,
-    of: Candidate<'_>,
-    _: Position,
-) -> RowsResult<Remainder> {
+pub(crate) fn roster(ctx: &Context<'_>, of: Candidate<'_>, _: Position) -> RowsResult<Remainder> {
     let families = keys::family_index(of.id, keys::index::SUBJECT, &[of.subject.as_str()]);
     let is_last = index::scan(ctx.tables, &families, None, 1)?.is_empty();
     Ok(if is_last { Remainder::Nothing } else { Remainder::Unchanged })
 }
 
-pub(crate) fn is_family_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_family_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(FamilyRow::decode(row.bytes)?.subject == *row.subject)
 }
 
-pub(crate) fn without_name<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn without_name(
+    ctx: &mut Context<'_>,
     of: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
@@ -96,16 +88,16 @@ pub(crate) fn without_name<T: Tables>(
     Ok(Remainder::Row(row.encode()))
 }
 
-fn by_cutoff<T>(ctx: &Context<'_, T>, position: Position) -> RevokedBy {
+fn by_cutoff(ctx: &Context<'_>, position: Position) -> RevokedBy {
     RevokedBy { cause: RevocationCause::Cutoff, position, at: ctx.now, reason: None }
 }
 
-pub(crate) fn is_session_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_session_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<SessionRow>(row.bytes)?.subject == *row.subject)
 }
 
-pub(crate) fn session_without_name<T: Tables>(
-    ctx: &Context<'_, T>,
+pub(crate) fn session_without_name(
+    ctx: &Context<'_>,
     of: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
@@ -121,19 +113,19 @@ pub(crate) fn session_without_name<T: Tables>(
 }
 
 /// Whether a record belongs to the subject, or to one of its sessions or families.
-pub(crate) fn is_record_of(tables: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_record_of(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(first_root(tables, row)?.is_some())
 }
 
 /// Returns the first root by which a record belongs to the subject.
 pub(super) fn first_root(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     row: Candidate<'_>,
 ) -> RowsResult<Option<NameDigest>> {
     let (record, Candidate { id, subject, .. }) = (decode_row::<RecordRow>(row.bytes)?, row);
     let (roots, mut family) = (&record.roots, record.owning_family());
     // Earlier releases only know a record's roots.
-    if family != roots.family && Level::in_force(tables)? < Level::OF_BUDGETS {
+    if family != roots.family && Level::in_force(tables)? < Level::OF_SUBJECT_INDEX {
         family = None;
     }
     Ok(if roots.subject.as_ref() == Some(subject) {
@@ -148,7 +140,7 @@ pub(super) fn first_root(
 }
 
 fn has_session(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     subject: &SubjectId,
     session: Option<&SessionId>,
@@ -159,7 +151,7 @@ fn has_session(
 }
 
 fn has_family(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     subject: &SubjectId,
     family: Option<FamilyId>,
@@ -169,8 +161,8 @@ fn has_family(
     Ok(FamilyRow::decode(&row)?.subject == *subject)
 }
 
-pub(crate) fn no_record<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn no_record(
+    ctx: &mut Context<'_>,
     of: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
@@ -186,13 +178,13 @@ pub(crate) fn no_record<T: Tables>(
     Ok(Remainder::AlreadyRemoved)
 }
 
-pub(crate) fn is_key_of(tables: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_key_of(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let owner = KeyHead::decode(tables, row.bytes)?.owner;
     Ok(owner.is_some_and(|owner| owner.subject == *row.subject))
 }
 
-pub(crate) fn no_key<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(crate) fn no_key(
+    ctx: &mut Context<'_>,
     of: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
@@ -204,13 +196,13 @@ pub(crate) fn no_key<T: Tables>(
     Ok(Remainder::AlreadyRemoved)
 }
 
-pub(crate) fn is_change_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_change_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let changes = decode_row::<FeedRow>(row.bytes)?.changes;
     Ok(changes.iter().any(|change| change.subject() == Some(row.subject)))
 }
 
-pub(crate) fn without_changes<T: Tables>(
-    _: &Context<'_, T>,
+pub(crate) fn without_changes(
+    _: &Context<'_>,
     of: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
@@ -224,7 +216,7 @@ pub(crate) fn without_changes<T: Tables>(
 
 /// Finds expiry index entries that lead to removed rows, or to the cutoff that is removed with its
 /// mark.
-pub(crate) fn led_to_subject(tables: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn led_to_subject(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let target = keys::expiry_target(row.key).filter(|it| LED_TO.contains(&it[0]));
     let of_tenant = |target: &&[u8]| keys::tenant_of(target).as_ref() == Some(row.id);
     match target.filter(of_tenant) {
@@ -235,22 +227,18 @@ pub(crate) fn led_to_subject(tables: &impl ReadTables, row: Candidate<'_>) -> Ro
     }
 }
 
-pub(crate) fn nothing<T: Tables>(
-    _: &Context<'_, T>,
-    _: Candidate<'_>,
-    _: Position,
-) -> RowsResult<Remainder> {
+pub(crate) fn nothing(_: &Context<'_>, _: Candidate<'_>, _: Position) -> RowsResult<Remainder> {
     Ok(Remainder::Nothing)
 }
 
 /// The row is removed a day after the revocation is complete.
-pub(crate) fn is_revocation_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_revocation_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<Predicate>(row.bytes)?.matching.subject.as_ref() == Some(row.subject))
 }
 
 /// The row is kept until the token expires, which is soon: its claims are needed to keep it
 /// revoked.
-pub(crate) fn is_token_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn is_token_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let is_count = keys::tracked_index(row.key).is_none();
     Ok(!is_count && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
 }

@@ -27,7 +27,7 @@ impl Step {
 
     /// Counts a visit to another row. Returns `false` instead if the step is full, or if the budget
     /// of its command is spent.
-    pub(super) fn admits_row(&self, tables: &impl ReadTables) -> bool {
+    pub(super) fn admits_row(&self, tables: &dyn ReadTables) -> bool {
         let rows = self.rows.get();
         self.rows.set(rows + 1);
         let is_full = rows >= self.rows_max || self.bytes.get() >= limits::SUBJECT_STEP_BYTES;
@@ -39,18 +39,18 @@ impl Step {
     }
 
     /// The same rows, but all bytes that are read count for this step.
-    pub(super) fn counting<'a, T>(&'a self, tables: &'a T) -> CountedReads<'a, T> {
+    pub(super) fn counting<'a>(&'a self, tables: &'a dyn ReadTables) -> CountedReads<'a> {
         CountedReads { step: self, tables }
     }
 }
 
 /// See [`Step::counting`].
-pub(super) struct CountedReads<'a, T> {
+pub(super) struct CountedReads<'a> {
     step: &'a Step,
-    tables: &'a T,
+    tables: &'a dyn ReadTables,
 }
 
-impl<T: ReadTables> ReadTables for CountedReads<'_, T> {
+impl ReadTables for CountedReads<'_> {
     fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         let value = self.tables.get(key)?;
         self.step.count_bytes(key.len() + value.as_ref().map_or(0, Bytes::len));
@@ -88,7 +88,7 @@ impl RowCursor {
         Self { pages: Pages::new((from, to), rows), page: Vec::new().into_iter() }
     }
 
-    pub(super) fn next(&mut self, tables: &impl ReadTables) -> RowsResult<Option<(Bytes, Bytes)>> {
+    pub(super) fn next(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<(Bytes, Bytes)>> {
         if self.page.as_slice().is_empty() {
             self.page = self.pages.next(tables)?.unwrap_or_default().into_iter();
         }

@@ -1,4 +1,4 @@
-//! A step of an erasure below [`Level::OF_BUDGETS`](crate::level::Level), where there is no index
+//! A step of an erasure below [`Level::OF_SUBJECT_INDEX`](crate::level::Level), where there is no index
 //! by subject. It reads the rows of the whole tenant, and the expiry index of all tenants.
 //!
 //! Members with release 0.2.0 apply the same commands, so each step must end at the same row.
@@ -9,14 +9,14 @@ use crate::ids::Position;
 use crate::limits;
 use crate::maintenance::dispatch;
 use crate::rows::keys;
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 
 /// The size of the subject's rows in bytes at which a step is full.
 const FOUND_BYTES: usize = 1 << 20;
 
 /// Erases the next rows of one source. Returns their number, and where to continue.
-pub(super) fn erase<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(super) fn erase(
+    ctx: &mut Context<'_>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> RowsResult<(u32, Option<SubjectCursor>)> {

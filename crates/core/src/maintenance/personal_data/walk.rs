@@ -62,7 +62,7 @@ impl<'a> SubjectWalk<'a> {
     /// The walk of an export. An export that began without the index continues without it, so that
     /// it returns no row twice.
     pub(super) fn of_export(
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         id: &'a TenantId,
         subject: &'a SubjectId,
         place: Option<&SubjectCursor>,
@@ -82,7 +82,7 @@ impl<'a> SubjectWalk<'a> {
     /// Returns the next row of the subject; `None` at the end, or if the step is full.
     pub(super) fn next(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         step: &Step,
     ) -> RowsResult<Option<SubjectRow>> {
         while self.source().is_some() && step.admits_row(tables) {
@@ -108,7 +108,7 @@ impl<'a> SubjectWalk<'a> {
     }
 
     /// Moves on by one row of the current source, or to the next source.
-    fn visit_source(&mut self, tables: &impl ReadTables) -> RowsResult<Option<SubjectRow>> {
+    fn visit_source(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectRow>> {
         let Some(source) = self.sources.get(usize::from(self.place.source % FIRST_INDEXED)) else {
             return Ok(None);
         };
@@ -143,7 +143,7 @@ impl<'a> SubjectWalk<'a> {
     /// Moves on by one record of a family or session. After the last one, returns the root itself.
     fn visit_record(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         root: PendingRoot,
     ) -> RowsResult<Option<SubjectRow>> {
         let (first, to) = keys::range(root.records.clone());
@@ -162,7 +162,7 @@ impl<'a> SubjectWalk<'a> {
     /// Returns the row that an index entry under `prefix` leads to, if it is the subject's.
     fn follow(
         &self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         prefix: &[u8],
         entry: &[u8],
     ) -> RowsResult<Option<SubjectRow>> {
@@ -183,7 +183,7 @@ impl<'a> SubjectWalk<'a> {
     /// Returns a row if it is the subject's. `entry` is the index entry that led to it.
     fn filter(
         &self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         entry: Option<&[u8]>,
         found: SubjectRow,
     ) -> RowsResult<Option<SubjectRow>> {

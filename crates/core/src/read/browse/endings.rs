@@ -61,7 +61,7 @@ impl NewestEndings {
     /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
     pub fn step(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
         now: UnixMs,
         id: &TenantId,
     ) -> Result<(Vec<Ending>, Option<Position>), Error> {
@@ -81,7 +81,7 @@ impl NewestEndings {
 }
 
 fn by_criteria(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
     position: Position,
@@ -94,7 +94,7 @@ fn by_criteria(
 }
 
 fn of_change(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
     (position, at): (Position, UnixMs),
@@ -140,7 +140,7 @@ fn of_change(
 /// # Errors
 /// Failed if the rows can't be read.
 pub fn suspensions(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     id: &TenantId,
     cursor: &[u8],
     rows_max: usize,
@@ -165,7 +165,7 @@ pub fn suspensions(
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
 pub fn suspension_of(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
     subject: &SubjectId,

@@ -38,11 +38,11 @@ impl NameSearch {
     ///
     /// # Errors
     /// If the store below failed.
-    pub fn next_subject(&mut self, tables: &impl ReadTables) -> RowsResult<Option<SubjectId>> {
+    pub fn next_subject(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectId>> {
         Ok(self.look(tables)?.and_then(|name| SubjectId::new(&name).ok()))
     }
 
-    fn look(&mut self, tables: &impl ReadTables) -> RowsResult<Option<String>> {
+    fn look(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<String>> {
         let Some(from) = self.from.take() else { return Ok(None) };
         let rows = tables.scan(&from, &keys::range(self.index.clone()).1, 1)?;
         let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
@@ -63,7 +63,7 @@ impl NameSearch {
 ///
 /// # Errors
 /// If the store below failed.
-pub fn clients(tables: &impl ReadTables, id: &TenantId, most: usize) -> RowsResult<Vec<ClientId>> {
+pub fn clients(tables: &dyn ReadTables, id: &TenantId, most: usize) -> RowsResult<Vec<ClientId>> {
     let mut search = NameSearch::new(keys::family_index(id, index::CLIENT, &[]), "");
     let mut found = Vec::new();
     while found.len() < most && !search.is_done() {

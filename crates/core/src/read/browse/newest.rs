@@ -34,7 +34,7 @@ impl NewestFirst {
     /// The next rows, the newest first. There may be none, although more follow.
     pub(super) fn step(
         &mut self,
-        tables: &impl ReadTables,
+        tables: &dyn ReadTables,
     ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
         let from = self.before.saturating_sub(self.width);
         let rows_max = if self.before - from > 1 { STEP_ROWS + 1 } else { usize::MAX };

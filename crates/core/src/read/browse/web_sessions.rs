@@ -49,7 +49,7 @@ pub struct WebSession {
 /// # Errors
 /// Refused if the tenant is unknown. Failed if the rows can't be read.
 pub fn web_sessions(
-    tables: &impl ReadTables,
+    tables: &dyn ReadTables,
     now: UnixMs,
     (id, subject): (&TenantId, &SubjectId),
     store: WebSessionStore,
@@ -70,7 +70,7 @@ pub fn web_sessions(
     Ok((found, entries.len() > skipped + rows_max))
 }
 
-fn of_record(rows: TenantRows<'_, impl ReadTables>, key: &[u8]) -> RowsResult<Option<WebSession>> {
+fn of_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
     let Some((_, kind, digest)) = keys::record::record_of(key) else { return Ok(None) };
     let Some(loaded) = record::load(rows, &kind, &digest)? else { return Ok(None) };
     let ended_by = roots::dead_by(rows, &loaded.row.roots())?;
@@ -87,7 +87,7 @@ fn of_record(rows: TenantRows<'_, impl ReadTables>, key: &[u8]) -> RowsResult<Op
     }))
 }
 
-fn of_key(rows: TenantRows<'_, impl ReadTables>, key: &[u8]) -> RowsResult<Option<WebSession>> {
+fn of_key(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
     let Some(db) = keys::redis::RedisKey::of(key).map(|key| key.db) else { return Ok(None) };
     let Some(head) = redis::unexpired_head(rows, db, key)? else { return Ok(None) };
     let Some(owner) = &head.owner else { return Ok(None) };

@@ -13,7 +13,7 @@ use crate::context::expiry::{self, VisitResult};
 use crate::ids::TenantId;
 use crate::redis::row::{PagesHead, PagesId};
 use crate::rows::keys;
-use crate::tables::{RowsResult, Tables};
+use crate::tables::RowsResult;
 
 /// Pages that are read at once. They may be large.
 const READ_ROWS: usize = 8;
@@ -26,8 +26,8 @@ pub(crate) struct DroppedPages {
 }
 
 /// Writes the changed pages of a collection. `nth` tells it from the others of this command.
-pub(in crate::redis) fn write<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(in crate::redis) fn write(
+    ctx: &mut Context<'_>,
     tenant: &TenantId,
     collection: Collection,
     nth: usize,
@@ -45,8 +45,8 @@ pub(in crate::redis) fn write<T: Tables>(
 }
 
 /// Leaves the pages of a collection to the sweep.
-pub(in crate::redis) fn drop_later<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(in crate::redis) fn drop_later(
+    ctx: &mut Context<'_>,
     tenant: &TenantId,
     id: PagesId,
 ) -> RowsResult<()> {
@@ -54,8 +54,8 @@ pub(in crate::redis) fn drop_later<T: Tables>(
 }
 
 /// Removes a few pages from the number `next` on, and returns how many.
-pub(in crate::redis) fn drop_some<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(in crate::redis) fn drop_some(
+    ctx: &mut Context<'_>,
     tenant: &TenantId,
     id: PagesId,
     next: &mut u64,
@@ -70,11 +70,7 @@ pub(in crate::redis) fn drop_some<T: Tables>(
 }
 
 /// Called by the sweep: removes some of the dropped pages.
-pub(crate) fn visit<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    key: &[u8],
-    rows_max: u32,
-) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let (tenant, id) = keys::redis::dropped_of(key).expect("only rows of this kind are due");
     let mut dropped: DroppedPages = read_row(ctx.tables, key)?.expect("the sweep has found it");
     let mut rows = 0;

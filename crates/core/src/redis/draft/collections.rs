@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{CommandResult, Draft, KeySource, Stop, check_value};
+use super::{CommandResult, Draft, Stop, check_value};
 use crate::budget::Work;
 use crate::command::RedisError;
 use crate::context::level::Level;
@@ -12,7 +12,7 @@ use crate::redis::key::Key;
 use crate::redis::row::{KeyType, KeyValue};
 use crate::reply::RedisAnswer;
 
-impl<S: KeySource> Draft<S> {
+impl Draft<'_> {
     /// The members of a key, which must have this type. Only [`Self::edit`] may change them.
     pub(in crate::redis) fn members(
         &mut self,
@@ -26,7 +26,7 @@ impl<S: KeySource> Draft<S> {
             Some(key) => key.unpack(),
             None => self.empty.insert(Collection::of(kind, [])),
         };
-        Ok(collection.open(&self.source, &self.budget, self.now))
+        Ok(collection.open(&*self.source, &self.budget, self.now))
     }
 
     /// Changes a collection, which is created if there is none. `edit` may add the `added` texts.
@@ -62,7 +62,7 @@ impl<S: KeySource> Draft<S> {
         if growth == 0 {
             self.delete_ended(name)?;
         }
-        if self.level >= Level::OF_BUDGETS {
+        if self.level >= Level::OF_PAGED_COLLECTIONS {
             return Ok(check_value(largest).map(|()| None)?);
         }
         let may_exceed = check_value(self.members(name, kind)?.bytes() + growth).is_err();
@@ -82,7 +82,7 @@ impl<S: KeySource> Draft<S> {
             ..Key::new(KeyValue::empty(kind), None)
         });
         touched.bytes = key.written_bytes();
-        if self.level < Level::OF_BUDGETS {
+        if self.level < Level::OF_PAGED_COLLECTIONS {
             check_value(key.bytes()).inspect_err(|_| touched.key = before)?;
         }
         if is_empty {

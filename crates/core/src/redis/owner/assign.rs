@@ -26,7 +26,6 @@ use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{KeyOwner, KeyState, KeyValue};
 use crate::revocation::roots;
-use crate::tables::ReadTables;
 
 /// The changes of an entry, with their owners.
 #[derive(Default)]
@@ -39,8 +38,8 @@ pub(in crate::redis) struct OwnedChanges {
 }
 
 /// What decides the owners in one entry.
-pub(in crate::redis) struct Assignment<'a, T> {
-    pub(in crate::redis) rows: DatabaseRows<'a, T>,
+pub(in crate::redis) struct Assignment<'a> {
+    pub(in crate::redis) rows: DatabaseRows<'a>,
     pub(in crate::redis) command: &'a RunKeys,
     /// Those steps of the command that have run.
     pub(in crate::redis) steps: &'a [RedisCommand],
@@ -50,7 +49,7 @@ pub(in crate::redis) struct Assignment<'a, T> {
     pub(in crate::redis) budget: &'a Budget,
 }
 
-impl<T: ReadTables> Assignment<'_, T> {
+impl Assignment<'_> {
     /// Assigns the owners. If that is refused, none of the changes may be written.
     pub(in crate::redis) fn run(
         &self,

@@ -22,7 +22,7 @@ use crate::reply::RevokedBy;
 use crate::revocation::roots::{self, Roots};
 use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
-use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
 /// Users of one name whose ends are remembered: the latest ones.
@@ -48,7 +48,7 @@ pub(crate) struct EndedSession {
 impl EndedKey {
     /// The ended sessions under a name: those in its mark, and that in its row, if it has one.
     pub(super) fn load(
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         db: u8,
         name: &[u8],
         head: Option<&KeyHead>,
@@ -65,7 +65,7 @@ impl EndedKey {
     /// rules say now, so that an operator can correct them.
     pub(super) fn is_late(
         &self,
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         name: &[u8],
         subject: Option<&SubjectId>,
         has_unique_name: bool,
@@ -78,7 +78,7 @@ impl EndedKey {
     /// The sessions whose name is still closed. A doubted jump of the clock opens none.
     fn in_force(
         &self,
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         has_unique_name: bool,
     ) -> RowsResult<impl Iterator<Item = &EndedSession>> {
         let surely =
@@ -92,7 +92,7 @@ impl EndedKey {
     /// Whether the app has just logged this user's session out, and the user was revoked since.
     pub(super) fn is_revoked_after_logout(
         &self,
-        rows: TenantRows<'_, impl ReadTables>,
+        rows: TenantRows<'_>,
         name: &[u8],
         subject: &SubjectId,
     ) -> RowsResult<bool> {
@@ -110,11 +110,7 @@ impl EndedKey {
 
 impl EndedSession {
     /// The session in a row, if a revocation or a restore has ended it before it expired.
-    fn in_row(
-        rows: TenantRows<'_, impl ReadTables>,
-        name: &[u8],
-        head: &KeyHead,
-    ) -> RowsResult<Option<Self>> {
+    fn in_row(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         let Some(by) = revoked_by(rows, owner)? else { return Ok(None) };
         Ok(had_not_expired(rows, head, by.at)?.then(|| Self {
@@ -126,11 +122,7 @@ impl EndedSession {
     }
 
     /// The session in a row that the app removes now, unless it has expired.
-    fn logged_out(
-        rows: TenantRows<'_, impl ReadTables>,
-        name: &[u8],
-        head: &KeyHead,
-    ) -> RowsResult<Option<Self>> {
+    fn logged_out(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         Ok(had_not_expired(rows, head, rows.now)?.then(|| Self {
             owner: digest(name, &owner.subject),
@@ -150,19 +142,12 @@ impl EndedSession {
 }
 
 /// Whether a key had not expired at some time, or only by a jump of the clock that may be undone.
-fn had_not_expired(
-    rows: TenantRows<'_, impl ReadTables>,
-    head: &KeyHead,
-    at: UnixMs,
-) -> RowsResult<bool> {
+fn had_not_expired(rows: TenantRows<'_>, head: &KeyHead, at: UnixMs) -> RowsResult<bool> {
     let Some(end) = head.ends_at().filter(|end| *end <= at) else { return Ok(true) };
     Ok(clock::surely(rows.tables, rows.now)? < end)
 }
 
-fn revoked_by(
-    rows: TenantRows<'_, impl ReadTables>,
-    owner: &KeyOwner,
-) -> RowsResult<Option<RevokedBy>> {
+fn revoked_by(rows: TenantRows<'_>, owner: &KeyOwner) -> RowsResult<Option<RevokedBy>> {
     let by = roots::dead_by(rows, &Roots { cut_by_restore: true, ..owner.roots() })?;
     Ok(by.filter(RevokedBy::is_for_ever))
 }
@@ -174,12 +159,12 @@ fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
 }
 
 /// Writes the mark for the row under `key`, which is about to lose its owner.
-pub(in crate::redis) fn mark_if_ended<T: Tables>(
-    ctx: &mut Context<'_, T>,
+pub(in crate::redis) fn mark_if_ended(
+    ctx: &mut Context<'_>,
     key: &[u8],
     head: &KeyHead,
 ) -> RowsResult<()> {
-    if ctx.level < Level::OF_BUDGETS || head.owner.is_none() {
+    if ctx.level < Level::OF_OWNER_RULES || head.owner.is_none() {
         return Ok(());
     }
     let RedisKey { tenant: id, db, name, .. } = RedisKey::of(key).expect("it is of its kind");

@@ -17,7 +17,6 @@ use crate::redis::draft::Stop;
 use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{Hash, KeyValue};
-use crate::tables::ReadTables;
 
 /// Words in the names of deny-lists. Removing an entry would make a denied token valid.
 const DENYING_WORDS: [&str; 10] = [
@@ -117,7 +116,7 @@ impl<'a> KeyRules<'a> {
     pub(super) fn find_in_key(
         &self,
         key: &mut Key,
-        database: DatabaseRows<'_, impl ReadTables>,
+        database: DatabaseRows<'_>,
         budget: &Budget,
     ) -> Result<OwnerFinding, Stop> {
         let (KeyValue::Hash(_), Some(hash), [_, ..]) =

@@ -37,8 +37,8 @@ pub enum OwnerReport {
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::LimitReached`] for its cost. Failed
 /// if the rows can't be read.
-pub fn report<T: ReadTables>(
-    tables: &T,
+pub fn report(
+    tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     db: u8,

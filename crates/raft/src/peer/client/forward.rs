@@ -183,7 +183,9 @@ fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeErro
     use pb::forwarded_reply::Outcome as Case;
     Ok(Err(match reply.outcome.ok_or("a forwarded reply without an outcome")? {
         Case::Reply(bytes) => {
-            return codec::decode(&bytes, MESSAGE_BYTES_MAX).map(Ok).map_err(|e| e.to_string());
+            return codec::decode_reply(&bytes, MESSAGE_BYTES_MAX)
+                .map(Ok)
+                .map_err(|e| e.to_string());
         }
         Case::NotProposed(_) => ProposeError::NotProposed { retry_after: Duration::ZERO },
         Case::Unknown(_) => ProposeError::Unknown { why: "the leader changed" },

@@ -91,7 +91,7 @@ fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedR
     use pb::forwarded_reply::Outcome as Case;
     let (mut disk_full_node, mut command_bytes_max) = (0, 0);
     let outcome = match result {
-        Ok(reply) => Case::Reply(codec::encode(&reply).into()),
+        Ok(reply) => Case::Reply(codec::encode_reply(&reply)),
         Err(
             ProposeError::NotProposed { .. }
             | ProposeError::Shutdown

@@ -257,7 +257,7 @@ pub(super) async fn change(receiver: Receiver, whole: bool) -> HttpResult {
             // Older members can't store this.
             let node = &receiver.transmitter.services.node;
             let level = read_state(node, |rows, _| Level::in_force(rows))?;
-            stream.redirected = level >= Level::OF_BUDGETS;
+            stream.redirected = level >= Level::OF_REDIRECTED_STREAMS;
         }
         stream.delivery = delivery;
     }
