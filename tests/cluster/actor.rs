@@ -30,7 +30,7 @@ impl Actor {
         lines_to: mpsc::UnboundedSender<T>,
     ) -> Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
-            .args([role, "--exact", "--nocapture", "--test-threads=1"])
+            .args([role, "--exact", "--ignored", "--nocapture", "--test-threads=1"])
             .env(name, value)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

@@ -20,7 +20,7 @@ use jeton_client::{
 };
 use tokio::time::timeout;
 
-use crate::upgrades::named;
+use crate::released;
 use crate::world::{PATIENCE, TENANT, binary};
 use node::Node;
 use table::Event;
@@ -58,15 +58,21 @@ async fn with_local_checks_every_end_waits_for_a_silent_member() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn it_stays_ended_after_an_upgrade() -> Result<()> {
-    let Some(released) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
-    walk(Event::Upgrade, released).await
+    walk(Event::Upgrade, released::binary(released::LATEST)?).await
 }
 
 #[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
+async fn it_stays_ended_after_an_upgrade_from_release_0_2() -> Result<()> {
+    walk(Event::Upgrade, released::binary("0.2.0")?).await
+}
+
+#[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn an_upgrade_ends_no_record_that_a_restore_by_the_older_release_has_kept() -> Result<()> {
-    let Some(released) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
-    let mut node = Node::new(released).await?;
+    let mut node = Node::new(released::binary("0.2.0")?).await?;
     node.client().admin().create_tenant(TENANT, SettingsChange::new(), PATIENCE).await?;
     let session = NewRecord::new("session", digest("cookie")).lifetime(user::DAY);
     node.client().tenant(TENANT)?.put_record(session, PATIENCE).await?;

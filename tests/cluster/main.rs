@@ -26,6 +26,7 @@ mod predicates;
 mod records;
 mod redis;
 mod regions;
+mod released;
 mod resource_servers;
 mod restores;
 mod revocation;

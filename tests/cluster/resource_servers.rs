@@ -55,10 +55,11 @@ impl Decision {
     }
 }
 
-/// No test of its own: what a resource server's process does. It ends when it is killed.
+/// Acts as a resource server until it is killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn resource_server() -> Result<()> {
-    let Ok(role) = std::env::var(SERVER) else { return Ok(()) };
+#[ignore = "not a test: the process that another test starts and kills"]
+async fn child_process() -> Result<()> {
+    let role = std::env::var(SERVER).context(SERVER)?;
     let (endpoints, positions) = role.split_once(' ').context("endpoints, then sessions")?;
     let positions: Vec<Position> =
         positions.split(',').map(|text| Ok(Position(text.parse()?))).collect::<Result<_>>()?;
@@ -156,7 +157,7 @@ struct Server {
 impl Server {
     fn start(role_value: &str, sessions: usize) -> Result<Self> {
         let (says, said) = mpsc::unbounded_channel();
-        let role = "resource_servers::resource_server";
+        let role = "resource_servers::child_process";
         let process = Actor::start(role, (SERVER, role_value), Decision::parse, says)?;
         Ok(Self { process, said, last: vec![None; sessions] })
     }

@@ -1,8 +1,7 @@
 //! The latest release commits a Redis transaction for which no node has the memory. This build
 //! names it, and the commands of the manual bring the cluster back.
 //!
-//! Only release 0.2.0 accepts such a transaction. Without `JETON_RELEASED_LATEST`, or without
-//! `prlimit`, the test prints that it is skipped.
+//! Only release 0.2.0 accepts such a transaction.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -15,8 +14,8 @@ use jeton_core::reply::RedisAnswer;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::released;
 use crate::tls::shell;
-use crate::upgrades::named;
 use crate::world::{COME_UP, PATIENCE, TENANT, World, binary, risen};
 
 const MEMORY_BYTES: u64 = 500_000_000;
@@ -59,15 +58,13 @@ async fn redis(cluster: &Cluster, node: usize) -> Result<RedisConnection> {
 }
 
 #[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> Result<()> {
-    let Some(latest) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
+    let released = released::binary("0.2.0")?;
     let home = tempfile::tempdir()?;
     let dir = home.path();
-    if shell(dir, "command -v prlimit").await.is_err() {
-        println!("NOT RUN: there is no prlimit");
-        return Ok(());
-    }
-    let (old, new) = (capped(&latest, dir.join("old"))?, capped(&binary()?, dir.join("new"))?);
+    shell(dir, "command -v prlimit").await.context("this test needs prlimit of util-linux")?;
+    let (old, new) = (capped(&released, dir.join("old"))?, capped(&binary()?, dir.join("new"))?);
     let (settings, key) = (dir.join("jeton.toml"), dir.join("disk.key"));
     std::fs::write(&key, "aTLbQm0R1rV9wq3cJ8yXe5uKfNhZs7Pd2GvB4oWiE6M=")?;
     let keys = format!("file:{}", key.display());

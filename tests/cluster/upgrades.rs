@@ -1,23 +1,22 @@
 //! A cluster of the released binary becomes one of this build, node by node and under load. Nodes
 //! of both work in one cluster, in every role, and what this release adds is used only when the
 //! last node knows it.
-//!
-//! `JETON_RELEASED` names the binary of the oldest release, `JETON_RELEASED_LATEST` that of the
-//! latest. Without them the test prints that it is skipped.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use jeton_client::{
     Check, Issued, NewFamily, NewRecord, NewSession, RequestId, Rotation, Validation, digest,
 };
+use jeton_core::level::Level;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::recorder::Recorder;
 use jeton_harness::workload::{Drill, Plan};
 use tokio::time::Instant;
 
 use crate::load::Load;
+use crate::released;
 use crate::world::{COME_UP, PATIENCE, World, binary, levels, own, risen};
 
 /// How often conditions are looked at.
@@ -34,20 +33,6 @@ const SMALL: [&str; 8] = [
     "--log-segment-bytes",
     "1048576",
 ];
-
-/// The binary of the oldest release, if there is one.
-fn released() -> Option<PathBuf> {
-    named("JETON_RELEASED")
-}
-
-/// The binary that a variable names, if it is set.
-pub fn named(variable: &str) -> Option<PathBuf> {
-    let named = std::env::var_os(variable).map(PathBuf::from);
-    if named.is_none() {
-        println!("NOT RUN: set {variable} to the path of a released binary, unpacked");
-    }
-    named
-}
 
 fn spec(released: &Path) -> ClusterSpec {
     let flags = SMALL.iter().map(Into::into).collect();
@@ -101,8 +86,9 @@ fn nobody_was_fenced(cluster: &mut Cluster) -> Result<()> {
 
 /// Two of three are enough for a read, also while they are of two releases.
 #[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn reads_go_on_when_a_member_is_lost_in_the_middle_of_an_upgrade() -> Result<()> {
-    let Some(released) = released() else { return Ok(()) };
+    let released = released::binary(released::OLDEST)?;
     let mut cluster = Cluster::start(spec(&released))?;
     cluster.wait_ready(COME_UP).await?;
     replace(&mut cluster, 1, &binary()?).await?;
@@ -128,9 +114,20 @@ async fn all_are_well(cluster: &Cluster) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn the_latest_release_is_upgraded_under_load_and_every_node_is_well_then() -> Result<()> {
-    let Some(latest) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
-    let (new, mut world) = (binary()?, World::start(spec(&latest)).await?);
+    upgrade_under_load(released::LATEST).await
+}
+
+#[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
+async fn release_0_2_is_upgraded_under_load_and_every_node_is_well_then() -> Result<()> {
+    upgrade_under_load("0.2.0").await
+}
+
+async fn upgrade_under_load(version: &str) -> Result<()> {
+    let new = binary()?;
+    let mut world = World::start(spec(&released::binary(version)?)).await?;
     // Asked before the upgrade, and again after it, by a caller that never received the answer.
     let asked = NewRecord::new("consent", digest("alice/web")).grant("g").value("scopes");
     let asked = asked.lifetime(Duration::from_secs(600)).request_id(RequestId([7; 16]));
@@ -172,8 +169,20 @@ async fn no_false_report(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_cluster_is_upgraded_node_by_node_and_nothing_is_lost() -> Result<()> {
-    let Some(released) = released() else { return Ok(()) };
+#[ignore = "needs the released binaries in JETON_RELEASES"]
+async fn the_oldest_release_is_upgraded_node_by_node_and_nothing_is_lost() -> Result<()> {
+    upgrade_with_a_rollback(released::OLDEST, Level::FIRST).await
+}
+
+#[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
+async fn the_latest_release_is_upgraded_node_by_node_and_nothing_is_lost() -> Result<()> {
+    upgrade_with_a_rollback(released::LATEST, Level::RELEASE_0_3).await
+}
+
+/// Upgrades a release whose highest level is `old_level`, and takes one node back on the way.
+async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> {
+    let released = released::binary(version)?;
     let new = binary()?;
     let mut cluster = Cluster::start(spec(&released))?;
     cluster.wait_ready(COME_UP).await?;
@@ -203,7 +212,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_nothing_is_lost() -> Result<()> 
         let until = Instant::now() + Duration::from_secs(4);
         while Instant::now() < until {
             let levels = levels(cluster).await.unwrap_or_default();
-            let risen = levels.iter().any(|level| *level > 0);
+            let risen = levels.iter().any(|level| *level > old_level.0);
             ensure!(!risen, "an old node is there, and the levels are {levels:?}");
             tokio::time::sleep(POLL).await;
         }
@@ -245,8 +254,9 @@ async fn knows(world: &World, node: usize, family: &Issued) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn nodes_of_two_releases_feed_each_other_and_there_is_no_way_back() -> Result<()> {
-    let Some(released) = released() else { return Ok(()) };
+    let released = released::binary(released::OLDEST)?;
     let new = binary()?;
     let mut world = World::start(spec(&released)).await?;
     let load = Load::start(&world, 8).await?;

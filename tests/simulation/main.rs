@@ -46,6 +46,7 @@ const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 const LOCAL_SEEDS: [u64; 3] = [1_000_014, 1_000_000, 1_000_001];
 /// So many of the short seeds run twice.
 const REPEATED: usize = 2;
+const NOT_PLANTABLE: &str = "a release build needs --features jeton-core/planted-faults for this";
 
 /// One test, as other test programs call it.
 enum Check {
@@ -64,11 +65,13 @@ fn main() -> Result<()> {
     let asked: Vec<String> = std::env::args().skip(1).collect();
     let has = |word: &str| asked.iter().any(|asked| asked == word);
     let mut names: Vec<&String> = Vec::new();
+    let mut skipped: Vec<&String> = Vec::new();
     let mut words = asked.iter();
     while let Some(word) = words.next() {
         match word.as_str() {
             // What follows is a value.
             "--format" | "--color" | "--test-threads" => drop(words.next()),
+            "--skip" => skipped.extend(words.next()),
             flag if flag.starts_with('-') => {}
             _ => names.push(word),
         }
@@ -77,7 +80,7 @@ fn main() -> Result<()> {
     let is_named = |check: &Check| {
         let name = check.to_string();
         let fits = |part: &&String| if exact { name == **part } else { name.contains(*part) };
-        names.is_empty() || names.iter().any(fits)
+        (names.is_empty() || names.iter().any(fits)) && !skipped.iter().any(fits)
     };
     // None is ignored.
     let mut checks = if has("--ignored") { Vec::new() } else { checks()? };
@@ -143,6 +146,7 @@ impl Check {
                 Ok(report)
             }
             Self::Planted(fault) => {
+                ensure!(Fault::CAN_BE_PLANTED, NOT_PLANTABLE);
                 let seeds: &[u64] = match fault {
                     Fault::ShortWait
                     | Fault::UnlistedEnd
@@ -170,6 +174,7 @@ fn reason(output: &str) -> &str {
 
 fn planted() -> Result<Option<Fault>> {
     let Ok(name) = std::env::var(FAULT) else { return Ok(None) };
+    ensure!(Fault::CAN_BE_PLANTED, NOT_PLANTABLE);
     let fault = Fault::ALL.iter().find(|fault| format!("{fault:?}") == name);
     Ok(Some(*fault.with_context(|| format!("no fault {name}"))?))
 }

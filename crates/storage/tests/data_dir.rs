@@ -1,7 +1,5 @@
 //! The lock and the stamp of a data directory.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
 use std::path::Path;
 use std::sync::Arc;
 

@@ -1,7 +1,5 @@
 //! What the disk in memory loses, and that both disks agree on the rest.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,6 @@
 //! A directory whose operator gives it a key, another one, and none any more, with power cuts at
 //! each call to the disk. Whatever it contains is found again, and nothing of it in its files.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,7 +1,5 @@
 //! Log and state are those that the node has kept all along, or the node does not go on.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 

@@ -1,7 +1,5 @@
 //! A directory that is being made from a backup is nobody's until it is whole.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
-
 use std::path::Path;
 use std::sync::Arc;
 

@@ -1,8 +1,6 @@
 //! What is encrypted comes back under its passphrase, and no other way; nothing that was done to
 //! the file goes unnoticed.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
-
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

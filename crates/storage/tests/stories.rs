@@ -3,7 +3,7 @@
 //!
 //! What must be answered stands in `crates/core/tests/transcripts`, and is read only here.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test reads its script")]
+#![allow(clippy::disallowed_methods, reason = "a test reads its script")]
 
 #[allow(dead_code, reason = "other tests use the rest of it")]
 #[path = "../../core/tests/story/mod.rs"]

@@ -60,10 +60,11 @@ fn report(line: HolderReport) {
     println!("{}", line.text());
 }
 
-/// No test of its own: what a holder's process does. It ends when it is killed.
+/// Competes for the locks until it is killed.
 #[tokio::test]
-async fn process() -> Result<()> {
-    let Ok(role) = std::env::var(HOLDER) else { return Ok(()) };
+#[ignore = "not a test: the process that another test starts and kills"]
+async fn child_process() -> Result<()> {
+    let role = std::env::var(HOLDER).context(HOLDER)?;
     let (seed, endpoints) = role.split_once(' ').context("a seed and endpoints")?;
     let seed: u64 = seed.parse()?;
     // The framework's own line ends here.
@@ -196,7 +197,8 @@ impl Holder {
         reports: mpsc::UnboundedSender<HolderReport>,
     ) -> Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
-            .args(["contended::holder::process", "--exact", "--nocapture", "--test-threads=1"])
+            .args(["contended::holder::child_process", "--exact", "--ignored"])
+            .args(["--nocapture", "--test-threads=1"])
             .env(HOLDER, format!("{seed} {endpoints}"))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

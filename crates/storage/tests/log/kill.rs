@@ -27,10 +27,11 @@ fn open(dir: &Path) -> (DataDir, RaftLog) {
     (data, log)
 }
 
-/// Not a test of its own: the process that is killed. It writes until then.
+/// Writes to the log until it is killed.
 #[test]
-fn child() {
-    let Ok(dir) = std::env::var(DIR) else { return };
+#[ignore = "not a test: the process that another test starts and kills"]
+fn child_process() {
+    let dir = std::env::var(DIR).unwrap();
     let round: u64 = std::env::var(ROUND).unwrap().parse().unwrap();
     let (_data, log) = open(&PathBuf::from(dir));
     let say = |line: String| {
@@ -115,7 +116,7 @@ fn kill_9_loses_nothing_that_was_acknowledged() {
     let mut total = 0;
     for round in 1..=12u64 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "kill::child", "--nocapture"])
+            .args(["--exact", "log::kill::child_process", "--ignored", "--nocapture"])
             .env(DIR, dir.path())
             .env(ROUND, round.to_string())
             .stdout(Stdio::piped())

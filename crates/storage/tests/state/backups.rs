@@ -10,7 +10,7 @@ use jeton_storage::state::{
     BackupReader, BaseReader, StateError, base_of_backup, publish_backup, write_backup,
 };
 
-use crate::world::{DIR, Log, World, synced};
+use super::world::{DIR, Log, World, synced};
 
 const FILE: &str = "/state/taken";
 type Rows = Vec<(Bytes, Bytes)>;

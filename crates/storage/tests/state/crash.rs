@@ -5,7 +5,7 @@ use jeton_storage::disk::{Disk, Loss};
 use jeton_storage::state::{State, StateError};
 use rand::{RngCore, SeedableRng};
 
-use crate::world::{Entry, Log, World, few, synced};
+use super::world::{Entry, Log, World, few, synced};
 
 /// How a life of the state ended.
 struct Ended {
@@ -41,7 +41,7 @@ fn live_on(
     }
     log.apply(state, 7)?;
     let file = state.incoming_path(10);
-    if crate::model::receive(world, received, &file).is_err() {
+    if super::model::receive(world, received, &file).is_err() {
         return Err(StateError::Stopped("receiving failed".into()));
     }
     let installed = state.install(&file)?;
@@ -66,7 +66,7 @@ fn history() -> (Log, Vec<u8>) {
     for number in 1..=10 {
         log.push(entry(number));
     }
-    let received = crate::model::base_of(&log);
+    let received = super::model::base_of(&log);
     log.push(entry(11));
     (log, received)
 }
@@ -160,7 +160,7 @@ fn installing_what_was_received_reads_none_of_it() {
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
     let file = state.incoming_path(10);
-    crate::model::receive(&world, &received, &file).unwrap();
+    super::model::receive(&world, &received, &file).unwrap();
     drop(state.receive(&file).unwrap());
     let ready = state.receive(&file).unwrap();
     assert_eq!(*ready.marker(), log.marker(10));

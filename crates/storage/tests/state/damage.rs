@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::state::{BaseReader, Finding, State, StateError};
 
-use crate::world::{DIR, Log, World, bit_step, synced};
+use super::world::{DIR, Log, World, bit_step, synced};
 
 fn log() -> Log {
     let mut log = Log::default();
@@ -196,7 +196,7 @@ fn a_damaged_base_is_not_installed() {
     let (world, state) = world(&log, &[2]);
     for damaged in damages {
         let file = state.incoming_path(5);
-        crate::model::receive(&world, &damaged, &file).unwrap();
+        super::model::receive(&world, &damaged, &file).unwrap();
         assert!(state.install(&file).is_err());
         assert_eq!(state.marker(), Some(log.marker(4)));
     }
@@ -216,7 +216,7 @@ fn a_base_that_is_not_ahead_is_refused() {
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
     let (world, state) = world(&log, &[]);
     let file = state.incoming_path(4);
-    crate::model::receive(&world, &base, &file).unwrap();
+    super::model::receive(&world, &base, &file).unwrap();
     let refused = state.install(&file);
     assert!(matches!(refused, Err(StateError::NotNewer { base: 4, current: 4 })));
     log.compare(&state);
@@ -230,7 +230,7 @@ fn a_base_that_is_all_there_is_is_soon_followed_by_another() {
     let world = World::default();
     let (state, _) = world.open().unwrap();
     let file = state.incoming_path(4);
-    crate::model::receive(&world, &base, &file).unwrap();
+    super::model::receive(&world, &base, &file).unwrap();
     state.install(&file).unwrap();
     assert!(!state.wants_base(), "nothing has changed since");
     log.apply(&state, 5).unwrap();

@@ -1,7 +1,7 @@
 //! What holds for a state in clear holds for an encrypted one.
 
-use crate::world::encrypted;
-use crate::{crash, damage, indexes};
+use super::world::encrypted;
+use super::{crash, damage, indexes};
 
 #[test]
 fn power_cuts_lose_nothing() {

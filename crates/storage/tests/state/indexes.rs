@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::state::{OpenReport, State, StateError, StateOptions};
 
-use crate::world::{DIR, Log, World, synced};
+use super::world::{DIR, Log, World, synced};
 
 fn key(number: u8) -> Vec<u8> {
     vec![0x50, number]

@@ -16,7 +16,7 @@ use jeton_storage::state::{Checkpointer, Marker, OpenReport, State, StateOptions
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use crate::world::{Entry, synced};
+use super::world::{Entry, synced};
 
 /// Names the directory that a child works in.
 const CHILD_DIR: &str = "JETON_STATE_CHILD";
@@ -113,8 +113,9 @@ pub fn open(dir: &Path) -> (State, OpenReport) {
 
 /// What a killed child does: not a test of its own.
 #[test]
-fn child() {
-    let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
+#[ignore = "not a test: the process that another test starts and kills"]
+fn child_process() {
+    let dir = std::env::var_os(CHILD_DIR).unwrap();
     let (state, report) = open(Path::new(&dir));
     let applied = report.applied.map_or(0, |marker| marker.index);
     println!("\nopened {applied}");
@@ -156,7 +157,9 @@ struct Killed {
 
 fn start(dir: &Path, install: Option<&Path>) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "kill::child", "--nocapture"]).env(CHILD_DIR, dir);
+    command
+        .args(["--exact", "state::kill::child_process", "--ignored", "--nocapture"])
+        .env(CHILD_DIR, dir);
     if let Some(base) = install {
         command.env(CHILD_INSTALL, base);
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jeton_core::tables::{ReadTables, Tables};
 use proptest::prelude::*;
 
-use crate::world::{Entry, Log, World, synced};
+use super::world::{Entry, Log, World, synced};
 
 fn rows(found: Vec<(Bytes, Bytes)>) -> Vec<(Vec<u8>, Vec<u8>)> {
     found.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect()

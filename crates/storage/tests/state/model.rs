@@ -5,7 +5,7 @@ use std::path::Path;
 use jeton_storage::state::{OpenReport, State, StateError};
 use proptest::prelude::*;
 
-use crate::world::{DIR, Entry, Log, World, synced};
+use super::world::{DIR, Entry, Log, World, synced};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 
 use jeton_storage::state::{CHECKPOINT_WRITES, Checkpointer, StateError, StateOptions};
 
-use crate::world::{Log, World};
+use super::world::{Log, World};
 
 const BOUND: usize = 64 << 10;
 const VALUE: usize = 1_000;

@@ -7,7 +7,7 @@ use jeton_core::tables::{ReadTables, Tables};
 use jeton_storage::disk::RealDisk;
 use jeton_storage::state::{BaseReader, Checkpointer, State, StateOptions};
 
-use crate::world::{Log, synced};
+use super::world::{Log, synced};
 
 const KEYS: u8 = 40;
 const ENTRIES: u64 = 1_500;

@@ -1,7 +1,5 @@
 //! The Raft log against an in-memory model, power cuts, kill -9, flipped bits and failing disks.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
 mod basics;
 mod crash;
 mod damage;

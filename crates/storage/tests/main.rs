@@ -1,0 +1,14 @@
+//! The tests of the storage, in one program, because each further one would be linked again.
+
+#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
+
+mod data_dir;
+mod disk;
+mod encryption;
+mod kept;
+mod log;
+mod ownership;
+mod restore_mark;
+mod sealed;
+mod state;
+mod stories;
