@@ -1,4 +1,4 @@
-# Made by `cargo run -p jeton-server --example reference -- monitoring`.
+# Made by `cargo run --example reference -- monitoring`.
 groups:
   - name: jeton
     rules:

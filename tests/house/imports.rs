@@ -58,7 +58,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "jeton",
         &["jeton-client", "jeton-wire", "jeton-core", "jeton-server", "jeton-harness", "jeton-pki"],
     ),
-    ("jeton-tests", &[]),
+    ("jeton-tests", &["jeton-client"]),
     ("jeton-fuzz", &["jeton-core", "jeton-wire", "jeton-storage", "jeton-raft", "jeton-server"]),
 ];
 

@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods)] // this test reads the source tree itself
 
+mod build;
 mod documents;
 mod imports;
 mod layers;

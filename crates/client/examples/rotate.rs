@@ -1,7 +1,7 @@
 //! The life of a refresh token against a running cluster: issued, rotated, replayed, revoked.
 //!
 //! ```text
-//! JETON_ENDPOINTS=127.0.0.1:7401 cargo run -p jeton-client --example rotate
+//! JETON_ENDPOINTS=127.0.0.1:7401 cargo run --example rotate
 //! ```
 
 use std::time::Duration;

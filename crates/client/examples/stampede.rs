@@ -7,7 +7,7 @@
 //! here each request has a client of its own.
 //!
 //! ```text
-//! JETON_ENDPOINTS=127.0.0.1:7401 cargo run -p jeton-client --example stampede
+//! JETON_ENDPOINTS=127.0.0.1:7401 cargo run --example stampede
 //! ```
 
 use std::sync::Arc;

@@ -13,7 +13,6 @@
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -22,7 +21,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
-use rustix::thread::move_into_link_name_space;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -77,6 +75,19 @@ impl RoundTrips {
     }
 }
 
+/// Moves this thread into a network namespace.
+#[cfg(target_os = "linux")]
+fn enter_network(namespace: &File) -> io::Result<()> {
+    use std::os::fd::AsFd as _;
+    Ok(rustix::thread::move_into_link_name_space(namespace.as_fd(), None)?)
+}
+
+/// Fails, because only Linux has network namespaces.
+#[cfg(not(target_os = "linux"))]
+fn enter_network(_namespace: &File) -> io::Result<()> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "network namespaces need Linux"))
+}
+
 /// The relays of a cluster. They end when this is dropped.
 pub(crate) struct Relays {
     round_trips: RoundTrips,
@@ -116,7 +127,7 @@ impl Relays {
         // A thread of its own can enter the network, and busy callers don't delay it.
         std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
             let listen = || {
-                network.map(|it| move_into_link_name_space(it.as_fd(), None)).transpose()?;
+                network.as_ref().map(enter_network).transpose()?;
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 io::Result::Ok((runtime.block_on(TcpListener::bind(outer))?, runtime))
             };

@@ -107,6 +107,9 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
     if args.keep {
         cluster.keep()?;
     }
+    if cfg!(debug_assertions) {
+        view.lock().say("this build is not optimized; for speed: cargo run --release -- demo");
+    }
     view.lock().say(&format!("three nodes start, data in {}", cluster.dir().display()));
     cluster.wait_ready(READY_WITHIN).await?;
     let leader = cluster.leader(READY_WITHIN).await?;

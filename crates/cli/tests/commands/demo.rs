@@ -11,4 +11,6 @@ async fn the_demo_proves_its_ledger_over_a_killed_leader() {
     assert!(report["leader_kills"].as_u64() >= Some(1));
     assert!(report["reused"].as_u64() >= Some(1));
     assert_eq!(report["lost"], 0);
+    let advice = errors(&output).matches("cargo run --release -- demo").count();
+    assert_eq!(advice, usize::from(cfg!(debug_assertions)), "an unoptimized build says so, once");
 }

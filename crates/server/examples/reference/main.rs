@@ -1,10 +1,10 @@
 //! Prints or writes a reference that is made from the source, for `docs/`:
 //!
 //! ```sh
-//! cargo run -p jeton-server --example reference -- metrics > docs/reference/metrics.md
-//! cargo run -p jeton-server --example reference -- openapi > docs/openapi.json
-//! cargo run -p jeton-server --example reference -- operations  # writes a folder
-//! cargo run -p jeton-server --example reference -- monitoring  # also writes alerts.md
+//! cargo run --example reference -- metrics > docs/reference/metrics.md
+//! cargo run --example reference -- openapi > docs/openapi.json
+//! cargo run --example reference -- operations  # writes a folder
+//! cargo run --example reference -- monitoring  # also writes alerts.md
 //! ```
 
 use std::io;

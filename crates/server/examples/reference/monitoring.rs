@@ -342,7 +342,7 @@ pub fn dashboard() -> String {
 
 /// The rules, as Prometheus reads them.
 pub fn rules() -> String {
-    let mut page = "# Made by `cargo run -p jeton-server --example reference -- monitoring`.\n\
+    let mut page = "# Made by `cargo run --example reference -- monitoring`.\n\
                     groups:\n  - name: jeton\n    rules:\n"
         .to_owned();
     for (name, expr, time, severity, words) in ALERTS {

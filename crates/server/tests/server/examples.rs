@@ -284,7 +284,7 @@ async fn every_example_is_answered_as_the_pages_say() {
     assert!(
         faults.is_empty(),
         "{}\nThese are not the answers that {FOLDER}/answers holds. If they are right:\n  \
-         JETON_EXAMPLES=write cargo test -p jeton-server --test server examples\n  {COMMAND}",
+         JETON_EXAMPLES=write cargo test --test server examples\n  {COMMAND}",
         faults.join("\n")
     );
 }

@@ -11,7 +11,7 @@ const WRITTEN: &str = include_str!("../../../../docs/openapi.json");
 fn the_written_document_is_up_to_date() {
     assert!(
         WRITTEN == jeton_server::openapi(),
-        "run: cargo run -p jeton-server --example reference -- openapi > docs/openapi.json"
+        "run: cargo run --example reference -- openapi > docs/openapi.json"
     );
 }
 

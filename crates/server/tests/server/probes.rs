@@ -162,7 +162,7 @@ fn dashboard_and_rules_are_up_to_date_and_know_the_metrics_that_there_are() {
         (monitoring::ALERTS_PAGE, monitoring::alerts()),
     ] {
         let written = std::fs::read_to_string(root.join(file)).unwrap_or_default();
-        let command = "cargo run -p jeton-server --example reference -- monitoring";
+        let command = "cargo run --example reference -- monitoring";
         assert!(written == page, "{file} is old: run {command}");
     }
 }
@@ -172,6 +172,6 @@ fn the_reference_of_metrics_is_up_to_date() {
     let written = include_str!("../../../../docs/reference/metrics.md");
     assert!(
         written == reference(),
-        "run: cargo run -p jeton-server --example reference -- metrics > docs/reference/metrics.md"
+        "run: cargo run --example reference -- metrics > docs/reference/metrics.md"
     );
 }

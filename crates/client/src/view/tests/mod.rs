@@ -1,6 +1,6 @@
 //! Tests that a view answers as the cluster does, whichever way it received its state.
 //!
-//! For a longer run: `PROPTEST_CASES=20000 cargo test -p jeton-client view`.
+//! For a longer run: `PROPTEST_CASES=20000 cargo test --lib view`.
 
 #![allow(clippy::unwrap_used)]
 

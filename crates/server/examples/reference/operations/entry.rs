@@ -107,7 +107,7 @@ pub(super) fn faults(operation: &Operation) -> Vec<String> {
         return vec![format!(
             "{name} has no entry: add a table [{method}] to {file}{first}, as those beside it \
              are, with its replies in order of precedence and an example; then run\n  \
-             JETON_EXAMPLES=write cargo test -p jeton-server --test server examples\n  {}",
+             JETON_EXAMPLES=write cargo test --test server examples\n  {}",
             super::COMMAND,
         )];
     };

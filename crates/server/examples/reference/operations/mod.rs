@@ -27,7 +27,7 @@ pub use entry::Entry;
 /// The folder of the entries, from the root of the repository.
 pub const FOLDER: &str = "crates/server/examples/reference/operations";
 /// The command that generates the pages again.
-pub const COMMAND: &str = "cargo run -p jeton-server --example reference -- operations";
+pub const COMMAND: &str = "cargo run --example reference -- operations";
 
 /// An operation of the public API.
 pub struct Operation {

@@ -9,8 +9,7 @@ use super::fields::{self, Types};
 use super::{Entry, Operation, first};
 
 /// What opens every page.
-const MADE: &str =
-    "<!-- Made by `cargo run -p jeton-server --example reference -- operations`. Don't edit. -->";
+const MADE: &str = "<!-- Made by `cargo run --example reference -- operations`. Don't edit. -->";
 
 /// Messages that are an operation's input or output, and its page.
 fn linked(operations: &[Operation]) -> Vec<(String, String)> {

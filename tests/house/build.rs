@@ -1,0 +1,37 @@
+//! `cargo run` and `cargo test` share one build, and a release build has no planted faults.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+/// The packages that a build of the workspace compiles, each with its features. `edges` are the
+/// kinds of dependencies that take part in the build.
+fn packages(edges: &str) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--prefix", "none", "--format", "{p} {f}", "--edges", edges])
+        .current_dir(super::root())
+        .output()
+        .expect("cargo tree runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).expect("cargo tree prints text");
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn tests_add_no_feature_to_the_dependencies_of_the_program() {
+    let with_tests = packages("normal,dev,no-proc-macro");
+    let without_tests = packages("normal,no-proc-macro");
+    let compiled_twice: Vec<_> = without_tests.difference(&with_tests).collect();
+    assert!(
+        compiled_twice.is_empty(),
+        "the tests select more features of these packages, so `cargo test` compiles them and all \
+         their dependants again. Add the features to [dependencies] in tests/Cargo.toml: \
+         {compiled_twice:#?}"
+    );
+}
+
+#[test]
+fn no_package_turns_on_planted_faults() {
+    let packages = packages("normal,dev");
+    let core = packages.iter().find(|package| package.starts_with("jeton-core "));
+    assert!(!core.expect("the core is in the tree").contains("planted-faults"));
+}
