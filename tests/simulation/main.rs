@@ -44,6 +44,16 @@ const FAULT: &str = "JETON_SIMULATION_FAULT";
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 /// The same for local checks and their faults.
 const LOCAL_SEEDS: [u64; 3] = [1_000_014, 1_000_000, 1_000_001];
+/// For faults that the first seed doesn't find: the seed to try first. This only saves time.
+const LIKELY_SEEDS: [(Fault, u64); 7] = [
+    (Fault::DivergentReplica, 11),
+    (Fault::ForgottenReply, 1),
+    (Fault::IdleWinner, 1),
+    (Fault::IgnoredPromise, 1),
+    (Fault::UncountedVotes, 11),
+    (Fault::UnsyncedPromise, 1),
+    (Fault::WallTimeLease, 6),
+];
 /// So many of the short seeds run twice.
 const REPEATED: usize = 2;
 const NOT_PLANTABLE: &str = "a release build needs --features jeton-core/planted-faults for this";
@@ -154,7 +164,9 @@ impl Check {
                     | Fault::ForgottenSetting => &LOCAL_SEEDS,
                     _ => &SEEDS,
                 };
-                for &seed in seeds {
+                let mut seeds = seeds.to_vec();
+                seeds.sort_by_key(|seed| !LIKELY_SEEDS.contains(&(fault, *seed)));
+                for &seed in &seeds {
                     if let Err(why) = simulate(seed, Some(fault))? {
                         return Ok(format!("seed {seed}: {}", reason(&why)));
                     }

@@ -164,7 +164,8 @@ fn restate_suspension(
     Ok(())
 }
 
-/// Whether a subject is suspended. From [`Level::OF_LASTING_SUSPENSIONS`] on, it stays so when it is erased.
+/// Whether a subject is suspended. From [`Level::OF_LASTING_SUSPENSIONS`] on, it stays so when
+/// it is erased.
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.

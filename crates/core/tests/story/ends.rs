@@ -13,7 +13,9 @@ pub fn judge(
     reply: &Reply,
     events: &[Event],
 ) -> String {
-    let row = rows.iter().find(|(key, _)| inspect::kind_name(key.as_ref()) == "local_checks");
+    let (from, to) = inspect::range_of("local_checks").unwrap();
+    let first = rows.partition_point(|(key, _)| key.as_ref() < &from[..]);
+    let row = rows.get(first).filter(|(key, _)| key.as_ref() < &to[..]);
     let setting: LocalCheckSetting =
         row.map(|(_, value)| codec::decode(value, value.len()).unwrap()).unwrap_or_default();
     let end = end_of(&command.operation, reply, &|kind| setting.covers(Some(kind)));

@@ -1,5 +1,5 @@
-//! A step of an erasure below [`Level::OF_SUBJECT_INDEX`](crate::level::Level), where there is no index
-//! by subject. It reads the rows of the whole tenant, and the expiry index of all tenants.
+//! A step of an erasure below [`Level::OF_SUBJECT_INDEX`](crate::level::Level), where there is no
+//! index by subject. It reads the rows of the whole tenant, and the expiry index of all tenants.
 //!
 //! Members with release 0.2.0 apply the same commands, so each step must end at the same row.
 
