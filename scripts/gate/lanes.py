@@ -393,6 +393,15 @@ LONG = [
         needs="cargo",
         locks="cargo",
     ),
+    # The manual's command, with another destination.
+    Part(
+        "long-cargo-install",
+        STATIC,
+        "cargo install --locked --path crates/cli --root target/install --force; "
+        "target/install/bin/jeton --version",
+        needs="cargo",
+        locks="cargo",
+    ),
     Part("long-rust-package", STATIC, "crates/client/try-outside", needs="cargo", locks="cargo"),
     long_check("python", "packages/python/check"),
     long_check("typescript", "packages/typescript/check", needs="npm"),

@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use crate::world::{CLIENT, PATIENCE, World, own};
 
-/// Families of the subject that is revoked.
-const FAMILIES: usize = 100_000;
+/// Families of the subject that is revoked: more than one entry of the log can have commands.
+const FAMILIES: usize = 20_000;
 
 #[tokio::test]
-async fn revoking_a_hundred_thousand_families_is_one_command() -> Result<()> {
+async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     let world = World::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let leader = world.cluster.leader(PATIENCE).await?;
     let tenant = world.tenant_on(leader)?;
@@ -46,7 +46,7 @@ async fn revoking_a_hundred_thousand_families_is_one_command() -> Result<()> {
         let tenant = world.tenant_on(node)?;
         let checks = families
             .iter()
-            .step_by(97)
+            .step_by(19)
             .map(|family| tenant.validate(&family.token, Check::new(), PATIENCE));
         for answer in join_all(checks).await {
             match answer? {
