@@ -5,7 +5,6 @@ The locks are:
     apt         Debian's package lists.
     cargo       Cargo's build directory.
     conda       The package cache of micromamba.
-    heavy       Both cores, for a while. Two such tests would slow each other too much.
     maven       ~/.m2 and the target folders of the Java packages.
     typescript  packages/typescript/test/manual, which the lints and the tests both write.
     EXAMPLE     The folder of an example for Node.js, which its test rebuilds.
@@ -246,7 +245,6 @@ CLIENTS = [
         TEST,
         "packages/python/check quick-tests",
         after="binary install-python",
-        locks="heavy",
     ),
     Part(
         "typescript-tests",
@@ -260,7 +258,7 @@ CLIENTS = [
         TEST,
         "packages/java/check quick-tests",
         after="binary java-lint",
-        locks="heavy maven",
+        locks="maven",
     ),
     Part("go-tests", TEST, "packages/go/check quick-tests", after="binary install-go"),
     conformance("python", other="typescript"),
@@ -273,7 +271,7 @@ CLIENTS = [
         TEST,
         "conformance/adapters/check",
         after="binary build-adapter-servers",
-        locks="heavy maven",
+        locks="maven",
     ),
     Part(
         "rust-examples",
@@ -290,7 +288,6 @@ INTEROP = [
         TEST,
         "tests/interop/keycloak/check --quick",
         after="binary install-keycloak",
-        locks="heavy",
     ),
     Part(
         "console",
@@ -298,7 +295,6 @@ INTEROP = [
         "tests/interop/console/check",
         needs="" if os.environ.get("CHROMIUM") else "chromium",
         after="binary install-playwright",
-        locks="heavy",
     ),
     Part("terminal", TEST, "tests/interop/terminal/check", after="binary"),
     Part("oauth-library", TEST, "tests/interop/oauth/check", after="binary install-oauth-library"),
@@ -330,7 +326,7 @@ DEPLOY = [
         "examples/keycloak/check",
         needs="initdb",
         after="binary keycloak-extension",
-        locks="heavy maven",
+        locks="maven",
     ),
     Part(
         "tutorials",
@@ -338,7 +334,7 @@ DEPLOY = [
         "scripts/try-tutorials",
         needs="curl jq",
         after="binary",
-        locks="heavy maven",
+        locks="maven",
     ),
     Part(
         "example-spring",
@@ -346,7 +342,7 @@ DEPLOY = [
         "examples/spring/check",
         needs="curl jq",
         after="binary build-spring-example",
-        locks="heavy maven",
+        locks="maven",
     ),
     *(
         Part(

@@ -11,7 +11,7 @@ class Kind(Enum):
     BUILD = auto()
     # Has the machine to itself.
     EXCLUSIVE = auto()
-    # Starts nodes, and mostly waits for them. It runs beside another one of its kind.
+    # Starts nodes, and has deadlines. Only static parts run beside it.
     TEST = auto()
     # Has no deadlines. It runs at the lowest priority, on the CPU time that the tests leave.
     STATIC = auto()

@@ -21,8 +21,9 @@ POLL_INTERVAL_S = 0.1
 PROGRESS_INTERVAL_S = 120
 STOP_TIMEOUT_S = 15
 # A stage starts when the previous one has finished. Each number limits the parts of one kind
-# that run at the same time. The limits suit two cores.
-STAGES = [{Kind.BUILD: 4}, {Kind.EXCLUSIVE: 1}, {Kind.TEST: 2, Kind.STATIC: 2}]
+# that run at the same time. The limits suit two cores: a second test would starve the first one,
+# and the static checks use what one test leaves.
+STAGES = [{Kind.BUILD: 4}, {Kind.EXCLUSIVE: 1}, {Kind.TEST: 1, Kind.STATIC: 2}]
 
 
 class Outcome(Enum):
