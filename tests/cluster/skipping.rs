@@ -64,7 +64,8 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     let home = tempfile::tempdir()?;
     let dir = home.path();
     shell(dir, "command -v prlimit").await.context("this test needs prlimit of util-linux")?;
-    let (old, new) = (capped(&released, dir.join("old"))?, capped(&binary()?, dir.join("new"))?);
+    let old = capped(&released, dir.join("old"))?;
+    let new = capped(&binary()?, dir.join("new"))?;
     let (settings, key) = (dir.join("jeton.toml"), dir.join("disk.key"));
     std::fs::write(&key, "aTLbQm0R1rV9wq3cJ8yXe5uKfNhZs7Pd2GvB4oWiE6M=")?;
     let keys = format!("file:{}", key.display());

@@ -63,7 +63,7 @@ impl Key {
     /// The key as it is written: it keeps its `collection` only if that belongs in pages.
     pub(super) fn packed(mut self, level: Level) -> Self {
         if let Some(small) =
-            self.collection.take_if(|it| it.is_small() || level < Level::OF_PAGED_COLLECTIONS)
+            self.collection.take_if(|pages| pages.is_small() || level < Level::OF_PAGED_COLLECTIONS)
         {
             self.value = small.into_value();
         }

@@ -111,7 +111,9 @@ fn member_state(
         (Some(own), _) if own.severity() == pb::Severity::Critical => return own.clone(),
         (None, _) if member.reachable != Some(true) => (pb::Severity::Critical, "unreachable"),
         // An older release never answers.
-        (None, _) if member.health.level.is_none_or(|it| it >= Level::OF_MEMBER_REPORTS.0) => {
+        (None, _)
+            if member.health.level.is_none_or(|level| level >= Level::OF_MEMBER_REPORTS.0) =>
+        {
             (pb::Severity::Warning, "not answering")
         }
         (_, Some(problem)) => (pb::Severity::Warning, problem.kind().trim_start_matches("member_")),
