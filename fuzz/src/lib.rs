@@ -8,9 +8,9 @@
 mod callers;
 mod checksums;
 mod files;
-/// The CLI's own parser. Its library can't be used here, since it brings another allocator.
+/// The parser of the token import, which is private to its crate.
 #[allow(dead_code)]
-#[path = "../../crates/cli/src/data/token/import"]
+#[path = "../../crates/cli-import/src/tokens"]
 mod import {
     mod csv;
     mod lines;

@@ -16,13 +16,13 @@ use crate::admin::{
 };
 use crate::completions;
 use crate::data::{
-    check, family, import_redis, lock, record, revocation, revoke, session, subject, suspend,
-    token, watch, why,
+    check, family, lock, record, revocation, revoke, session, subject, suspend, token, watch, why,
 };
-use crate::input::flags::{InTenant, OfCluster};
-use crate::lab::{bench, chaos, demo};
 use crate::node::{backup, config, dev, inspect, recover, server};
-use crate::output::Format;
+use jeton_cli_base::input::flags::{InTenant, OfCluster};
+use jeton_cli_base::output::Format;
+use jeton_cli_import::redis;
+use jeton_cli_lab::{bench, chaos, demo};
 
 /// A replicated store for OAuth refresh tokens. It rotates each token once, detects stolen tokens,
 /// and revokes tokens on all nodes.
@@ -95,7 +95,7 @@ pub enum Command {
     Record(InTenant<record::RecordCommand>),
     /// Move sessions and other keys in from a running Redis.
     #[command(alias = "import")]
-    Redis(InTenant<import_redis::ImportCommand>),
+    Redis(InTenant<redis::ImportCommand>),
     /// Log out a user, an app, or everything that matches.
     Revoke(revoke::RevokeArgs),
     /// List recent revocations, thefts and suspensions.
@@ -161,7 +161,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::output::exit;
+    use jeton_cli_base::output::exit;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(line.split_whitespace())

@@ -3,8 +3,8 @@
 use clap::Args;
 use clap_complete::Shell;
 
-use crate::output;
-use crate::output::exit::Exit;
+use jeton_cli_base::output;
+use jeton_cli_base::output::exit::Exit;
 
 /// The arguments of `jeton completions`.
 #[derive(Debug, Args)]

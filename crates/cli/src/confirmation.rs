@@ -12,10 +12,10 @@ use crate::admin::tenant::TenantCommand;
 use crate::args::{Cli, Command};
 use crate::data::revoke::{self, RevokeArgs};
 use crate::data::subject::SubjectCommand;
-use crate::input::connect;
-use crate::input::flags::{Connection, OfCluster};
-use crate::output::numbers::counted;
-use crate::output::{escape, say};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, OfCluster};
+use jeton_cli_base::output::numbers::counted;
+use jeton_cli_base::output::{escape, say};
 
 /// One user, session or grant is logged out without a question, unless it has this many logins.
 const MANY: u64 = 25;

@@ -2,7 +2,6 @@
 
 pub mod check;
 pub mod family;
-pub mod import_redis;
 pub mod lock;
 pub mod record;
 pub mod revocation;

@@ -1,4 +1,5 @@
-//! `jeton`: the program. Every command is a module. This file parses the command line, starts the
+//! `jeton`: the program. Every command is a module, here or in `jeton-cli-import` or `jeton-cli-lab`.
+//! This file parses the command line, starts the
 //! runtime, and turns errors into messages and exit codes.
 //!
 //! The modules are declared from the lowest layer up. Each may import only from those before it.
@@ -6,15 +7,6 @@
 //! It is a library so that it is compiled in parallel with the server, and not after it.
 
 #![forbid(unsafe_code)]
-
-// Results, errors and exit codes.
-mod output;
-
-// Arguments, shared flags, the environment, and the connection to the cluster.
-mod input;
-
-// Parallel work, its progress, and Unix signals.
-mod runtime;
 
 // Commands for a tenant's data.
 mod data;
@@ -24,9 +16,6 @@ mod admin;
 
 // Commands that run a node or work with its files.
 mod node;
-
-// Benchmarks, the demo and the chaos test.
-mod lab;
 
 // The command that prints completion scripts for shells.
 mod completions;
@@ -40,14 +29,16 @@ mod confirmation;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
+use jeton_cli_base::input::argv::Arguments;
+use jeton_cli_base::input::{environment, precedence};
+use jeton_cli_base::output::errors::{self, name_unknown_tenant, print_error, print_parse_error};
+use jeton_cli_base::output::exit::{CheckStatus, Exit};
+use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::runtime::progress;
+use jeton_cli_lab::{bench, chaos, demo};
 use jeton_core::release;
 
 use args::{Cli, Command};
-use input::argv::Arguments;
-use input::{environment, precedence};
-use output::errors::{self, name_unknown_tenant, print_error, print_parse_error};
-use output::exit::{CheckStatus, Exit};
-use output::{Format, say};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -59,7 +50,8 @@ pub fn main() -> ExitCode {
         return exit;
     }
     jeton_server::waiting::print_with(say);
-    let mut root = Cli::command();
+    let definition = Cli::command();
+    let mut root = definition.clone();
     root.build();
     let mut words = Arguments::read(&root, std::env::args_os());
     let format = words.format.clone().or_else(|| std::env::var("JETON_OUTPUT").ok());
@@ -76,7 +68,9 @@ pub fn main() -> ExitCode {
     if let Err(error) = prepared.and_then(|()| environment::check(&root, &words)) {
         return mistaken(print_error(&error, format));
     }
-    let matches = words.parser(args::help::command()).try_get_matches_from(&words.words);
+    // Laying out the help takes longer than most commands, so only help and errors wait for it.
+    let parse = |command| words.parser(command).try_get_matches_from(&words.words);
+    let matches = parse(definition).or_else(|_| parse(args::help::command()));
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
@@ -121,7 +115,7 @@ async fn confirm_and_run(
     let reads_input = std::env::args_os().any(|word| word == "-");
     let (doing, work) = (cli.command.doing(), Box::pin(run(cli, warnings)));
     match doing.filter(|_| !reads_input) {
-        Some(doing) => runtime::progress::spinning(doing, work).await,
+        Some(doing) => progress::spinning(doing, work).await,
         None => work.await,
     }
 }
@@ -131,8 +125,8 @@ async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
     match cli.command {
         Command::Server(args) => node::server::run(*args, warnings).await,
         Command::Dev(args) => node::dev::run(args).await,
-        Command::Demo(args) => lab::demo::run(args, format).await,
-        Command::Chaos(args) => lab::chaos::run(args, format).await,
+        Command::Demo(args) => demo::run(args, format).await,
+        Command::Chaos(args) => chaos::run(args, format).await,
         Command::Cluster(args) => admin::cluster::run(args, format).await,
         Command::Status(args) => admin::status::run(args, format).await,
         Command::Profile(command) => admin::profile::run(command, format),
@@ -147,7 +141,7 @@ async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
         Command::Pki(args) => admin::pki::run(&args, format),
         Command::Token(args) => data::token::run(args, format).await,
         Command::Family(args) => data::family::run(args, format).await,
-        Command::Redis(args) => data::import_redis::run(args, format).await,
+        Command::Redis(args) => jeton_cli_import::redis::run(args, format).await,
         Command::Record(args) => data::record::run(args, format).await,
         Command::Revoke(args) => data::revoke::run(args, format).await,
         Command::Revocation(args) => data::revocation::run(args, format).await,
@@ -162,7 +156,7 @@ async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
         Command::Backup(args) => node::backup::run(args, format).await,
         Command::Recover(args) => node::recover::run(&args, format),
         Command::Inspect(args) => node::inspect::run(&args, format),
-        Command::Bench(args) => lab::bench::run(args, format).await,
+        Command::Bench(args) => bench::run(args, format).await,
         Command::Config(args) => node::config::run(&args, warnings, format),
         Command::Completions(args) => completions::run(&args, Cli::command()),
     }

@@ -26,6 +26,7 @@ pub mod check;
 pub mod codec;
 pub mod failure;
 pub mod parts;
+pub mod pipeline;
 mod redact;
 pub mod resp;
 pub mod rpc;

@@ -58,6 +58,9 @@ return {{double = <f>}, {map = {a = <i>}}, {set = {a = true}}, type(redis.pcall(
 IN_SCRIPT = "return redis.pcall(unpack(ARGV))"
 # These end within 20 ms.
 BRIEF = ["PEXPIRE <k> 20", "HPEXPIRE <h> 20 FIELDS <r> | <m>"]
+# No field of the watched hash ends. Both servers remove ended fields at a time of their own choice,
+# and both count that as a change.
+WHILE_WATCHED = ["SADD <s> <m>", "ZREM <z> | <m>", "HSET lasting | <m> 1", "HDEL lasting | <m>"]
 KEYS = {kind: [kind, kind + "2", kind * 3_000] for kind in "thlsz"}
 ALL_KEYS = [key for keys in KEYS.values() for key in keys]
 TOMORROW_MS = (int(time.time()) + 86_400) * 1_000
@@ -118,8 +121,8 @@ def play(server, other, dice):
     elif way < 9:
         commands = [["MULTI"], *commands, ["EVALSHA", "0" * 40, 0], ["EXEC"]]
     elif way < 12:
-        server(*command("WATCH <s> <z> <h>", dice))
-        other(*command(dice.choice(["SADD <s> <m>", "ZREM <z> | <m>", "HDEL <h> | <m>"]), dice))
+        server(*command("WATCH <s> <z> lasting", dice))
+        other(*command(dice.choice(WHILE_WATCHED), dice))
         commands = [["MULTI"], *commands, ["EXEC"]]
     elif way < 13:
         other(*command(dice.choice(BRIEF), dice))

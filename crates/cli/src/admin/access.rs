@@ -8,10 +8,10 @@ use jeton_client::{ApiKey, Grant, OsEntropy, Role, TenantId};
 
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::admin::released_streams;
-use crate::input::connect;
-use crate::input::flags::OfCluster;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, say};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout, say};
 
 const NOTES: &str = "\
 Roles:

@@ -14,10 +14,10 @@ use jeton_core::audit::ChainId;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::input::connect;
-use crate::input::flags::{Connection, OfCluster};
-use crate::output::exit::Exit;
-use crate::output::{Format, Printout, escape, say, time, write};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, OfCluster};
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout, escape, say, time, write};
 use source::{LogSource, ParsedLine};
 use tampering::{Fault, LogLine, find_faults};
 

@@ -10,11 +10,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::input::connect;
-use crate::input::flags::OfCluster;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout};
 pub use check::is_check_command;
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout};
 
 const NOTES: &str = "\
 The endpoint can be any node: the command finds the leader, which changes the members.

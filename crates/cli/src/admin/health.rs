@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::input::connect;
-use crate::input::flags::{Connection, default_endpoint};
-use crate::output::exit::Exit;
-use crate::output::{Format, Printout};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, default_endpoint};
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout};
 
 /// The setting with the address on which this environment's node listens.
 const LISTENS: &str = "JETON_CLIENT_LISTEN";

@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use jeton_client::admin::{Issuer, IssuerChange};
 
-use crate::input::connect;
-use crate::input::flags::OfCluster;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Json, Printout, duration, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Json, Printout, duration, time};
 
 /// Works with issuers.
 #[derive(Debug, Subcommand)]

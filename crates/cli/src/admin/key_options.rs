@@ -7,8 +7,8 @@ use clap::Args;
 use jeton_client::UnixMs;
 use jeton_client::admin::HeldKey;
 
-use crate::output::time::now;
-use crate::output::{Json, Printout, duration};
+use jeton_cli_base::output::time::now;
+use jeton_cli_base::output::{Json, Printout, duration};
 
 /// The options for a new key.
 #[derive(Debug, Args)]

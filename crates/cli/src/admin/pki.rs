@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use jeton_pki::{AUTHORITY, AUTHORITY_KEY, Authority, Purpose};
 
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, duration};
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout, duration};
 
 const NOTES: &str = "\
 Each directory gets cert.pem, key.pem and ca.pem. Keep ca-key.pem off the nodes: with it,

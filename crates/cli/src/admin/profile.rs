@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 
-use crate::input::profiles::{PROFILE, Profile, Profiles};
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, duration, or_dash};
+use jeton_cli_base::input::profiles::{PROFILE, Profile, Profiles};
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout, duration, or_dash};
 
 const NOTES: &str = "\
 A flag wins over a variable, and a variable wins over a profile. With --profile, no variable of the

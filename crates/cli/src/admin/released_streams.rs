@@ -2,7 +2,7 @@
 
 use jeton_client::admin::ReleasedStream;
 
-use crate::output::Printout;
+use jeton_cli_base::output::Printout;
 
 /// The part of a command's output that names these streams. It is empty if there are none.
 pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {

@@ -9,13 +9,13 @@ use jeton_client::admin::{Admin, ClusterStatus, Overview};
 use jeton_core::text::rounded_duration;
 
 use super::cluster::status::{self, ProblemReport, member_state, role};
-use crate::input::connect;
-use crate::input::flags::Connection;
-use crate::output::errors::full_message;
-use crate::output::exit::Exit;
-use crate::output::numbers::{counted, grouped};
-use crate::output::terminal::Screen;
-use crate::output::{self, Format, Printout, or_dash, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::errors::full_message;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::numbers::{counted, grouped};
+use jeton_cli_base::output::terminal::Screen;
+use jeton_cli_base::output::{self, Format, Printout, or_dash, time};
 
 const WATCH_EVERY: Duration = Duration::from_secs(2);
 /// The states of members that don't answer.

@@ -4,10 +4,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use jeton_client::StreamStatus;
 use jeton_client::admin::{Delivery, Stream};
 
-use crate::input::connect;
-use crate::input::flags::InTenant;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, duration, or_dash, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout, duration, or_dash, time};
 
 const NOTES: &str = "\
 Receivers of OpenID Shared Signals create their streams themselves. The nodes call only hosts in

@@ -6,11 +6,11 @@ use clap::{Args, Subcommand};
 use jeton_client::admin::{Admin, SettingsChange};
 use jeton_client::{ActiveLogins, Kid, TenantView};
 
-use crate::input::connect;
-use crate::input::flags::OfCluster;
-use crate::input::optional::with;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Json, Printout, duration, or_dash};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Json, Printout, duration, or_dash};
+use jeton_cli_base::with;
 
 const PAGE_ROWS: u32 = 500;
 /// Clients that people see with their logins: those with the most.

@@ -8,8 +8,8 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use crate::args::{Cli, Command as Parsed};
 use crate::data::session::SessionCommand;
 use crate::data::token::TokenCommand;
-use crate::input::argv::{Arguments, all_variables};
-use crate::output::Format;
+use jeton_cli_base::input::argv::{Arguments, all_variables};
+use jeton_cli_base::output::Format;
 
 fn read(words: &[&str]) -> (Arguments, Result<Cli, clap::Error>) {
     let mut root = Cli::command();

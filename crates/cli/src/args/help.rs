@@ -5,8 +5,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory as _};
 
 use super::Cli;
-use crate::output::exit;
-use crate::output::terminal::{BAD, COLUMNS, DOUBTFUL, FAINT, GOOD, LITERAL, STRONG, wrap_hanging};
+use jeton_cli_base::output::exit;
+use jeton_cli_base::output::terminal::{
+    BAD, COLUMNS, DOUBTFUL, FAINT, GOOD, LITERAL, STRONG, wrap_hanging,
+};
 
 /// Paragraphs, each with a comment and one command.
 const EXAMPLES: &str = include_str!("examples.txt");

@@ -6,12 +6,12 @@ use anyhow::Context as _;
 use clap::Args;
 use jeton_client::{Access, Basis, Claims, Consistency, FamilyId, Position, UnixMs};
 
-use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
-use crate::input::parse::family_id;
-use crate::output::exit::Exit;
-use crate::output::refusal::cause;
-use crate::output::{Format, Printout, duration, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::parse::family_id;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::refusal::cause;
+use jeton_cli_base::output::{Format, Printout, duration, time};
 
 const NOTES: &str = "\
 Exit code 0 if it is active, 1 if it is denied. Signature and expiry are not checked.";

@@ -11,14 +11,14 @@ use jeton_client::{
 use serde_json::Value;
 
 use crate::data::token::list;
-use crate::input::connect;
-use crate::input::flags::InTenant;
-use crate::input::optional::with;
-use crate::input::parse::{family_id, pair};
-use crate::input::secret_args::KeyArg;
-use crate::output::exit::Exit;
-use crate::output::refusal::{ending, refused, state};
-use crate::output::{Format, Printout, duration, or_dash, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::parse::{family_id, pair};
+use jeton_cli_base::input::secret_args::KeyArg;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::refusal::{ending, refused, state};
+use jeton_cli_base::output::{Format, Printout, duration, or_dash, time};
+use jeton_cli_base::with;
 
 /// Works with a family.
 #[derive(Debug, Subcommand)]

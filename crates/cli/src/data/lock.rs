@@ -16,15 +16,15 @@ use jeton_client::{
 use jeton_core::reply::Refusal;
 use tokio::time::{Instant, timeout};
 
-use crate::input::connect;
-use crate::input::environment::{FENCE, LOCK};
-use crate::input::flags::InTenant;
-use crate::input::optional::with;
-use crate::output::exit::{Exit, Usage};
-use crate::output::refusal::refused;
-use crate::output::{Format, Printout, duration, or_dash, say};
-use crate::runtime::unix_signals::UnixSignals;
 use guard::{GuardedCommand, code_of, time_to_end};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::environment::{FENCE, LOCK};
+use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::refusal::refused;
+use jeton_cli_base::output::{Format, Printout, duration, or_dash, say};
+use jeton_cli_base::runtime::unix_signals::UnixSignals;
+use jeton_cli_base::with;
 
 const NOTES: &str = "\
 A lock is a lease: it ends when it is not renewed for its ttl. Every grant has a larger fence than

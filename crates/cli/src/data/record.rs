@@ -12,15 +12,15 @@ use jeton_client::{
 use jeton_wire::operation::{Kind, refusal_message};
 
 use crate::data::revoke;
-use crate::input::connect;
-use crate::input::flags::InTenant;
-use crate::input::optional::with;
-use crate::input::parse::{family_id, pair};
-use crate::input::secret_args::KeyArg;
-use crate::output::errors::ReplacementMessage;
-use crate::output::exit::{Exit, Usage};
-use crate::output::refusal::refused;
-use crate::output::{Format, Printout, duration, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::parse::{family_id, pair};
+use jeton_cli_base::input::secret_args::KeyArg;
+use jeton_cli_base::output::errors::ReplacementMessage;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::refusal::refused;
+use jeton_cli_base::output::{Format, Printout, duration, time};
+use jeton_cli_base::with;
 
 mod kind;
 mod report;

@@ -6,12 +6,12 @@ use clap::Subcommand;
 use jeton_client::{Consistency, Error, Position, Refusal, RevocationProgress, SweepProgress};
 
 use crate::data::revoke::exceptions_printout;
-use crate::input::connect;
-use crate::input::flags::{Connection, InTenant, TenantFlag};
-use crate::output::errors::ReplacementMessage;
-use crate::output::exit::Exit;
-use crate::output::numbers::counted;
-use crate::output::{Format, Printout};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, InTenant, TenantFlag};
+use jeton_cli_base::output::errors::ReplacementMessage;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::numbers::counted;
+use jeton_cli_base::output::{Format, Printout};
 
 const UNKNOWN: &str = "no revocation is kept at this position. Check the tenant, and take a \
     position from jeton revocation list";

@@ -8,13 +8,13 @@ use jeton_client::{
     Cut, Except, FamilyId, FullMatchCount, Position, Revocation, Revoked, RevokedMatching, UnixMs,
 };
 
-use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
-use crate::input::optional::with;
-use crate::input::parse::family_id;
-use crate::output::exit::{Exit, Usage};
-use crate::output::numbers::counted;
-use crate::output::{Format, Printout, duration, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::parse::family_id;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::numbers::counted;
+use jeton_cli_base::output::{Format, Printout, duration, time};
+use jeton_cli_base::with;
 
 /// The flag accepts every unit, so an earlier expiry is no mistake, as the client would assume.
 const LONG_EXPIRED: UnixMs = UnixMs(1_000_000_000_000);

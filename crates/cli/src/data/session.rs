@@ -11,13 +11,13 @@ use jeton_client::{
 
 use crate::data::family::attributes;
 use crate::data::revoke;
-use crate::input::connect;
-use crate::input::flags::InTenant;
-use crate::input::optional::with;
-use crate::input::parse::pair;
-use crate::output::exit::Exit;
-use crate::output::refusal::{ending, refused, state};
-use crate::output::{Format, Printout, duration, or_dash};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::parse::pair;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::refusal::{ending, refused, state};
+use jeton_cli_base::output::{Format, Printout, duration, or_dash};
+use jeton_cli_base::with;
 
 /// Works with sessions.
 #[derive(Debug, Subcommand)]

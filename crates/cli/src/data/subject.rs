@@ -7,10 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::input::connect;
-use crate::input::flags::OfCluster;
-use crate::output::exit::Exit;
-use crate::output::{Format, Printout, duration, say, time, write};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout, duration, say, time, write};
 
 const NOTES: &str = "\
 Payloads and values are in the field payload_base64, as the authorization server sent them.

@@ -5,11 +5,11 @@ use clap::Args;
 use jeton_client::{ClientId, Cut, FamilyId, Held, SubjectId, Suspendable};
 
 use crate::data::revoke::{in_words, is_nothing};
-use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
-use crate::input::parse::family_id;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::parse::family_id;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout};
 
 const NOTES: &str = "\
 During a suspension, all tokens and sessions that belong to it answer REVOKED, with the cause

@@ -2,7 +2,6 @@
 //!
 //! These commands exist to print tokens. They print them to standard output only.
 
-mod import;
 mod issued;
 pub(super) mod list;
 pub mod opaque;
@@ -12,16 +11,16 @@ use jeton_client::{Check, Issued, RotateContext, Rotation, Validation};
 
 use crate::data::family::{self, CreateArgs};
 use crate::data::revoke;
-use crate::data::token::import::ImportArgs;
 use crate::data::token::issued::{issued, superseded};
 use crate::data::token::list::{FilterArgs, ListArgs};
 use crate::data::token::opaque::{TokenArgument, mint, opaque};
-use crate::input::connect;
-use crate::input::flags::InTenant;
-use crate::input::optional::with;
-use crate::output::exit::Exit;
-use crate::output::refusal::refused;
-use crate::output::{Format, Printout};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::refusal::refused;
+use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::with;
+use jeton_cli_import::tokens::{self, ImportArgs};
 
 const REPLAYED: &[(&str, &str)] =
     &[("REPLAYED", "is a harmless repeat within the grace: it gets the same successor")];
@@ -139,7 +138,7 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
             }
         }
         TokenCommand::Import(import) => {
-            return import::run(&import, &args.connection, &args.tenant.tenant, format).await;
+            return tokens::run(&import, &args.connection, &args.tenant.tenant, format).await;
         }
         TokenCommand::List(list) => (list::list(&list, tenant, timeout).await?, Exit::Ok),
         TokenCommand::Count(filter) => (list::count(&filter, tenant, timeout).await?, Exit::Ok),

@@ -6,11 +6,11 @@ use clap::Args;
 use jeton_client::{Begin, Change, FeedEntry, Notice, Suspendable};
 use jeton_server::config::{Config, LogFormat};
 
-use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
-use crate::output::exit::Exit;
-use crate::output::refusal::cause;
-use crate::output::{Format, Printout, reader_gone};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::refusal::cause;
+use jeton_cli_base::output::{Format, Printout, reader_gone};
 
 const NOTES: &str = "\
 If a node fails, it continues at another one, and repeats nothing. It ends when you stop it, when

@@ -17,12 +17,12 @@ use jeton_client::{
 use jeton_wire::causes;
 
 use crate::data::token::opaque::TokenArgument;
-use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
-use crate::input::parse::family_id;
-use crate::output::exit::Exit;
-use crate::output::refusal::{self, refused};
-use crate::output::{Format, Printout, duration, time};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::parse::family_id;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::refusal::{self, refused};
+use jeton_cli_base::output::{Format, Printout, duration, time};
 
 const NOTES: &str = "\
 Nodes keep the history of logins for login_history_days.";

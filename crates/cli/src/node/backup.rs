@@ -14,15 +14,15 @@ use jeton_server::offline::{
 use jeton_server::waiting::Wait;
 use serde_json::Value;
 
-use crate::input::connect;
-use crate::input::flags::{Connection, OfCluster, default_endpoint, default_peer};
-use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::node::returning::{self, CredentialArgs};
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, duration, progress, say};
-use crate::runtime::progress::Bar;
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, OfCluster, default_endpoint, default_peer};
+use jeton_cli_base::input::parse::host_port;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout, duration, progress, say};
+use jeton_cli_base::runtime::progress::Bar;
 
 mod passphrase;
 mod source;
@@ -204,7 +204,7 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
             })?;
             if restore.encryption_keys.current.is_some() && !restored.backup.encrypted {
                 let words = "the backup is not encrypted: anyone could have made or changed it";
-                crate::output::errors::warn(words, format);
+                jeton_cli_base::output::errors::warn(words, format);
             }
             owner.give(&restore.data_dir)?;
             printout("RESTORED", &restored.backup)

@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 use jeton_server::config::{ConfigError, Explained, Source};
 
 use crate::node::server::ServerArgs;
-use crate::output::errors::full_message;
-use crate::output::exit::Exit;
-use crate::output::{self, Format, Json, Printout};
+use jeton_cli_base::output::errors::full_message;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{self, Format, Json, Printout};
 
 const NOTES: &str = "\
 check and explain read what a server would: the file, JETON_… in this environment, and flags.

@@ -20,12 +20,12 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use crate::input::flags::default_endpoint;
-use crate::input::parse::setting;
 use crate::node::server::serve;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{or_dash, say};
-use crate::runtime::unix_signals::UnixSignals;
+use jeton_cli_base::input::flags::default_endpoint;
+use jeton_cli_base::input::parse::setting;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{or_dash, say};
+use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
 /// The default tenant of all commands.
 const TENANT: &str = "default";

@@ -6,7 +6,7 @@ use jeton_server::offline::OperatorKeys;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use crate::output::exit::Usage;
+use jeton_cli_base::output::exit::Usage;
 
 /// The option with these keys.
 #[derive(Debug, Args)]

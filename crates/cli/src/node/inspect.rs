@@ -14,8 +14,8 @@ use jeton_server::offline::inspect::{
 use serde_json::{Value, json};
 
 use crate::node::disk_keys::DiskKeys;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, escape, or_dash, say};
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Printout, escape, or_dash, say};
 
 const NOTES: &str = "\
 The command opens copies of log and state, which need as much room again (see --scratch). It prints

@@ -8,13 +8,13 @@ use clap::Args;
 use jeton_core::backup::PROOFS_LIVE;
 use jeton_server::offline::{self, Recovered, Restore};
 
-use crate::input::flags::{default_endpoint, default_peer};
-use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::node::returning::CredentialArgs;
-use crate::output::exit::Exit;
-use crate::output::{Format, Printout, progress};
+use jeton_cli_base::input::flags::{default_endpoint, default_peer};
+use jeton_cli_base::input::parse::host_port;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout, progress};
 
 const NOTES: &str = "\
 Use this only if a majority of the nodes is lost for good. First stop what is left of the old
@@ -74,7 +74,7 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     progress(&format!("reading all of {}", args.dir.display()));
     let recovered = offline::recover(&args.dir, scratch.path(), &restore, args.cut)?;
     if let Some(warning) = &recovered.unprotected {
-        crate::output::errors::warn(warning, format);
+        jeton_cli_base::output::errors::warn(warning, format);
     }
     DataOwner::of(&args.dir).give(&args.data_dir)?;
     format.print(&printout(&recovered, args))?;

@@ -4,7 +4,7 @@ use clap::Args;
 use jeton_core::backup::{Credential, CredentialKind, Survey};
 use jeton_core::ids::UnixMs;
 
-use crate::output::Printout;
+use jeton_cli_base::output::Printout;
 
 /// What happens to the credentials of the old cluster.
 #[derive(Debug, Args)]

@@ -16,8 +16,8 @@ use tokio::net::unix::pipe;
 use tracing::{error, info, warn};
 
 use crate::node::setting_flags::SettingFlags;
-use crate::output::exit::Exit;
-use crate::runtime::unix_signals::UnixSignals;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::runtime::unix_signals::UnixSignals;
 use service_manager::ServiceManager;
 
 const NOTES: &str = "\

@@ -15,7 +15,6 @@ use futures::{Stream, StreamExt as _};
 use http_body::{Body as _, Frame};
 use jeton_server_base::calls::failures::unexecuted;
 use jeton_wire::failure::reason;
-use prost::Message;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::header::CONTENT_TYPE;
@@ -148,13 +147,13 @@ fn too_slow() -> Status {
     unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words).into()
 }
 
-/// Encodes a message with its head.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
-    let len = message.encoded_len();
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + len);
-    bytes.push(0);
-    bytes.extend(u32::try_from(len).expect("answers are far below 4 GiB").to_be_bytes());
-    message.encode_raw(&mut bytes);
+/// Returns the message that `encode` appends, with its head. `capacity` is its expected size.
+pub(crate) fn framed(capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + capacity);
+    bytes.resize(HEAD_BYTES, 0);
+    encode(&mut bytes);
+    let len = u32::try_from(bytes.len() - HEAD_BYTES).expect("answers are far below 4 GiB");
+    bytes[1..HEAD_BYTES].copy_from_slice(&len.to_be_bytes());
     bytes.into()
 }
 
@@ -196,11 +195,16 @@ impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> http_body::Body for Outgoi
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
     use std::convert::Infallible;
 
     use futures::stream;
 
     use super::*;
+
+    fn framed(message: &impl Message) -> Bytes {
+        super::framed(0, |out| message.encode_raw(out))
+    }
 
     const LARGEST: usize = 1 << 20;
 

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -16,7 +17,9 @@ use jeton_server_base::admission::{Action, Permit};
 use jeton_server_base::calls::{deadline, local_state, relay};
 use jeton_server_base::services::Services;
 use jeton_storage::state::View;
+use jeton_wire::codec::decode_message;
 use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::rpc::Answering;
 use jeton_wire::rpc::client::Asks;
 use jeton_wire::rpc::server::{Limits, unknown_method};
 use jeton_wire::{Failure, check};
@@ -106,21 +109,20 @@ impl MethodTable {
         let limits = self.limits;
         self.add(Q::PATH, move |services, request| {
             let answer = answer.clone();
-            limits.unary(request, move |request: Request<Q>| async move {
-                let (metadata, extensions, asked) = request.into_parts();
-                let until = match AT_ONCE.contains(&Q::PATH) {
-                    true => Instant::now(),
-                    false => deadline::of_unary(&metadata, Instant::now())?,
-                };
-                let tenant =
-                    tenant(&asked).map(check::tenant).transpose().map_err(Failure::from)?;
-                let caller = access::caller(&extensions);
-                let permit = admit(&services, &caller, tenant.as_ref(), Q::PATH).await?;
-                if let Some(relayed) = relay::call(&services.node, &asked, until).await {
-                    return Ok(Response::new(relayed?));
-                }
-                Ok(Response::new(answer(Call { asked, services, caller, permit, until }).await?))
-            })
+            let method = move |request: Request<Bytes>| -> Answering<Bytes> {
+                Box::pin(async move {
+                    let asked: Q = decode_message(request.get_ref().clone())?;
+                    let response = match begin(&services, Q::PATH, tenant(&asked), request).await? {
+                        Begun::Relayed(response) => response,
+                        Begun::Admitted { caller, permit, until } => {
+                            let call = Call { asked, services, caller, permit, until };
+                            answer(call).await?.encode_to_vec().into()
+                        }
+                    };
+                    Ok(Response::new(response))
+                })
+            };
+            limits.bytes(request, Box::new(method))
         })
     }
 
@@ -167,6 +169,35 @@ impl MethodTable {
             });
         names.into_iter().map(|name| (name, all.clone())).collect()
     }
+}
+
+/// How a unary call goes on after its admission.
+enum Begun {
+    /// This node answers it.
+    Admitted { caller: Arc<Caller>, permit: Permit, until: Instant },
+    /// The leader has answered it, with this message.
+    Relayed(Bytes),
+}
+
+/// Does what all unary methods do first. It is not generic, so that it is compiled once.
+fn begin<'a>(
+    services: &'a Services,
+    path: &'static str,
+    tenant: Option<&'a str>,
+    request: Request<Bytes>,
+) -> BoxFuture<'a, Result<Begun, Status>> {
+    Box::pin(async move {
+        let (metadata, extensions, message) = request.into_parts();
+        let now = Instant::now();
+        let until = if AT_ONCE.contains(&path) { now } else { deadline::of_unary(&metadata, now)? };
+        let tenant = tenant.map(check::tenant).transpose().map_err(Failure::from)?;
+        let caller = access::caller(&extensions);
+        let permit = admit(services, &caller, tenant.as_ref(), path).await?;
+        Ok(match relay::call(&services.node, path, &message, until).await {
+            Some(response) => Begun::Relayed(response?),
+            None => Begun::Admitted { caller, permit, until },
+        })
+    })
 }
 
 /// Admits a call when its message has arrived: its caller may have lost its access meanwhile.

@@ -14,11 +14,10 @@ use futures::StreamExt as _;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::response_queue::ResponseQueue;
 use jeton_server_base::resources::accounts::Holding;
-use jeton_wire::codec::decode_message;
 use jeton_wire::pb::v1;
+use jeton_wire::pipeline;
 use jeton_wire::rpc::server::unknown_method;
 use jeton_wire::{Failure, Violation};
-use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -41,6 +40,8 @@ const AT_ONCE: usize = 256;
 const RESULT_BYTES_MAX: usize = 1024 * 1024;
 /// Messages that wait for the transport. Results that become ready meanwhile share the next one.
 const MESSAGES_WAITING: usize = 2;
+/// The tag and the length that precede each result in a message.
+const FIELD_HEAD_BYTES_MAX: usize = 6;
 
 /// The service that takes many operations in one stream.
 pub struct Pipelines {
@@ -77,7 +78,7 @@ impl Pipelines {
 
 async fn next_request(incoming: &mut Incoming) -> Result<Option<v1::PipelineRequest>, Status> {
     let message = incoming.next().await?;
-    Ok(message.map(|framed| decode_message(framed.into_message())).transpose()?)
+    Ok(message.map(|framed| pipeline::decode_request(framed.into_message())).transpose()?)
 }
 
 async fn read(dispatcher: Arc<Dispatcher>, mut incoming: Incoming, queue: Arc<ResponseQueue>) {
@@ -139,7 +140,11 @@ async fn write(dispatcher: Arc<Dispatcher>, queue: Arc<ResponseQueue>, outgoing:
         let mut results = dispatcher.results(ready, &queue).into_iter().peekable();
         while results.peek().is_some() {
             let (results, bytes) = message_of(&mut results);
-            let message = Ok(frames::framed(&v1::PipelineResponse { results }));
+            let capacity = bytes + results.len() * FIELD_HEAD_BYTES_MAX;
+            let response = v1::PipelineResponse { results };
+            let message =
+                Ok(frames::framed(capacity, |out| pipeline::encode_response(&response, out)));
+            drop(response);
             let held = room.bytes(&queue.unread).part(bytes);
             if outgoing.send((message, held)).await.is_err() {
                 queue.abandon();
@@ -159,7 +164,7 @@ fn message_of(
     let (mut message, mut bytes) = (Vec::new(), 0);
     while message.len() < OPERATIONS_MAX {
         let Some(next) = results.peek() else { break };
-        let more = next.encoded_len();
+        let more = pipeline::result_len(next);
         if bytes + more > RESULT_BYTES_MAX && !message.is_empty() {
             break;
         }

@@ -20,7 +20,6 @@ use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use jeton_server_base::access::{self, Caller};
 use jeton_server_base::calls::deadline;
 use jeton_server_base::calls::failures::unexecuted;
@@ -29,10 +28,8 @@ use jeton_server_base::operations::unary;
 use jeton_wire::decode::DEADLINE_MS_MAX;
 use jeton_wire::failure::reason;
 use jeton_wire::operation::{self, Kind};
-use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
-use jeton_wire::{Failure, reply};
-use prost::Message;
+use jeton_wire::{Failure, pipeline, reply};
 use prost_reflect::MethodDescriptor;
 use tokio::time::Instant;
 use tonic::Code;
@@ -170,8 +167,7 @@ impl Method {
 
     async fn batch(&self, sent: Parsed, call: Call<'_>) -> Result<Vec<u8>, Failure> {
         let has_proto_names = sent.has_proto_names;
-        let request = v1::PipelineRequest::decode(Bytes::from(sent.bytes));
-        let request = request.map_err(|_| reply::bug("a message could not be converted"))?;
+        let request = pipeline::decode_request(sent.bytes.into())?;
         let mut response = batch::call(&self.api.dispatcher, request, call).await?;
         for result in &mut response.results {
             if let (Some(OperationResponse::Failure(failure)), false) =
@@ -180,7 +176,9 @@ impl Method {
                 *failure = failure_in_json_names(std::mem::take(failure).into()).into();
             }
         }
-        to_json(self.output, &response.encode_to_vec())
+        let mut encoded = Vec::new();
+        pipeline::encode_response(&response, &mut encoded);
+        to_json(self.output, &encoded)
     }
 
     async fn service(&self, mut sent: Parsed, call: Call<'_>) -> Result<Vec<u8>, Failure> {

@@ -3,7 +3,7 @@
 
 use jeton_core::text::hex;
 use jeton_wire::pb::v1;
-use prost::Message as _;
+use jeton_wire::pipeline;
 use prost_reflect::{DynamicMessage, FieldDescriptor, MapKey};
 use serde_json::{Map, Value as Json};
 
@@ -36,7 +36,8 @@ pub fn shown(name: &str, bytes: &[u8]) -> Option<Json> {
 
 /// The request of an operation.
 pub fn operation(request: v1::operation::Request) -> Option<Json> {
-    let bytes = v1::Operation { request: Some(request), ..Default::default() }.encode_to_vec();
+    let bytes =
+        pipeline::encode_operation(&v1::Operation { request: Some(request), ..Default::default() });
     // The message has no other field.
     shown("jeton.v1.Operation", &bytes)?.as_object_mut()?.values_mut().next().map(Json::take)
 }

@@ -36,19 +36,19 @@ const PARTS: [&str; 3] = [
 
 /// Lets the leader answer a call, if this node can't keep up. `None`: it can, the method is not
 /// one of [`READS`], or the leader gave no answer.
-pub async fn call<Q: Asks>(
+pub async fn call(
     node: &Node,
-    message: &Q,
+    path: &str,
+    message: &[u8],
     deadline: Instant,
-) -> Option<Result<Q::Response, Failure>> {
-    if !READS.contains(&Q::PATH) || !node.lags() {
+) -> Option<Result<Bytes, Failure>> {
+    if !READS.contains(&path) || !node.lags() {
         return None;
     }
-    let answered = ask(node, Q::PATH, &message.encode_to_vec(), deadline).await?;
-    Some(answered.and_then(decode_message))
+    ask(node, path, message, deadline).await
 }
 
-/// The same with encoded messages, and whether or not this node keeps up.
+/// Lets the leader answer a call, whether or not this node keeps up.
 pub(crate) async fn ask(
     node: &Node,
     path: &str,

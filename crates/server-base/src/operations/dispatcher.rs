@@ -25,8 +25,8 @@ use jeton_wire::decode::{self, CheckedRequest, Write};
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::pipeline;
 use jeton_wire::{Failure, check, reply};
-use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 use tonic::codegen::http::Extensions;
 
@@ -119,7 +119,7 @@ impl Dispatcher {
         let (kind, own) = (Kind::Validate, Arc::clone(caller));
         let call = Call { tag: 0, kind, received, deadline: until, caller: own };
         let slot = caller.open(call.pending(Arc::default(), Permit::of_node()));
-        let bytes = |it: &v1::Operation| it.encoded_len() + size_of::<v1::Operation>();
+        let bytes = |operation| pipeline::operation_len(operation) + size_of::<v1::Operation>();
         let held = caller.unread.hold(operations.iter().map(bytes).sum());
         let (dispatcher, caller) = (Arc::clone(self), Arc::clone(caller));
         tokio::spawn(async move {

@@ -26,8 +26,8 @@ use jeton_raft::{ProposeError, ReplySink};
 use jeton_wire::Failure;
 use jeton_wire::operation::Kind;
 use jeton_wire::pb::v1;
+use jeton_wire::pipeline;
 use parking_lot::Mutex;
-use prost::Message as _;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -266,7 +266,7 @@ impl ResponseQueue {
             return;
         }
         let result = result_of(pending.tag, result);
-        inner.room.bytes(&self.unread).add(result.encoded_len());
+        inner.room.bytes(&self.unread).add(pipeline::result_len(&result));
         inner.room.pages.extend(page);
         inner.done.push(result);
         drop(inner);

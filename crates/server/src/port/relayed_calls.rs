@@ -19,6 +19,7 @@ use jeton_server_oauth::signals::Transmitter;
 use jeton_server_redis::RedisServer;
 use jeton_wire::pb::admin_v1::{GetOverviewRequest, WhoAmIRequest};
 use jeton_wire::pb::v1::GetLoginHistoryRequest;
+use jeton_wire::pipeline;
 use jeton_wire::rpc::client::Asks as _;
 use prost::Message as _;
 use tokio::time::Instant;
@@ -80,7 +81,7 @@ impl RelayHandler for RelayedCalls {
             let queue = dispatcher.queue(1, &called);
             let results =
                 unary::execute_all(&dispatcher, vec![operation], Instant::now(), &queue).await;
-            Some(results.ok()?.pop()?.encode_to_vec().into())
+            Some(pipeline::encode_result(&results.ok()?.pop()?))
         })
     }
 }

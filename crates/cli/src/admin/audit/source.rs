@@ -14,9 +14,9 @@ use jeton_core::text::hex;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::input::connect;
-use crate::input::flags::Connection;
-use crate::output::exit::Usage;
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::exit::Usage;
 
 /// The text before a line's code.
 const CODE: &[u8] = b",\"jeton.code\":\"";

@@ -13,11 +13,11 @@ use futures::future::{join, join_all};
 use jeton_client::admin::{ClusterStatus, Diagnostics};
 
 use super::{check, status};
-use crate::input::connect;
-use crate::input::flags::Connection;
-use crate::output::errors::full_message;
-use crate::output::exit::Exit;
-use crate::output::{Format, Printout};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::errors::full_message;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout};
 
 /// Collects everything in a new directory.
 pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {

@@ -11,11 +11,11 @@ use futures::future::join_all;
 use jeton_client::admin::{ClusterStatus, Member};
 
 use super::status::ProblemReport;
-use crate::input::connect;
-use crate::input::flags::Connection;
-use crate::output::exit::{CheckStatus, Exit};
-use crate::output::numbers::counted;
-use crate::output::{Format, Json, Printout};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::exit::{CheckStatus, Exit};
+use jeton_cli_base::output::numbers::counted;
+use jeton_cli_base::output::{Format, Json, Printout};
 
 /// Time limit for each node: most monitoring systems give up after ten seconds.
 const WAIT_MAX: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use jeton_client::admin::{Admin, ClusterStatus, Member};
 
-use crate::output::Printout;
+use jeton_cli_base::output::Printout;
 
 /// Changes the cluster's setting.
 #[derive(Debug, Subcommand)]

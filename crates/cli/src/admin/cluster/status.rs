@@ -8,7 +8,7 @@ use jeton_core::text::rounded_duration;
 
 use super::local_checks;
 use super::manual::page;
-use crate::output::{Json, Printout, or_dash};
+use jeton_cli_base::output::{Json, Printout, or_dash};
 
 /// A problem of the cluster or a node.
 pub struct ProblemReport {

@@ -24,10 +24,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::process_tree;
-use crate::output::Format;
-use crate::output::errors::print_error;
-use crate::output::exit::Exit;
-use crate::runtime::unix_signals::UnixSignals;
+use jeton_cli_base::output::Format;
+use jeton_cli_base::output::errors::print_error;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
 /// The first word in the command line of a guard, and of a process that is about to become the
 /// command. No real command has these names.

@@ -1,8 +1,8 @@
 //! `jeton lock list`: the locks that are held or waited for.
 
-use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
-use crate::output::{Printout, duration};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::output::{Printout, duration};
 
 pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Printout> {
     let admin = connect::client(connection).await?.admin();

@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use jeton_client::admin::Admin;
 use jeton_client::{AttemptLimits, OnExpiry, RecordKind, RecordKindSettings};
 
-use crate::output::exit::Exit;
-use crate::output::{Format, Printout, duration};
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout, duration};
 
 /// Works with kinds of records.
 #[derive(Debug, Subcommand)]

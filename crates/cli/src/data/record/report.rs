@@ -3,7 +3,7 @@
 use jeton_client::{RecordPage, RecordView};
 use jeton_core::text::hex;
 
-use crate::output::Printout;
+use jeton_cli_base::output::Printout;
 
 /// Formats bytes as text, or as hexadecimal digits if they aren't text.
 pub fn text_of(value: &[u8]) -> String {

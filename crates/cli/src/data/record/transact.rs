@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 
 use super::report::text_of;
 use crate::data::token::opaque::{TokenArgument, mint};
-use crate::input::optional::with;
-use crate::input::parse::family_id;
-use crate::input::secret_args::KeyArg;
-use crate::output::exit::{Exit, Usage};
-use crate::output::refusal::refused;
-use crate::output::{Format, Printout};
+use jeton_cli_base::input::parse::family_id;
+use jeton_cli_base::input::secret_args::KeyArg;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::refusal::refused;
+use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::with;
 
 /// The description of the document, for `--help`.
 const DOCUMENT: &str = r#"The document has conditions (`when`), and steps for when all
@@ -206,7 +206,7 @@ impl TryFrom<String> for Family {
 impl TryFrom<String> for Span {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
-        crate::output::duration::parse(&text).map(Self)
+        jeton_cli_base::output::duration::parse(&text).map(Self)
     }
 }
 
@@ -486,7 +486,7 @@ pub async fn run(
     timeout: Duration,
     format: Format,
 ) -> anyhow::Result<Exit> {
-    let text = crate::input::secret_args::file(&args.file)?;
+    let text = jeton_cli_base::input::secret_args::file(&args.file)?;
     let document: Document = serde_json::from_str(&text)
         .map_err(|error| Usage::error(format!("the document: {error}")))?;
     let nothing = document.otherwise.is_empty();

@@ -7,9 +7,9 @@ use jeton_client::Position;
 use jeton_client::admin::{Admin, EventKind, EventSummary};
 use tokio::time::Instant;
 
-use crate::input::connect;
-use crate::input::flags::{Connection, TenantFlag};
-use crate::output::{Printout, or_dash};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::output::{Printout, or_dash};
 
 /// The arguments of `jeton revocation list`.
 #[derive(Debug, Args)]

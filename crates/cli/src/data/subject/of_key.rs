@@ -6,9 +6,9 @@ use jeton_client::{RedisConnection, TenantId};
 use jeton_core::reply::RedisAnswer;
 use tokio::time::timeout;
 
-use crate::input::connect;
-use crate::input::flags::Connection;
-use crate::output::Printout;
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::Printout;
 
 const STATES: [&str; 5] = ["OWNED", "SUSPENDED", "NO_OWNER", "ENDED", "ABSENT"];
 

@@ -2,7 +2,7 @@
 
 use jeton_client::{Generation, Issued, Position};
 
-use crate::output::Printout;
+use jeton_cli_base::output::Printout;
 
 /// Builds the printout with an issued token. Only here does a token leave as text, as requested.
 pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {

@@ -5,10 +5,10 @@ use clap::Args;
 use jeton_client::{Families, FamilyCount, FamilyPage, FamilyView, Read, Tenant};
 
 use crate::data::family;
-use crate::input::optional::with;
-use crate::input::parse::pair;
-use crate::output::exit::Usage;
-use crate::output::{Printout, duration, or_dash};
+use jeton_cli_base::input::parse::pair;
+use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::{Printout, duration, or_dash};
+use jeton_cli_base::with;
 
 /// Which families to select. If there are several criteria, all must match.
 #[derive(Debug, Args)]

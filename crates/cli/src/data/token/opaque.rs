@@ -9,10 +9,10 @@ use jeton_core::text::hex;
 use jeton_core::token::OPAQUE_BYTES_MIN;
 
 use super::issued::{issued, superseded};
-use crate::input::secret_args;
-use crate::output::Printout;
-use crate::output::exit::{Exit, Usage};
-use crate::output::refusal::refused;
+use jeton_cli_base::input::secret_args;
+use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::refusal::refused;
 
 /// Number of random bytes in a minted token.
 const MINTED_BYTES: usize = 32;

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use jeton_client::admin::{Admin, EventKind, EventSummary};
 use jeton_client::{FamilyView, Refusal, RevocationCause};
 
-use crate::output::time;
+use jeton_cli_base::output::time;
 
 /// Pages of the tenant's suspensions that are searched.
 const PAGES_MAX: usize = 100;

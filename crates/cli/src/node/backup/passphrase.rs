@@ -8,7 +8,7 @@ use jeton_server::passphrase::{FILE_BYTES_MAX, TypedPassphrase};
 use jeton_server::waiting::Wait;
 
 use super::source::STANDARD;
-use crate::output::exit::Usage;
+use jeton_cli_base::output::exit::Usage;
 
 /// The option with the backup's passphrase.
 #[derive(Debug, Args)]

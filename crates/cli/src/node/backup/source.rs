@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use super::passphrase::PassphraseArgs;
-use crate::output::exit::Usage;
+use jeton_cli_base::output::exit::Usage;
 
 /// The name that stands for standard input and output.
 pub const STANDARD: &str = "-";

@@ -14,8 +14,8 @@ use jeton_core::backup::LastingRecord;
 use jeton_server::offline::TenantRecords;
 
 use crate::node::returning;
-use crate::output::Printout;
-use crate::output::exit::Usage;
+use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::exit::Usage;
 
 /// Number of records that are put at the same time.
 const AT_ONCE: usize = 64;

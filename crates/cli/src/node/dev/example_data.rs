@@ -7,7 +7,7 @@ use jeton_client::{
     Cut, NewFamily, NewRecord, NewSession, RotateContext, SubjectId, Suspendable, Tenant, digest,
 };
 
-use crate::output::say;
+use jeton_cli_base::output::say;
 
 const USERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
 const APPS: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];

@@ -5,12 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_raft::Consistency;
-use jeton_wire::codec::decode_message;
 use jeton_wire::decode::CheckedRequest;
-use jeton_wire::operation;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
-use prost::Message as _;
+use jeton_wire::{operation, pipeline};
 use tokio::time::Instant;
 
 use super::{PendingRead, Reader};
@@ -23,12 +21,12 @@ pub(crate) fn handed_on(request: v1::operation::Request, deadline: Instant) -> B
     let left = deadline.saturating_duration_since(Instant::now()).as_millis();
     let deadline_ms = u64::try_from(left).unwrap_or(u64::MAX).max(1);
     let request = Some(request);
-    v1::Operation { deadline_ms, request, ..v1::Operation::default() }.encode_to_vec().into()
+    pipeline::encode_operation(&v1::Operation { deadline_ms, request, ..v1::Operation::default() })
 }
 
 /// The leader's side: decodes an operation, if it only reads.
 pub fn asked(read: Bytes) -> Option<v1::Operation> {
-    let operation = decode_message::<v1::Operation>(read).ok()?;
+    let operation = pipeline::decode_operation(read).ok()?;
     let asked = operation::decode(operation.request.clone());
     matches!(asked, Ok(CheckedRequest::Read(_))).then_some(operation)
 }
@@ -45,7 +43,7 @@ impl Reader {
         }
         let read = asking.relayed.take().unwrap_or_default();
         let answered = self.keys.node.ask_leader(read, asking.deadline).await;
-        let result = answered.and_then(|result| decode_message::<v1::OperationResult>(result).ok());
+        let result = answered.and_then(|result| pipeline::decode_result(result).ok());
         match result.and_then(|result| result.response) {
             Some(Response::Failure(failure)) => {
                 caller.complete(asking.slot, Err(failure.into()));

@@ -1,0 +1,65 @@
+//! Creates a client from the command line's flags.
+
+use std::io;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use jeton_client::admin::ClusterStatus;
+use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
+
+use crate::input::flags::{Connection, TenantFlag};
+use crate::output::exit::Usage;
+use crate::with;
+
+/// The variable with an API key. An argument would be visible in the list of processes.
+pub const API_KEY: &str = "JETON_API_KEY";
+
+/// A command may connect twice, but can read its input only once.
+static KEY_FROM_STDIN: LazyLock<io::Result<String>> =
+    LazyLock::new(|| io::read_to_string(io::stdin()));
+
+/// Connects to any of the endpoints.
+pub async fn client(connection: &Connection) -> anyhow::Result<Client> {
+    Ok(Client::connect(config(connection)?).await?)
+}
+
+/// Connects, and returns the status that the node reports.
+pub async fn status(connection: &Connection) -> anyhow::Result<ClusterStatus> {
+    Ok(client(connection).await?.admin().status(connection.timeout).await?)
+}
+
+/// Connects, and returns the operations of the tenant.
+pub async fn tenant(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Tenant> {
+    Ok(client(connection).await?.tenant(&flag.tenant)?)
+}
+
+/// Returns the configuration of a client with these flags.
+pub fn config(connection: &Connection) -> anyhow::Result<Config> {
+    let endpoints = connection.endpoints.iter().map(|endpoint| endpoint.trim());
+    let mut config = Config::new(endpoints).connect_timeout(connection.timeout);
+    let Connection { tls, tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
+    if *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some() {
+        let mut how = with!(Tls::new(), authorities = tls_ca, server_name = tls_name);
+        if let (Some(certificate), Some(key)) = (tls_cert, tls_key) {
+            how = how.certificate(certificate, key);
+        }
+        config = config.tls(how);
+    }
+    if let Some(file) = api_key_file {
+        if file == Path::new("-") {
+            let text = KEY_FROM_STDIN.as_ref().map_err(|error| anyhow::anyhow!("{error}"))?;
+            return Ok(config.api_key(key("standard input", text)?));
+        }
+        return Ok(config.api_key_file(file));
+    }
+    match std::env::var(API_KEY) {
+        Ok(text) if !text.is_empty() && connection.profile.is_none() => {
+            Ok(config.api_key(key(API_KEY, &text)?))
+        }
+        _ => Ok(config),
+    }
+}
+
+fn key(place: &str, text: &str) -> anyhow::Result<ApiKey> {
+    ApiKey::new(text).map_err(|error| Usage::error(format!("{place}: {error}")))
+}

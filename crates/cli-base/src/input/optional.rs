@@ -1,0 +1,11 @@
+//! Applies optional flags to the builders of the client.
+
+/// Calls each method on `$new` whose value is present.
+#[macro_export]
+macro_rules! with {
+    ($new:expr, $($method:ident = $value:expr),* $(,)?) => {{
+        let mut new = $new;
+        $(if let Some(value) = $value { new = new.$method(value); })*
+        new
+    }};
+}

@@ -1,0 +1,12 @@
+//! What all commands of the `jeton` program need: their input, their output, and long work.
+//!
+//! The modules are declared from the lowest layer up. Each may import only from those before it.
+
+// Results, errors and exit codes.
+pub mod output;
+
+// Arguments, shared flags, the environment, and the connection to the cluster.
+pub mod input;
+
+// Parallel work, its progress, and Unix signals.
+pub mod runtime;

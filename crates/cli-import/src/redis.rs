@@ -1,0 +1,240 @@
+//! `jeton redis import`: copies the keys of a running Redis, and follows its changes while apps
+//! move from there to the cluster.
+//!
+//! ```text
+//!  source: all shards ─▶ scan, keys ─▶ copy: what has changed there ─▶ write ─▶ target: any node
+//! ```
+//!
+//! A journal in the cluster remembers what was copied. So a session that ended in the cluster
+//! doesn't return, and one that ended in Redis ends in the cluster. Nothing is written to Redis.
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use clap::{Args, Subcommand};
+use jeton_client::UnixMs;
+use jeton_core::reply::RedisAnswer;
+use tokio::time::{Instant, timeout};
+
+mod address;
+mod clock;
+mod copy;
+mod journal;
+mod keys;
+mod overview;
+mod owners;
+mod report;
+mod scan;
+mod server;
+mod source;
+mod target;
+mod write;
+
+use address::Address;
+use clock::ClusterClock;
+use copy::Copier;
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, say, time};
+use jeton_cli_base::runtime::CommandFuture;
+use jeton_cli_base::runtime::unix_signals::UnixSignals;
+use journal::Journal;
+use overview::Overview;
+use owners::Owners;
+use report::Counts;
+use scan::{Scan, Selection};
+use server::Access;
+use source::RedisSource;
+use target::ClusterTarget;
+
+/// Pause between two passes.
+const PAUSE: Duration = Duration::from_secs(1);
+/// After a signal, the current page may take this long. A later run then knows all its copies.
+const LAST_PAGE_TIME: Duration = Duration::from_secs(5);
+
+/// How long a run that follows Redis waits for the cluster. A new run would know less.
+const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
+
+const STOPPED: &str = "the import has stopped, and Jeton keeps its copies for a new run";
+
+const NOTES: &str = "\
+1. Start it. It copies all keys, and then what changes in Redis, until you stop it.
+2. Change the REDIS_URL of your apps, one after the other. Nobody has to log in again.
+3. Press Ctrl-C when no app uses Redis any more. It copies the last changes, and compares counts.
+
+It reads Redis, or all shards of a Redis Cluster, and changes nothing there. Its user needs
+~* +@read +@connection +info +cluster|slots +cluster|nodes. Keys that the tenant already has stay
+until they change in Redis. A second run continues the first, unless the database is empty.";
+
+/// The stores to import from.
+#[derive(Debug, Subcommand)]
+pub enum ImportCommand {
+    /// Copy sessions and other keys from a running Redis, and follow its changes while apps move.
+    #[command(alias = "redis")]
+    Import(RedisArgs),
+}
+
+/// The arguments of `jeton redis import`.
+#[derive(Debug, Args)]
+#[command(after_help = NOTES)]
+pub struct RedisArgs {
+    /// The Redis, as apps name it: redis://[[user]:password@]host[:port][/database]. Other users of
+    /// this machine can read arguments: set the variable instead if it contains a password.
+    #[arg(value_name = "URL", env = "REDIS_URL", hide_env_values = true)]
+    pub url: String,
+    /// For rediss://, trust the certificate authorities in this file (PEM), not the system's.
+    #[arg(long, value_name = "FILE")]
+    pub redis_ca: Option<PathBuf>,
+    /// Copy all keys, and end.
+    #[arg(long)]
+    pub once: bool,
+    /// Copy nothing, and print by prefix what can't be copied and which sessions have no user.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Copy only keys whose names begin like this. Repeat it for several prefixes.
+    #[arg(long, value_name = "TEXT")]
+    pub prefix: Vec<String>,
+    /// Leave out keys whose names begin like this, such as queues and caches.
+    #[arg(long, value_name = "TEXT")]
+    pub except_prefix: Vec<String>,
+    /// When the sessions that Redis has now began. Default: before every logout in Jeton.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub issued_at: Option<UnixMs>,
+    /// Also copy keys whose earlier copies were deleted or have expired. This can undo logouts.
+    #[arg(long)]
+    pub again: bool,
+    /// Treat keys that have vanished from Redis since an earlier run as logouts.
+    #[arg(long)]
+    pub delete_vanished: bool,
+}
+
+impl RedisArgs {
+    fn selection(&self) -> Selection<'_> {
+        Selection { prefixes: &self.prefix, excepted: &self.except_prefix }
+    }
+}
+
+/// Runs the command.
+pub fn run(args: InTenant<ImportCommand>, format: Format) -> CommandFuture<'static> {
+    Box::pin(import(args, format))
+}
+
+async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result<Exit> {
+    let InTenant { connection, tenant, command: ImportCommand::Import(redis) } = args;
+    let address = Address::parse(&redis.url).map_err(|why| {
+        Usage::error(format!("the URL of Redis {why}: write redis://host:6379/0"))
+    })?;
+    let (config, timeout) = (connect::config(&connection)?, connection.timeout);
+    let client = jeton_client::Client::connect(config.clone()).await?;
+    // The protocol would use the tenant "default" for an unknown one.
+    client.admin().get_tenant(&tenant.tenant, timeout).await?;
+    let tenant = client.tenant(&tenant.tenant)?;
+    let clock = ClusterClock(client.admin().status(timeout).await?.clock, Instant::now());
+    let (db, place) = (address.db, format!("{}:{}", address.host, address.port));
+
+    let mut target = ClusterTarget::new(config, tenant.id().clone(), db, timeout);
+    let access = Access { authorities: redis.redis_ca.clone(), patience: timeout };
+    let follows = !redis.once && !redis.dry_run;
+    let mut source = RedisSource::connect(address, &access, follows).await?;
+    let outage_max = if follows { timeout.max(OUTAGE_MAX) } else { timeout };
+    let owners = Owners::ask(&mut target, tenant.clone(), outage_max).await?;
+    target.outage_max = outage_max;
+    let others = source.other_databases.iter().map(|(db, keys)| {
+        format!("Database {db} has {keys} keys, too. It needs an import of its own.")
+    });
+    let notes: Vec<String> = others.collect();
+
+    let (printout, is_success) = if redis.dry_run {
+        let (mut overview, mut scan) = (Overview::default(), Scan::new(redis.selection()));
+        while let Some(page) = scan.next_page(&mut source).await? {
+            page.keys.iter().for_each(|key| overview.add(key, &owners));
+        }
+        (overview.printout(!owners.rules.is_empty(), notes), overview.is_success())
+    } else {
+        let mut journal =
+            Journal::read(tenant, db, &place, target.clock().await?, outage_max).await?;
+        // A rehearsal ends with an empty database.
+        if journal.has_unmet_keys() && target.ask(&[vec!["RANDOMKEY"]]).await? == [RedisAnswer::Nil]
+        {
+            say("The database is empty, so what earlier runs have copied is copied again.");
+            journal.clear().await?;
+        }
+        let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
+        let copied = copy(&mut copier, &redis, &notes, format).await;
+        // An unfinished pass has copies to note, too. Its own error is the one to report.
+        let _ = tokio::time::timeout(timeout, copier.save()).await;
+        let all = copied.context(STOPPED)?;
+        all.conclude(&copier.compare().await?, notes)
+    };
+    format.print(&printout)?;
+    Ok(if is_success { Exit::Ok } else { Exit::Refused })
+}
+
+/// Copies all keys. Without `--once`, it then copies changes until a signal comes, and once more
+/// after that. Returns the sum of all passes.
+async fn copy(
+    copier: &mut Copier<'_>,
+    args: &RedisArgs,
+    notes: &[String],
+    format: Format,
+) -> anyhow::Result<Counts> {
+    let (mut all, mut signals) = (Counts::default(), UnixSignals::stopping()?);
+    let has_restarted = copier.has_redis_restarted() && !args.again;
+    if has_restarted {
+        say("Redis has restarted or failed over since the last run, so it may have lost data.");
+    }
+    copy_all(copier, &mut all, &mut signals).await?;
+    all.after_restart = if has_restarted { all.copied } else { 0 };
+    copier.find_vanished(args.delete_vanished, &mut all).await?;
+    if args.once {
+        return Ok(all);
+    }
+    format.print_next(&all.printout())?;
+    notes.iter().for_each(|note| say(note));
+    say("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
+    while timeout(PAUSE, signals.next()).await.is_err() {
+        let mut counts = copier.pass(&AtomicBool::new(false)).await?;
+        let is_repeated = counts.refused == all.refused;
+        all.add(&counts);
+        // Each pass tries them again, and each reason is printed once.
+        if is_repeated {
+            counts.refused.0.clear();
+        }
+        if counts != Counts::default() {
+            format.print_next(&counts.printout())?;
+        }
+    }
+    say("Copying the last changes.");
+    copy_all(copier, &mut all, &mut signals).await?;
+    // A suspension may have hidden some at first.
+    copier.find_vanished(args.delete_vanished, &mut all).await?;
+    Ok(all)
+}
+
+/// Makes passes until one has seen all keys, unless a signal comes.
+async fn copy_all(
+    copier: &mut Copier<'_>,
+    all: &mut Counts,
+    signals: &mut UnixSignals,
+) -> anyhow::Result<()> {
+    let is_stopped = AtomicBool::new(false);
+    let mut passes = pin!(async {
+        all.add(&copier.pass(&is_stopped).await?);
+        let mut repeats = copier.has_lapsed_keys;
+        while std::mem::take(&mut repeats) || !copier.has_seen_all() {
+            all.add(&copier.pass(&is_stopped).await?);
+        }
+        Ok(())
+    });
+    let signal = tokio::select! {
+        done = &mut passes => return done,
+        signal = signals.next() => signal,
+    };
+    is_stopped.store(true, Ordering::Relaxed);
+    let _ = timeout(LAST_PAGE_TIME, passes).await;
+    bail!("{signal} came before all keys were copied")
+}

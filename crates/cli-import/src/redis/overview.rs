@@ -1,0 +1,173 @@
+//! Groups keys by the beginning of their names. The rest of a name may be a secret, and is never
+//! shown.
+
+use std::collections::BTreeMap;
+
+use jeton_core::command::OwnerRule;
+use jeton_core::limits::KEY_VALUE_BYTES_MAX;
+use jeton_core::redis::owner::{OwnerFinding, PlaceContent};
+
+use super::keys::{Key, Obstacle};
+use super::owners::Owners;
+use jeton_cli_base::output::Printout;
+
+/// From this many groups on, only first words make new ones. From twice as many on, nothing does.
+const GROUPS_MAX: usize = 50;
+const OTHER: &str = "(other)";
+
+/// Something for each prefix.
+#[derive(Default, Clone, PartialEq, Eq)]
+pub struct ByPrefix<T>(pub BTreeMap<String, T>);
+
+impl<T: Default> ByPrefix<T> {
+    pub fn of(&mut self, name: &[u8], rules: &[OwnerRule]) -> &mut T {
+        let fits =
+            |rule: &&OwnerRule| !rule.prefix.is_empty() && name.starts_with(rule.prefix.as_bytes());
+        let ruled = rules.iter().find(fits).map(|rule| rule.prefix.to_string());
+        let has_room =
+            |(prefix, max): &(String, usize)| self.0.len() < *max || self.0.contains_key(prefix);
+        let guessed = [(prefix(name, 2), GROUPS_MAX), (prefix(name, 1), 2 * GROUPS_MAX)];
+        let found = ruled.or_else(|| guessed.into_iter().find(has_room).map(|(prefix, _)| prefix));
+        self.0.entry(found.unwrap_or_else(|| OTHER.to_owned())).or_default()
+    }
+}
+
+/// Up to so many words at the beginning of a name, with their separators. Ids contain digits, or
+/// are long.
+fn prefix(name: &[u8], words: usize) -> String {
+    let name = String::from_utf8_lossy(name);
+    let is_word = |part: &str| {
+        let is_plain = |c: char| c.is_ascii_alphabetic() || ":_-./{}".contains(c);
+        part.len() <= 3 || part.len() <= 32 && part.chars().all(is_plain)
+    };
+    if name.len() < 16 && !name.contains(':') && is_word(&name) {
+        return name.into_owned();
+    }
+    let separators: &[char] = if name.contains(':') { &[':'] } else { &['_', '-', '.', '/'] };
+    let parts = name.split_inclusive(separators);
+    let parts = parts.take_while(|part| part.ends_with(separators) && is_word(part));
+    let prefix: String = parts.take(words).collect();
+    if prefix.is_empty() { OTHER.to_owned() } else { prefix }
+}
+
+/// What a dry run finds among the keys of one prefix.
+#[derive(Default)]
+pub struct Findings {
+    keys: u64,
+    too_large: u64,
+    nearly_too_large: u64,
+    unsupported: u64,
+    with_user: u64,
+    /// Keys that an entry of `redis_subjects` is for, and in which it finds no user.
+    without_user: u64,
+    /// Those of them that can't be read.
+    unreadable: u64,
+}
+
+/// The result of a dry run.
+#[derive(Default)]
+pub struct Overview {
+    prefixes: ByPrefix<Findings>,
+    obstacles: BTreeMap<String, u64>,
+}
+
+impl Overview {
+    pub fn add(&mut self, key: &Key, owners: &Owners) {
+        let found = self.prefixes.of(&key.name, &owners.rules);
+        found.keys += 1;
+        let value = match &key.value {
+            Ok(value) => value,
+            Err(obstacle) => {
+                let is_size = matches!(obstacle, Obstacle::TooLarge | Obstacle::NameTooLong);
+                *if is_size { &mut found.too_large } else { &mut found.unsupported } += 1;
+                *self.obstacles.entry(obstacle.to_string()).or_default() += 1;
+                return;
+            }
+        };
+        found.nearly_too_large += u64::from(value.bytes() > KEY_VALUE_BYTES_MAX / 4 * 3);
+        match owners.find(&key.name, value) {
+            OwnerFinding::Read(PlaceContent::Subject(_)) => found.with_user += 1,
+            OwnerFinding::Read(content) => {
+                found.without_user += 1;
+                found.unreadable += u64::from(content != PlaceContent::Nothing);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether there are keys, and all of them can be copied.
+    pub fn is_success(&self) -> bool {
+        !self.prefixes.0.is_empty() && self.obstacles.is_empty()
+    }
+
+    /// `notes` come before the last line.
+    pub fn printout(&self, has_rules: bool, notes: Vec<String>) -> Printout {
+        let rows = self.prefixes.0.iter().map(|(prefix, found)| {
+            let counts = [
+                ("keys", found.keys),
+                ("too_large", found.too_large),
+                ("nearly_too_large", found.nearly_too_large),
+                ("unsupported", found.unsupported),
+                ("with_user", found.with_user),
+                ("without_user", found.without_user),
+                ("unreadable", found.unreadable),
+            ];
+            let cells = [prefix.clone()].into_iter().chain(counts.map(|(_, it)| it.to_string()));
+            let row = Printout::default().cells(cells).json("prefix", &**prefix);
+            counts.into_iter().fold(row, |row, (name, count)| row.json(name, count))
+        });
+        let headings = [
+            "PREFIX",
+            "KEYS",
+            "TOO LARGE",
+            "NEARLY",
+            "UNSUPPORTED",
+            "USER",
+            "NO USER",
+            "UNREADABLE",
+        ];
+        let keys: u64 = self.prefixes.0.values().map(|found| found.keys).sum();
+        let refused: u64 = self.obstacles.values().sum();
+        let no_rules = "No session has a user, so no revocation will end one: set redis_subjects.";
+        Printout::under(headings)
+            .json("result", "DRY_RUN")
+            .json("keys", keys)
+            .json("refused", refused)
+            .parts("prefixes", rows)
+            .notes(
+                self.obstacles
+                    .iter()
+                    .map(|(why, count)| format!("{count} can't be copied: {why}.")),
+            )
+            .notes((!has_rules).then_some(no_rules))
+            .notes(notes)
+            .note(format!("Nothing has changed. {} of {keys} keys can be copied.", keys - refused))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_contains_no_id() {
+        for (name, want) in [
+            ("sess:abcdefghijklmnop", "sess:"),
+            ("app:sess:x:y", "app:sess:"),
+            (":1:django.contrib.sessions.cache4f7a", ":1:"),
+            ("user:12345:tokens", "user:"),
+            ("laravel_cache_4f7a", "laravel_cache_"),
+            ("revoked", "revoked"),
+            ("4f7a0c-11aa-42", OTHER),
+            ("abcdefghijklmnopqrstuv", OTHER),
+        ] {
+            assert_eq!(prefix(name.as_bytes(), 2), want);
+        }
+        let mut counts = ByPrefix::<u64>::default();
+        for number in 0..1_000_u32 {
+            let word: String = number.to_string().bytes().map(|b| char::from(b + 49)).collect();
+            *counts.of(format!("user:{word}:x").as_bytes(), &[]) += 1;
+        }
+        assert_eq!((counts.0.len(), counts.0["user:"]), (GROUPS_MAX + 1, 950));
+    }
+}

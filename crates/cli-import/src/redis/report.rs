@@ -1,0 +1,162 @@
+//! What the passes have done, and what is true at the end.
+
+use std::collections::BTreeMap;
+
+use super::overview::ByPrefix;
+use jeton_cli_base::output::Printout;
+
+/// What one or more passes have done.
+#[derive(Default, Clone, PartialEq, Eq)]
+pub struct Counts {
+    pub copied: u64,
+    /// Keys that the tenant had before.
+    pub there: u64,
+    /// Keys whose lifetime was extended.
+    pub extended: u64,
+    pub deleted: u64,
+    /// Sessions that were left out, because their users have logged out in the cluster.
+    pub logged_out: u64,
+    /// Copies that stay, because their keys may have vanished by something else than a logout.
+    pub kept: u64,
+    /// Copies of what may be sessions, which expired just before Redis renewed their keys.
+    pub lapsed: u64,
+    /// Copies of earlier runs that the cluster has ended.
+    pub ended: u64,
+    /// Keys that are left out, because they may undo a logout since an earlier run.
+    pub doubted: u64,
+    /// Copies of earlier runs that stay, although Redis no longer has their keys.
+    pub vanished: u64,
+    /// Keys that the first pass has copied from a Redis that has restarted since an earlier run.
+    pub after_restart: u64,
+    /// How many keys the last pass has not copied, by prefix and reason.
+    pub refused: ByPrefix<BTreeMap<String, u64>>,
+}
+
+/// The keys of both sides at the end.
+pub struct Comparison {
+    /// The selected keys that Redis has.
+    pub in_redis: u64,
+    /// How many of them the cluster has.
+    pub in_jeton: u64,
+}
+
+impl Counts {
+    /// Adds a later pass.
+    pub fn add(&mut self, later: &Self) {
+        self.copied += later.copied;
+        self.there += later.there;
+        self.extended += later.extended;
+        self.deleted += later.deleted;
+        self.logged_out += later.logged_out;
+        self.kept += later.kept;
+        self.lapsed += later.lapsed;
+        self.ended += later.ended;
+        self.doubted += later.doubted;
+        self.refused.clone_from(&later.refused);
+    }
+
+    fn refused_keys(&self) -> u64 {
+        self.refused.0.values().flat_map(BTreeMap::values).sum()
+    }
+
+    pub fn printout(&self) -> Printout {
+        let Self { copied, there, extended, deleted, logged_out, kept, lapsed, refused, .. } = self;
+        let refusals = refused.0.iter().flat_map(|(prefix, reasons)| {
+            reasons.iter().map(move |(why, count)| format!("{count} not copied ({prefix}): {why}"))
+        });
+        let left_out = format!(
+            "{logged_out} sessions were left out: their users were revoked in Jeton, and they may \
+             be older than that. --issued-at gives them a time"
+        );
+        let evicted = format!(
+            "{kept} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
+             them, although some may be logouts. Raise maxmemory, and flush nothing during the move"
+        );
+        Printout::default()
+            .cells([
+                format!("{copied} copied"),
+                format!("{there} there already"),
+                format!("{extended} extended"),
+                format!("{deleted} deleted"),
+            ])
+            .json("copied", *copied)
+            .json("there", *there)
+            .json("extended", *extended)
+            .json("deleted", *deleted)
+            .json("refused", self.refused_keys())
+            .json("logged_out", *logged_out)
+            .json("kept", *kept)
+            .json("lapsed", *lapsed)
+            .json("ended", self.ended)
+            .json("doubted", self.doubted)
+            .json("vanished", self.vanished)
+            .json("after_restart", self.after_restart)
+            .notes(refusals)
+            .notes((*logged_out > 0).then_some(left_out))
+            .notes((*kept > 0).then_some(evicted))
+            .notes(self.notes_on_earlier_runs())
+            .notes((*lapsed > 0).then(|| format!("{lapsed} copies expired before their renewal")))
+    }
+
+    fn notes_on_earlier_runs(&self) -> impl Iterator<Item = String> {
+        let notes = [
+            (
+                self.ended,
+                "copies of an earlier run have ended in Jeton, or are suspended, and stay so. If \
+                 that run was a rehearsal, add --again",
+            ),
+            (
+                self.doubted,
+                "keys are in doubt, because a logout, a restart of Redis or a change of \
+                 redis_subjects may have come since an earlier run. If no app has used Jeton, and \
+                 Redis has lost no data, add --again",
+            ),
+            (
+                self.vanished,
+                "keys have vanished from Redis since an earlier run, and Jeton keeps them. If \
+                 Redis has lost no data, they have ended there: add --delete-vanished",
+            ),
+            (
+                self.after_restart,
+                "keys were copied after a restart or failover of Redis. If it has lost writes, it \
+                 has undone logouts itself: revoke the users who have logged out lately",
+            ),
+        ];
+        notes.into_iter().filter(|it| it.0 > 0).map(|(count, text)| format!("{count} {text}"))
+    }
+
+    /// The last printout of a run, and whether the run has succeeded. `notes` come before its last
+    /// line.
+    pub fn conclude(&self, comparison: &Comparison, notes: Vec<String>) -> (Printout, bool) {
+        let (Comparison { in_redis, in_jeton }, refused) = (comparison, self.refused_keys());
+        let compared = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
+        let (result, last_line) = if refused > 0 {
+            (
+                "INCOMPLETE",
+                format!(
+                    "The import is incomplete: {refused} keys are missing or outdated. {compared}."
+                ),
+            )
+        } else if let missed @ 1.. = self.kept + self.vanished + self.after_restart {
+            ("UNCERTAIN", format!("{compared}, but may have missed up to {missed} logouts."))
+        } else if let lost @ 1.. = self.lapsed + self.doubted {
+            (
+                "UNCERTAIN",
+                format!("{compared}, and may have lost up to {lost} sessions or changes."),
+            )
+        } else if *in_redis + self.copied + self.there == 0 {
+            ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
+        } else if *in_jeton == 0 && self.copied == 0 {
+            ("NONE_ACTIVE", format!("Nothing was imported: {compared}."))
+        } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.there == 0 {
+            ("UNCERTAIN", format!("{compared}. Has the cluster lost its data, or was it flushed?"))
+        } else if in_jeton < in_redis {
+            ("IMPORTED", format!("{compared}. The others have ended in Jeton, or are suspended."))
+        } else {
+            ("IMPORTED", format!("{compared}."))
+        };
+        let printout = self.printout().json("result", result);
+        let printout = printout.json("in_redis", *in_redis).json("in_jeton", *in_jeton);
+        (printout.notes(notes).note(last_line), result == "IMPORTED")
+    }
+}

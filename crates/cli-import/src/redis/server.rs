@@ -1,0 +1,176 @@
+//! One server of Redis. Every error in its answers is an error here, and nothing is written there.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use jeton_client::{RedisConnection, Tls};
+use jeton_core::reply::RedisAnswer;
+use tokio::time::timeout;
+
+use super::address::Address;
+use jeton_cli_base::with;
+
+/// How to reach servers.
+#[derive(Clone)]
+pub struct Access {
+    pub authorities: Option<PathBuf>,
+    pub patience: Duration,
+}
+
+/// The fields of an answer to `INFO`.
+#[derive(Default)]
+pub struct Info(HashMap<String, String>);
+
+impl Info {
+    pub fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// The number in a field, or the first one in a field like `calls=7,usec=20`.
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.text(name).split(',').next()?.rsplit('=').next()?.parse().ok()
+    }
+
+    /// The databases that have keys, and how many.
+    pub fn databases(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.0
+            .keys()
+            .filter_map(|it| Some((it.strip_prefix("db")?.parse().ok()?, self.number(it)?)))
+    }
+}
+
+/// A connection. If it breaks, it is only opened again to the same process: a Redis that comes back
+/// may have lost keys, or have older ones again.
+pub struct RedisServer {
+    pub address: Address,
+    connection: RedisConnection,
+    access: Access,
+    /// Names its process, once `INFO` has been read.
+    run_id: String,
+}
+
+impl RedisServer {
+    pub async fn connect(address: Address, access: &Access) -> Result<Self> {
+        let (place, authorities) = (address.host_port(), access.authorities.clone());
+        let tls = address.tls.then(|| with!(Tls::new().or_1_2(), authorities = authorities));
+        let connection = timeout(access.patience, RedisConnection::connect(&place, tls)).await;
+        let connection = connection.map_err(std::io::Error::from).flatten();
+        let connection = connection.with_context(|| format!("can't reach Redis at {place}"))?;
+        let login = [&["AUTH".to_owned()], &address.login[..]].concat();
+        let greeting = [
+            (!address.login.is_empty()).then_some(login),
+            (address.db > 0).then(|| vec!["SELECT".to_owned(), address.db.to_string()]),
+        ];
+        let mut server =
+            Self { address, connection, access: access.clone(), run_id: String::new() };
+        for answer in server.send(&greeting.into_iter().flatten().collect::<Vec<_>>()).await? {
+            if let RedisAnswer::Error(error) = answer {
+                bail!("Redis at {place} refuses the connection: {error}");
+            }
+        }
+        Ok(server)
+    }
+
+    /// Sends commands. The caller must look at the errors among the answers.
+    pub async fn try_ask<W: AsRef<[u8]>>(
+        &mut self,
+        commands: &[Vec<W>],
+    ) -> Result<Vec<RedisAnswer>> {
+        match self.send(commands).await {
+            Err(_) if self.reconnect().await => self.send(commands).await,
+            answers => answers,
+        }
+    }
+
+    async fn send<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> Result<Vec<RedisAnswer>> {
+        let answers = timeout(self.access.patience, self.connection.ask(commands)).await;
+        answers.map_err(std::io::Error::from).flatten().with_context(|| {
+            format!("lost the connection to Redis at {}", self.address.host_port())
+        })
+    }
+
+    /// Returns whether the same process has answered on a new connection.
+    async fn reconnect(&mut self) -> bool {
+        let Ok(mut new) = Self::connect(self.address.clone(), &self.access).await else {
+            return false;
+        };
+        let is_same = |info: &[u8]| String::from_utf8_lossy(info).contains(&self.run_id);
+        let answers = new.send(&[vec!["INFO", "server"]]).await.unwrap_or_default();
+        let is_same = matches!(&answers[..], [RedisAnswer::Text(info)] if is_same(info));
+        self.connection = new.connection;
+        is_same && !self.run_id.is_empty()
+    }
+
+    /// Sends one command, which must succeed.
+    pub async fn ask(&mut self, command: &[&str]) -> Result<RedisAnswer> {
+        match self.try_ask(&[command.to_vec()]).await?.pop().context("no answer")? {
+            RedisAnswer::Error(error) => Err(self.refusal(command[0], &error.to_string())),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Explains an error.
+    pub fn refusal(&self, command: &str, error: &str) -> anyhow::Error {
+        let (said, advice) = match error.split(' ').next().unwrap_or_default() {
+            // Its message contains the key's name, which may be a session's secret.
+            "NOPERM" if error.contains(" key") && !error.contains("command") => (
+                "NOPERM the user may not read a key",
+                "Give it ~*, or select the keys that it may read with --prefix",
+            ),
+            "NOPERM" => {
+                (error, "Give the user +@read +@connection +info +cluster|slots +cluster|nodes")
+            }
+            "NOAUTH" => (error, "Put the password into the URL: redis://:PASSWORD@host"),
+            "MOVED" | "ASK" | "TRYAGAIN" => {
+                (error, "The cluster is being resharded: import when that has finished")
+            }
+            _ => (error, "Import again when Redis answers"),
+        };
+        let (place, said) = (self.address.host_port(), said.trim_end_matches('.'));
+        anyhow!("Redis at {place} refuses {command}: {said}. {advice}")
+    }
+
+    /// Reads the state of the server, and refuses one that doesn't show the present.
+    pub async fn info(&mut self) -> Result<Info> {
+        let mut info = Info::default();
+        for command in [&["INFO"][..], &["INFO", "commandstats"]] {
+            let RedisAnswer::Text(text) = self.ask(command).await? else {
+                bail!("Redis sent an unexpected answer to INFO");
+            };
+            let text = String::from_utf8_lossy(&text);
+            let fields = text.lines().filter_map(|line| line.split_once(':'));
+            info.0.extend(fields.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
+        info.text("run_id").clone_into(&mut self.run_id);
+        let place = self.address.host_port();
+        // Apps may use the new URL already, and the variable with them.
+        let is_jeton = !info.text("jeton_version").is_empty();
+        ensure!(!is_jeton, "{place} is Jeton, not Redis: name the Redis to import from");
+        ensure!(
+            info.number("sentinel_masters").is_none(),
+            "{place} is a Sentinel: name the primary"
+        );
+        ensure!(info.text("loading") != "1", "Redis at {place} is loading its data: wait for that");
+        // A primary sends something every 10 s, and a replica notices its loss only after 60 s.
+        let is_linked = info.text("master_link_status") == "up"
+            && info.number("master_last_io_seconds_ago").is_none_or(|seconds| seconds < 25);
+        ensure!(
+            info.text("role") != "slave" || is_linked,
+            "Redis at {place} is a replica that is cut off from its primary, so it lacks the \
+             latest logouts: name the primary"
+        );
+        Ok(info)
+    }
+
+    /// Whether it is a primary outside of a cluster. Every user may ask this.
+    pub async fn is_plain_primary(&mut self) -> Result<bool> {
+        let Some(RedisAnswer::List(hello)) = self.try_ask(&[vec!["HELLO", "2"]]).await?.pop()
+        else {
+            return Ok(false);
+        };
+        let has = |word: &'static str| hello.contains(&RedisAnswer::Text(word.into()));
+        Ok(has("standalone") && has("master"))
+    }
+}

@@ -1,0 +1,361 @@
+//! `jeton token import`: imports refresh tokens from another store, so that their holders can go on
+//! using them.
+//!
+//! ```text
+//!  source ─▶ rows ─▶ columns ─▶ entry: active or not ─▶ repeats ─▶ transfer ─▶ report
+//! ```
+//!
+//! The file is read several times, and never kept in memory. Nothing is written before all of it
+//! was checked.
+//!
+//! Each token becomes a family of opaque tokens. The family's id is derived from the token, so a
+//! repeated import finds the existing family. After a file was imported completely, the tenant
+//! stores the file's digest. Importing it again then changes nothing, even if some of its families
+//! were revoked and deleted meanwhile.
+
+use std::io::BufRead;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use futures::{StreamExt as _, stream};
+use jeton_client::{Consistency, Error, KeyDigest, NewRecord, Refusal, Tenant, UnixMs};
+use jeton_core::level::Level;
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+mod columns;
+mod csv;
+mod dates;
+mod entry;
+mod frameworks;
+mod lines;
+mod names;
+mod repeats;
+mod report;
+mod rows;
+mod source;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod values;
+
+use columns::{Choices, Survey};
+use dates::DateOrder;
+use entry::{Reading, RowContent};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, duration, time};
+use jeton_cli_base::runtime::CommandFuture;
+use jeton_cli_base::runtime::parallel;
+use jeton_cli_base::runtime::progress::Progress;
+use names::Field;
+use repeats::{Mentions, Repeats};
+use report::{Extent, ImportReport};
+use rows::{Problem, Row, Rows};
+use source::Source;
+use transfer::Transfer;
+
+/// The kind of records that store the digests of imported files.
+const TAKEN: &str = "jeton.import";
+/// The least time limit for a token, since many others are being sent.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+const NOTES: &str = "\
+JSON Lines, a JSON array, or CSV with a header. Required, by any of their usual names:
+  token or digest     the token's text; or its SHA-256, whole or the first 16 bytes
+  subject, client     the user and the OAuth client; --client if all have the same one
+Optional:
+  expires_at          a date and time, Unix seconds or milliseconds; default: the tenant's maximum
+  issued_at           compared with logouts; without expires_at, it needs --lifetime
+  revoked, active, status, …   rows that have ended are left out
+  device, attribute.NAME
+
+A column that may end tokens and is not understood stops the import: --column or --ignore decides.
+Wrong lines are reported, and the others imported. You can import a file again.";
+
+/// The arguments of `jeton token import`.
+#[derive(Debug, Args)]
+#[command(after_help = NOTES)]
+pub struct ImportArgs {
+    /// The file with the tokens; - is standard input.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The OAuth client for tokens that name none.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// The lifetime of tokens without an expiry, from their time of issue; or "unlimited".
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    pub lifetime: Option<Duration>,
+    /// Say what a column means, as in expires_at=good_for. Repeat it for several columns.
+    #[arg(long, value_name = "FIELD=COLUMN", value_parser = parse_column)]
+    pub column: Vec<(Field, String)>,
+    /// Don't read these columns.
+    #[arg(long, value_name = "COLUMN", value_delimiter = ',')]
+    pub ignore: Vec<String>,
+    /// When tokens without a time of issue were issued. Default: before every logout.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub issued_at: Option<UnixMs>,
+    /// Treat times without a time zone as UTC.
+    #[arg(long)]
+    pub utc: bool,
+    /// How dates like 3/4/2027 are meant, if the file doesn't show it.
+    #[arg(long, value_name = "ORDER")]
+    pub date_order: Option<DateOrder>,
+    /// Import nothing, and print how the file is read and what would be imported.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Import nothing if any line has an error.
+    #[arg(long)]
+    pub all_or_nothing: bool,
+    /// Import the file even if it was imported completely before.
+    #[arg(long)]
+    pub again: bool,
+}
+
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    if text == "unlimited" { Ok(Duration::MAX) } else { duration::parse(text) }
+}
+
+fn parse_column(text: &str) -> Result<(Field, String), String> {
+    let named = text.split_once('=').filter(|(_, column)| !column.trim().is_empty());
+    let read = named.and_then(|(field, column)| Some((Field::parse(field)?, column.to_owned())));
+    read.ok_or_else(|| format!("write FIELD=COLUMN, with one of these fields: {}", Field::all()))
+}
+
+/// Runs the command.
+pub fn run<'a>(
+    args: &'a ImportArgs,
+    connection: &'a Connection,
+    tenant: &'a str,
+    format: Format,
+) -> CommandFuture<'a> {
+    Box::pin(import(args, connection, tenant, format))
+}
+
+async fn import(
+    args: &ImportArgs,
+    connection: &Connection,
+    tenant: &str,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    let name = args.file.display();
+    let source = Source::open(&args.file);
+    let source = source.map_err(|error| Usage::error(format!("{name} can't be read: {error}")))?;
+    let mut file = ExportFile { args, source, repeats: Arc::default() };
+    let mut reading = file.survey()?;
+
+    let (client, timeout) = (connect::client(connection).await?, connection.timeout);
+    let (admin, tenant) = (client.admin(), client.tenant(tenant)?);
+    let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
+    let (asked, status) = (Instant::now(), admin.status(timeout).await?);
+    reading.now = status.clock;
+    file.find_repeats(&reading)?;
+    let end_max = reading.now.plus(settings.family_lifetime_max);
+    let (mut report, key) = (file.check(&reading, end_max)?, file.key()?);
+    let transfer = |is_dry| {
+        Arc::new(Transfer {
+            tenant: tenant.clone(),
+            is_dry,
+            knows_issue_times: status.level >= Level::OF_ISSUE_TIMES.0,
+            clock: (status.clock, asked),
+            lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
+            timeout: timeout.max(PATIENCE),
+        })
+    };
+    let is_known = !args.again && report.wrong == 0 && was_imported(&tenant, key, timeout).await?;
+    if args.all_or_nothing && report.wrong == 0 && !is_known {
+        // Only the cluster knows some errors, such as a suspended user.
+        let mut rehearsal = file.check(&reading, end_max)?;
+        file.send(&reading, &transfer(true), Pass::Active, &mut rehearsal).await?;
+        if rehearsal.wrong > 0 {
+            report = rehearsal;
+            report.active = report.imported;
+        }
+    }
+    let extent = if args.all_or_nothing && report.wrong > 0 {
+        Extent::Stopped
+    } else if is_known {
+        Extent::Already
+    } else {
+        let transfer = transfer(args.dry_run);
+        // Ended rows come first, so that their tokens stop working as early as possible.
+        file.send(&reading, &transfer, Pass::Ended, &mut report).await?;
+        file.send(&reading, &transfer, Pass::Active, &mut report).await?;
+        if args.dry_run { Extent::DryRun } else { Extent::Imported }
+    };
+    if extent == Extent::Imported && report.is_success() {
+        let taken = NewRecord::new(TAKEN, key).value(format!("{} tokens", report.imported));
+        tenant.put_record(taken, timeout).await?;
+    }
+    report.print(extent, &reading.columns, format)
+}
+
+async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
+    match tenant.get_record(TAKEN, key, Consistency::Linearizable, timeout).await {
+        Ok(_) => Ok(true),
+        // A restore ends such records.
+        Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The rows that are sent together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Active,
+    Ended,
+}
+
+/// The file, and the flags that say how to read it.
+struct ExportFile<'a> {
+    args: &'a ImportArgs,
+    source: Source,
+    repeats: Arc<Repeats>,
+}
+
+/// The number of a line, and what its row says or why it is wrong.
+type ReadRow = (usize, Result<RowContent, String>);
+
+impl ImportArgs {
+    fn choices(&self) -> Choices<'_> {
+        Choices { columns: &self.column, ignored: &self.ignore }
+    }
+
+    /// An error about the whole file.
+    fn refuse(&self, why: impl std::fmt::Display) -> anyhow::Error {
+        Usage::error(format!("{}: {why}", self.file.display()))
+    }
+}
+
+impl ExportFile<'_> {
+    fn rows(
+        &mut self,
+    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Result<Row, Problem>>>> {
+        let args = self.args;
+        let rows = Rows::open(self.source.read()?, &|names| args.choices().is_header(names));
+        Ok(rows.map_err(|why| args.refuse(why))?.map(|row| row.map_err(|why| args.refuse(why))))
+    }
+
+    /// Finds out what the columns mean.
+    fn survey(&mut self) -> anyhow::Result<Reading> {
+        let (args, mut survey) = (self.args, Survey::default());
+        for row in self.rows()? {
+            if let Ok(row) = row? {
+                survey.add(&row, &args.choices()).map_err(|why| args.refuse(why))?;
+            }
+        }
+        let reading = Reading {
+            columns: survey.decide(&args.choices()).map_err(|why| args.refuse(why))?,
+            client: args.client.clone(),
+            lifetime: args.lifetime,
+            issued_at: args.issued_at,
+            utc: args.utc,
+            date_order: args.date_order,
+            now: time::now(),
+        };
+        reading.check_lifetime().map_err(|why| args.refuse(why))?;
+        Ok(reading)
+    }
+
+    fn contents(
+        &mut self,
+        reading: &Reading,
+    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<ReadRow>>> {
+        let repeats = Arc::clone(&self.repeats);
+        Ok(self.rows()?.enumerate().map(move |(place, row)| {
+            Ok(match row? {
+                Ok(row) => (row.line, reading.read(&row).and_then(|it| repeats.apply(place, it))),
+                Err(Problem { line, why }) => (line, Err(why)),
+            })
+        }))
+    }
+
+    fn find_repeats(&mut self, reading: &Reading) -> anyhow::Result<()> {
+        let advice = "a large file needs temporary files: set TMPDIR to a directory with room";
+        let mut mentions = Mentions::new();
+        for (place, row) in self.contents(reading)?.enumerate() {
+            if let (_, Ok(content)) = row? {
+                mentions.add(place, &content).context(advice)?;
+            }
+        }
+        self.repeats = Arc::new(mentions.compare().context(advice)?);
+        Ok(())
+    }
+
+    /// Counts the rows. No family may last beyond `end_max`.
+    fn check(&mut self, reading: &Reading, end_max: UnixMs) -> anyhow::Result<ImportReport> {
+        let mut report = ImportReport::default();
+        for row in self.contents(reading)? {
+            let (line, content) = row?;
+            if let Ok(RowContent::Active(entry)) = &content {
+                report.shortened += usize::from(entry.expires_at.is_some_and(|end| end > end_max));
+            }
+            report.add_row(line, content.as_ref().map_err(String::clone));
+        }
+        Ok(report)
+    }
+
+    /// Returns the key for the file and the flags that affect how it is read.
+    fn key(&mut self) -> anyhow::Result<KeyDigest> {
+        let ImportArgs { client, lifetime, utc, column, ignore, issued_at, date_order, .. } =
+            self.args;
+        let mut hash = Sha256::new_with_prefix(format!("{client:?} {lifetime:?} {utc} "));
+        // Without these flags, the key is that of earlier releases.
+        if !column.is_empty() || !ignore.is_empty() || issued_at.is_some() || date_order.is_some() {
+            hash.update(format!("{column:?} {ignore:?} {issued_at:?} {date_order:?} "));
+        }
+        let mut text = self.source.read()?;
+        while let bytes @ [_, ..] = text.fill_buf()? {
+            hash.update(bytes);
+            let count = bytes.len();
+            text.consume(count);
+        }
+        Ok(KeyDigest(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes")))
+    }
+
+    /// Sends some of the rows to the cluster, many at a time.
+    async fn send(
+        &mut self,
+        reading: &Reading,
+        transfer: &Arc<Transfer>,
+        pass: Pass,
+        report: &mut ImportReport,
+    ) -> anyhow::Result<()> {
+        let (count, doing) = match pass {
+            Pass::Active if transfer.is_dry => (report.active, "checking tokens"),
+            Pass::Active => (report.active, "importing tokens"),
+            Pass::Ended => (report.ending, "checking ended tokens"),
+        };
+        if count == 0 {
+            return Ok(());
+        }
+        let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
+        let rows = self
+            .contents(reading)?
+            .filter_map(|row| row.map(|(line, content)| Some((line, content.ok()?))).transpose());
+        let rows = rows.filter(|row| match row {
+            Ok((_, RowContent::Active(_))) => pass == Pass::Active,
+            Ok((_, RowContent::LeftOut(_, digest))) => pass == Pass::Ended && digest.is_some(),
+            Err(_) => true,
+        });
+        let tasks = rows.map(|row| tokio::spawn(Arc::clone(transfer).send_row(row)));
+        let mut answers = stream::iter(tasks).buffer_unordered(parallel::MANY as usize);
+        let all = async {
+            while let Some(answer) = answers.next().await {
+                if let (line, Some(outcome)) = answer?? {
+                    report.add_outcome(line, outcome);
+                }
+                progress.done();
+            }
+            Ok(())
+        };
+        tokio::select! {
+            all = all => all,
+            never = progress.print(doing) => match never {},
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads times as databases, programs and spreadsheets write them, and guesses nothing that
+//! changes a time by more than its own precision.
+
+use chrono::{DateTime, NaiveDate, NaiveTime};
+use clap::ValueEnum;
+use jeton_client::UnixMs;
+
+use jeton_cli_base::output::time;
+
+/// 2001-01-01. An earlier time is a number of something else: days, or seconds from now.
+const EARLIEST: u64 = 978_307_200_000;
+/// 2200-01-01. A larger number is in another unit.
+const LATEST_NUMBER: u64 = 7_258_118_400_000;
+/// The time of what never expires.
+pub const NEVER: UnixMs = UnixMs(u64::MAX);
+
+const FORMS: &str = "is no time: write it like 2027-01-15T08:00:00Z, or as Unix seconds";
+
+/// How dates like 3/4/2027 are meant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum DateOrder {
+    /// Day, month, year.
+    Dmy,
+    /// Month, day, year.
+    Mdy,
+}
+
+/// A time in a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileTime {
+    Exact(UnixMs),
+    /// It has no time zone, and was read as if it were in UTC.
+    Local(UnixMs),
+}
+
+impl DateOrder {
+    /// The order that a date proves, because one of its numbers can't be a month.
+    pub fn shown_by(text: &str) -> Option<Self> {
+        let (date, _) = split(text);
+        match numbers(date, &['/', '-'])? {
+            [13..=31, ..=12, 1_000..3_000] => Some(Self::Dmy),
+            [..=12, 13..=31, 1_000..3_000] => Some(Self::Mdy),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a text begins with a date from 2001 on.
+pub fn is_date(text: &str) -> bool {
+    // Versions have dots, too, but no leading zeros.
+    let numbers =
+        numbers(split(text).0, if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] });
+    matches!(numbers, Some([2_001..3_000, 1..=12, 1..=31] | [1..=31, 1..=31, 2_001..3_000]))
+}
+
+/// Reads a time. An error follows the column's name in a sentence.
+pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static str> {
+    // Recent spreadsheets put a narrow space before AM and PM.
+    let text = text.replace(['\u{a0}', '\u{202f}'], " ").to_ascii_uppercase();
+    if ["INFINITY", "+INFINITY", "NEVER"].contains(&&*text) {
+        return Ok(FileTime::Exact(NEVER));
+    }
+    // Some programs write seconds with a fraction.
+    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((&text, "0"));
+    let (unix_ms, has_zone) = match is_digits(whole) && is_digits(fraction) {
+        true => (number(whole)?, true),
+        false => date_time(&text, order)?,
+    };
+    match u64::try_from(unix_ms) {
+        Ok(unix_ms @ EARLIEST..) if has_zone => Ok(FileTime::Exact(UnixMs(unix_ms))),
+        Ok(unix_ms @ EARLIEST..) => Ok(FileTime::Local(UnixMs(unix_ms))),
+        _ if unix_ms == 0 => Err("is 0, which means 1970: leave it empty if there is no such time"),
+        _ => Err("is before 2001: if it counts days or seconds from now, export it as a date"),
+    }
+}
+
+fn number(digits: &str) -> Result<i64, &'static str> {
+    let plausible = time::parse(digits).ok().filter(|at| at.0 < LATEST_NUMBER);
+    let late = "is after 2200: write Unix seconds or milliseconds, not a finer unit";
+    plausible.map(|at| at.0.cast_signed()).ok_or(late)
+}
+
+/// Returns the time, and whether it needs no other zone than it has.
+fn date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), &'static str> {
+    if let Ok(mail) = DateTime::parse_from_rfc2822(text) {
+        return Ok((mail.timestamp_millis(), true));
+    }
+    let (date, rest) = split(text);
+    let date = date_of(date, order)?;
+    // A day is too coarse for its zone to matter.
+    if rest.is_empty() {
+        return Ok((date.and_time(NaiveTime::MIN).and_utc().timestamp_millis(), true));
+    }
+    let forms = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
+    let read = forms.iter().find_map(|form| NaiveTime::parse_and_remainder(rest, form).ok());
+    let (time, zone) = read.ok_or(FORMS)?;
+    let local = date.and_time(time);
+    // Go writes both offset and name.
+    let mut words = zone.split_whitespace();
+    let offset = match (words.next(), words.next()) {
+        (None, _) => return Ok((local.and_utc().timestamp_millis(), false)),
+        (Some("UTC" | "GMT"), None) => "Z",
+        (Some(offset), name) if !name.is_some_and(|name| name.contains(':')) => offset,
+        _ => return Err(FORMS),
+    };
+    let at = DateTime::parse_from_str(&format!("{local}{offset}"), "%Y-%m-%d %H:%M:%S%.f%#z");
+    let unknown = "has an unknown time zone: export it in UTC, or with an offset like +01:00";
+    Ok((at.map_err(|_| unknown)?.timestamp_millis(), true))
+}
+
+fn date_of(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'static str> {
+    let Some([first, second, third]) = numbers(text, &['-', '/', '.']) else {
+        let forms = ["%d-%b-%y", "%d-%b-%Y"];
+        return forms.iter().find_map(|it| NaiveDate::parse_from_str(text, it).ok()).ok_or(FORMS);
+    };
+    let year = if third < 100 { 2_000 + third } else { third };
+    let has_year_first = text.find(['-', '/', '.']) >= Some(4);
+    let (year, month, day) = match order {
+        _ if has_year_first => (first, second, third),
+        // With dots, the day comes first everywhere.
+        _ if text.contains('.') => (year, second, first),
+        Some(DateOrder::Dmy) => (year, second, first),
+        Some(DateOrder::Mdy) => (year, first, second),
+        None => return Err("may begin with the day or the month: add --date-order dmy or mdy"),
+    };
+    NaiveDate::from_ymd_opt(year.cast_signed(), month, day).filter(|_| year <= 9_999).ok_or(FORMS)
+}
+
+/// Splits a text into its date and the rest.
+fn split(text: &str) -> (&str, &str) {
+    let is_t = |at: usize| text[at + 1..].starts_with(|c: char| c.is_ascii_digit());
+    let ends = |(at, c): &(usize, char)| c.is_whitespace() || "Tt".contains(*c) && is_t(*at);
+    match text.char_indices().find(ends) {
+        Some((at, c)) => (text[..at].trim_end_matches(','), text[at + c.len_utf8()..].trim()),
+        None => (text, ""),
+    }
+}
+
+fn numbers(date: &str, separators: &[char]) -> Option<[u32; 3]> {
+    let mut parts = date.split(separators).map(|part| part.parse().ok());
+    let numbers = [parts.next()??, parts.next()??, parts.next()??];
+    parts.next().is_none().then_some(numbers)
+}
+
+pub fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT: UnixMs = UnixMs(1_800_000_000_000);
+
+    #[test]
+    fn one_time_has_many_spellings() {
+        for text in [
+            "1800000000",
+            "1800000000.75",
+            "1800000000000",
+            "2027-01-15T08:00:00Z",
+            "2027-01-15t08:00z",
+            "2027-01-15 08:00:00+00",
+            "2027-01-15 09:30:00.000000+01:30",
+            "2027-01-15 08:00:00 UTC",
+            "2027-01-15 09:00:00 +0100 CET",
+            "2027-01-15 03:00:00.0000000 -05:00",
+            "Fri, 15 Jan 2027 08:00:00 GMT",
+        ] {
+            assert_eq!(parse(text, None), Ok(FileTime::Exact(AT)), "{text}");
+        }
+        for text in [
+            "2027-01-15 08:00:00",
+            "2027/01/15 8:00",
+            "15.01.2027 08:00",
+            "15.01.27 08:00",
+            "15/01/2027 08:00:00",
+            "1/15/2027 8:00:00\u{202f}AM",
+            "1/15/2027, 8:00 am",
+            "15-Jan-27 08:00",
+        ] {
+            assert_eq!(parse(text, DateOrder::shown_by(text)), Ok(FileTime::Local(AT)), "{text}");
+        }
+        let midnight = UnixMs(AT.0 - 8 * 3_600_000);
+        assert_eq!(parse("2027-01-15", None), Ok(FileTime::Exact(midnight)));
+        assert_eq!(parse("1/15/27 12:00 AM", Some(DateOrder::Mdy)), Ok(FileTime::Local(midnight)));
+        assert_eq!(parse("infinity", None), Ok(FileTime::Exact(NEVER)));
+    }
+
+    #[test]
+    fn what_is_in_another_unit_or_ambiguous_is_an_error() {
+        for (words, texts) in [
+            ("before 2001", "60000.5;20640304;2592000;1;1970-01-02;1969-01-01;202703041000"),
+            ("after 2200", "1800000000000000;20270115080000;99999999999;638400000000000000000"),
+            ("1970", "0;0.0"),
+            ("--date-order", "3/4/2027;27/03/04 10:00"),
+            ("time zone", "2027-01-15 08:00:00 CET;2027-01-15 08:00:00+0"),
+            ("no time", "soon;-1;1.8E+09;00:00.0;2027-02-30;58000-01-01;0000-00-00 00:00:00;é"),
+        ] {
+            for text in texts.split(';') {
+                assert!(parse(text, None).is_err_and(|why| why.contains(words)), "{text}");
+            }
+        }
+    }
+}

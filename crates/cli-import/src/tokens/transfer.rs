@@ -1,0 +1,195 @@
+//! Takes single tokens to the cluster, or asks what would become of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_client::{
+    Access, Basis, Claims, Consistency, Error, FamilyId, FamilyView, NewFamily, OpaqueDigest,
+    Refusal, RevocationCause, Tenant, UnixMs,
+};
+use jeton_core::limits::ACCESS_SKEW;
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::entry::{Entry, RowContent};
+use jeton_cli_base::output::refusal::reason;
+
+/// What has become of a token, or would.
+#[derive(Debug, PartialEq, Eq)]
+pub enum TokenOutcome {
+    Imported,
+    /// An earlier import has brought it.
+    There {
+        has_ended: bool,
+    },
+    /// It has expired during the import.
+    Expired,
+    /// A revocation in the cluster has come after it was issued.
+    LoggedOut,
+    /// An earlier import has brought it, and the file says that it has ended since.
+    Ended,
+    Refused(String),
+}
+
+/// The tenant that receives the tokens.
+pub struct Transfer {
+    pub tenant: Tenant,
+    pub is_dry: bool,
+    /// Whether the cluster compares issue times itself. Release 0.2 doesn't.
+    pub knows_issue_times: bool,
+    /// The cluster's clock at an instant.
+    pub clock: (UnixMs, Instant),
+    pub lifetime_max: Duration,
+    pub timeout: Duration,
+}
+
+impl Transfer {
+    /// Imports the token of a row, or ends it. Returns the row's line.
+    pub async fn send_row(
+        self: Arc<Self>,
+        row: anyhow::Result<(usize, RowContent)>,
+    ) -> anyhow::Result<(usize, Option<TokenOutcome>)> {
+        Ok(match row? {
+            (line, RowContent::Active(entry)) => (line, Some(self.import(&entry).await?)),
+            (line, RowContent::LeftOut(_, Some(digest))) => (line, self.end(digest).await?),
+            (line, RowContent::LeftOut(_, None)) => (line, None),
+        })
+    }
+
+    async fn import(&self, entry: &Entry) -> anyhow::Result<TokenOutcome> {
+        match self.try_import(entry).await {
+            Ok(outcome) => Ok(outcome),
+            Err(Error::Refused(Refusal::AlreadyExists | Refusal::DigestInUse)) => {
+                let earlier = self.earlier_import(entry).await.map_err(interrupted)?;
+                Ok(earlier.unwrap_or(TokenOutcome::There { has_ended: false }))
+            }
+            Err(Error::Refused(Refusal::Revoked(_))) => Ok(TokenOutcome::LoggedOut),
+            Err(Error::Refused(refusal)) => {
+                let message = jeton_wire::refusal::message(&refusal);
+                Ok(TokenOutcome::Refused(format!(
+                    "it is refused ({}): {message}",
+                    reason(&refusal)
+                )))
+            }
+            Err(error @ Error::InvalidArgument { .. }) => {
+                Ok(TokenOutcome::Refused(error.to_string()))
+            }
+            Err(error) => Err(interrupted(error)),
+        }
+    }
+
+    async fn try_import(&self, entry: &Entry) -> Result<TokenOutcome, Error> {
+        let id = self.id_of(entry.digest);
+        // Without its time, a token may be older than any logout.
+        let issued_at = entry.issued_at.unwrap_or(UnixMs(0));
+        let mut new = NewFamily::new(entry.subject.as_str(), entry.client.as_str()).family(id);
+        if self.is_dry || !self.knows_issue_times {
+            let foreseen = self.foresee(entry, issued_at).await?;
+            if self.is_dry || foreseen != TokenOutcome::Imported {
+                return Ok(foreseen);
+            }
+        } else {
+            new = new.issued_at(issued_at);
+        }
+        if let Some(device) = &entry.device {
+            new = new.device(device.as_str());
+        }
+        for (name, value) in &entry.attributes {
+            new = new.attribute(name, value);
+        }
+        if let Some(end) = entry.expires_at {
+            let (then, since) = self.clock;
+            let left = Duration::from_millis(end.since(then).0).saturating_sub(since.elapsed());
+            if left.as_millis() == 0 {
+                return Ok(TokenOutcome::Expired);
+            }
+            new = new.lifetime(left.min(self.lifetime_max));
+        }
+        self.tenant.import_opaque_family(new, entry.digest, self.timeout).await?;
+        Ok(TokenOutcome::Imported)
+    }
+
+    /// Finds out by reads alone what an import would answer. These know revocations by subject,
+    /// client, device and tenant.
+    async fn foresee(&self, entry: &Entry, issued_at: UnixMs) -> Result<TokenOutcome, Error> {
+        if let Some(earlier) = self.earlier_import(entry).await? {
+            return Ok(earlier);
+        }
+        let claims = [Claims {
+            subject: Some(entry.subject.as_str()),
+            client: Some(entry.client.as_str()),
+            device: entry.device.as_ref().map(|device| device.as_str()),
+            // The check subtracts this again.
+            issued_at: Some(issued_at.plus(ACCESS_SKEW)),
+            ..Claims::default()
+        }];
+        let read =
+            self.tenant.check_access(&claims, Consistency::Linearizable, self.timeout).await?;
+        Ok(match read.value[..] {
+            [Access::Active] => TokenOutcome::Imported,
+            [Access::Denied(denied)] if denied.basis == Basis::Suspension => {
+                TokenOutcome::Refused("its subject, client or tenant is suspended".to_owned())
+            }
+            _ => TokenOutcome::LoggedOut,
+        })
+    }
+
+    /// Revokes the family of a token that the file shows as ended, if an earlier import made one.
+    async fn end(&self, digest: OpaqueDigest) -> anyhow::Result<Option<TokenOutcome>> {
+        if self.family(digest).await.map_err(interrupted)?.is_none_or(|it| has_ended(&it)) {
+            return Ok(None);
+        }
+        if !self.is_dry {
+            let reason = Some("ended in the imported file");
+            let revoking = self.tenant.revoke_family(self.id_of(digest), reason, self.timeout);
+            revoking.await.map_err(interrupted)?;
+        }
+        Ok(Some(TokenOutcome::Ended))
+    }
+
+    /// Compares an entry with the family that an earlier import has made of it.
+    async fn earlier_import(&self, entry: &Entry) -> Result<Option<TokenOutcome>, Error> {
+        Ok(self.family(entry.digest).await?.map(|family| match has_ended(&family) {
+            false if (&family.subject, &family.client) != (&entry.subject, &entry.client) => {
+                let why = "it was imported before with another subject or client, which can't be \
+                           changed: import into a new tenant";
+                TokenOutcome::Refused(why.to_owned())
+            }
+            has_ended => TokenOutcome::There { has_ended },
+        }))
+    }
+
+    async fn family(&self, digest: OpaqueDigest) -> Result<Option<FamilyView>, Error> {
+        let id = self.id_of(digest);
+        match self.tenant.get_family(id, Consistency::Linearizable, self.timeout).await {
+            Ok(read) => Ok(Some(read.value)),
+            Err(Error::Refused(Refusal::NotFound)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Derives the family's id from the token, so that a second import finds the family of the
+    /// first.
+    fn id_of(&self, digest: OpaqueDigest) -> FamilyId {
+        let hash = Sha256::new()
+            .chain_update("jeton/import/1")
+            .chain_update(self.tenant.id().as_str())
+            .chain_update([0])
+            .chain_update(digest.expose())
+            .finalize();
+        FamilyId(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
+    }
+}
+
+fn interrupted(error: Error) -> anyhow::Error {
+    anyhow::Error::new(error)
+        .context("some entries were not imported: run the command again to import the rest")
+}
+
+/// A suspended family has not ended.
+fn has_ended(family: &FamilyView) -> bool {
+    match &family.dead {
+        Some(Refusal::Revoked(by)) => by.cause != RevocationCause::Suspension,
+        dead => dead.is_some(),
+    }
+}

@@ -1,0 +1,202 @@
+//! Reads the values of cells other than times: truths, states, tokens and hashes.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use jeton_client::{OpaqueDigest, OpaqueToken, UnixMs};
+use jeton_core::text::hex;
+use serde_json::Value;
+
+use super::dates::is_digits;
+use super::names::plain;
+use jeton_cli_base::input::secret_args::bare_token;
+
+/// As databases, languages and spreadsheets write them. MySQL's `BIT` is a byte.
+const TRUE: &str = "true t yes y on 1 -1 1.0 \u{1} 0x01 b'1' wahr vrai verdadero vero waar";
+const FALSE: &str = "false f no n off 0 0.0 \0 \\0 0x00 b'0' falsch faux falso onwaar";
+const ACTIVE: &str = "active valid enabled ok live alive current issued approved unused";
+const ENDED: &str = "revoked deleted removed disabled blocked blacklisted invalid invalidated \
+    inactive deactivated canceled cancelled terminated ended loggedout compromised rejected used \
+    consumed spent redeemed rotated replaced superseded suspended locked archived logout retired \
+    denied";
+/// Beginnings of hashes that only the framework can check.
+const SALTED: [&str; 7] = ["$2a$", "$2b$", "$2y$", "$argon2", "$scrypt", "$pbkdf2", "pbkdf2_"];
+
+/// Why a row is right, and still not imported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeftOut {
+    Expired,
+    /// It was revoked or spent.
+    Revoked,
+    /// The row is about another kind of token, or its grant has no refresh token.
+    NoRefreshToken,
+    /// Another row has the same token.
+    Repeated,
+}
+
+fn is_in(list: &str, word: &str) -> bool {
+    list.split_whitespace().any(|listed| listed.eq_ignore_ascii_case(word))
+}
+
+/// Reads true or false.
+pub fn truth(text: &str) -> Option<bool> {
+    if is_in(TRUE, text) || is_in(FALSE, text) {
+        return Some(is_in(TRUE, text));
+    }
+    let metadata: Value = serde_json::from_str(&blob(text, true)).ok()?;
+    metadata.get("metadata.token.invalidated")?.as_bool()
+}
+
+/// Whether a text is one of the ways in which programs write that there is no such time.
+pub fn is_no_time(text: &str) -> bool {
+    let is_zero = text.starts_with("0000-00-00") || text.starts_with("0001-01-01");
+    text.is_empty() || is_zero || is_in("none nil nan nat", text)
+}
+
+/// Reads a state. The outer `None` means that the word is unknown.
+pub fn status(text: &str) -> Option<Option<LeftOut>> {
+    match &*plain(text) {
+        "expired" => Some(Some(LeftOut::Expired)),
+        word if is_in(ENDED, word) => Some(Some(LeftOut::Revoked)),
+        word => is_in(ACTIVE, word).then_some(None),
+    }
+}
+
+/// Whether a value is the usual name of the type of refresh tokens.
+pub fn is_refresh_type(text: &str) -> bool {
+    is_in("refresh refresh_token refresh-token refreshtoken", text)
+}
+
+/// Whether a text is how some program shows a missing value, although it may be a value, too.
+pub fn is_placeholder(text: &str) -> bool {
+    is_in("(null) [null] <null> n/a #n/a - 00000000-0000-0000-0000-000000000000", text)
+}
+
+/// Whether a value still has the marks of the program that has exported it.
+pub fn is_wrapped(text: &str) -> bool {
+    let marks = [("ObjectId(", ')'), ("UUID(", ')'), ("b'", '\''), ("=\"", '"')];
+    marks.into_iter().any(|(begin, end)| text.starts_with(begin) && text.ends_with(end))
+}
+
+/// Whether a type names another thing than a refresh token. Many tables use the same column for
+/// `Bearer` or for a kind of device.
+pub fn is_other_type(text: &str) -> bool {
+    let others = ["access", "code", "idtoken", "consent", "reference", "reset", "verif", "confirm"];
+    let text = plain(text);
+    !text.contains("refresh") && others.iter().any(|other| text.contains(other))
+}
+
+/// Decodes a binary object that contains text. `is_expected`: even if nothing marks it as one.
+pub fn blob(text: &str, is_expected: bool) -> Cow<'_, str> {
+    let marked = ["\\x", "\\\\x", "0x"].into_iter().find_map(|mark| text.strip_prefix(mark));
+    let digits = marked.or(is_expected.then_some(text));
+    let base64 = text.strip_prefix("base64:type").and_then(|rest| rest.split_once(':'));
+    let bytes = match base64 {
+        Some((_, encoded)) => of_base64(encoded),
+        None => digits.and_then(hex::decode),
+    };
+    let decoded = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    decoded.filter(|it| !it.contains(char::is_control)).map_or(text.into(), Cow::Owned)
+}
+
+/// Hashes a token. An error never contains the token.
+pub fn of_token(token: &str) -> Result<OpaqueDigest, String> {
+    let token = bare_token(token);
+    if token.contains(char::is_whitespace) {
+        return Err("its token contains a space or a line break".to_owned());
+    }
+    let kept = if SALTED.iter().any(|begin| token.starts_with(begin)) {
+        "a salted hash, by which no token can be found"
+    } else if token.starts_with("\\x") || token.contains(char::is_control) {
+        "binary data, perhaps encrypted"
+    } else if is_wrapped(token) {
+        "wrapped in the marks of a program, as in b'…'"
+    } else if token.starts_with("{\"p\":") || token.starts_with("eyJpdiI6") {
+        "encrypted by Rails or Laravel"
+    } else {
+        let token = OpaqueToken::new(token).map_err(|error| error.to_string())?;
+        return Ok(OpaqueDigest::from(&token));
+    };
+    Err(format!(
+        "its token is {kept}: export the text that clients hold, or let the old server serve it \
+         until it expires"
+    ))
+}
+
+/// The expiry in the text of a JWT. Its signature doesn't matter, since it can only shorten a life.
+pub fn own_expiry(token: &str) -> Option<UnixMs> {
+    let payload = bare_token(token).strip_prefix("eyJ")?.split('.').nth(1)?;
+    let claims: Value = serde_json::from_slice(&of_base64(payload)?).ok()?;
+    // Keycloak writes 0 into tokens that never expire.
+    let seconds = claims.get("exp")?.as_f64().filter(|seconds| *seconds > 0.0)?;
+    Some(UnixMs((seconds * 1_000.0) as u64))
+}
+
+/// Returns the first 16 bytes of a SHA-256, which may be written completely or only up to there.
+pub fn of_hash(text: &str) -> Result<OpaqueDigest, String> {
+    let text =
+        text.trim_start_matches("sha256:").trim_start_matches("\\\\x").trim_start_matches("\\x");
+    let digits = text.strip_prefix("0x").filter(|it| [32, 64].contains(&it.len())).unwrap_or(text);
+    let bytes =
+        if [32, 64].contains(&digits.len()) { hex::decode(digits) } else { of_base64(text) };
+    let whole = bytes.filter(|bytes| [16, 32].contains(&bytes.len()));
+    let first = whole.and_then(|bytes| bytes.first_chunk().copied());
+    first.map(OpaqueDigest::new).ok_or_else(|| {
+        "its digest is no SHA-256: 64 hexadecimal digits or 44 characters of base64, or of its \
+         first 16 bytes 32 or 24"
+            .to_owned()
+    })
+}
+
+/// Decodes either base64 alphabet (RFC 4648 §4 and §5).
+fn of_base64(text: &str) -> Option<Vec<u8>> {
+    STANDARD_NO_PAD.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok()
+}
+
+/// Returns whether an id has been through a program that took it for a fraction: `7.0`, or
+/// `1.23457E+15`.
+pub fn is_mangled_number(text: &str) -> bool {
+    let Some((number, power)) = text.split_once(['E', 'e']) else {
+        return text.strip_suffix(".0").is_some_and(is_digits);
+    };
+    let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((number, "0"));
+    power.strip_prefix('+').is_some_and(is_digits) && is_digits(whole) && is_digits(fraction)
+}
+
+#[cfg(test)]
+mod tests {
+    use sha2::{Digest as _, Sha256};
+
+    use super::*;
+
+    const TOKEN: &str = "tGzv3JOkF0XG5Qx2TlKWIA";
+
+    #[test]
+    fn a_token_and_its_hash_are_the_same_however_that_is_written() {
+        let (token, digits) = (of_token(TOKEN).unwrap(), hex::encode(&Sha256::digest(TOKEN)));
+        for written in [
+            digits.clone(),
+            digits.to_uppercase(),
+            digits[..32].to_owned(),
+            format!("\\x{digits}"),
+            format!("0x{digits}"),
+            // Made by `printf %s TOKEN | openssl dgst -sha256 -binary | base64`.
+            "AM9MeB3DcAP3x919TJpu8eD0xi2aKRqovDmHdOP+/TI=".to_owned(),
+        ] {
+            assert_eq!(of_hash(&written), Ok(token), "{written}");
+        }
+        for wrong in ["", "12", &digits[..40], &"g".repeat(64)] {
+            assert!(of_hash(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_binary_object_is_decoded_and_a_token_of_digits_is_not() {
+        let digits = hex::encode(TOKEN.as_bytes());
+        assert_eq!(blob(&format!("\\x{digits}"), false), TOKEN);
+        assert_eq!(blob(&format!("0x{digits}"), false), TOKEN);
+        assert_eq!(blob("base64:type252:dEd6djNKT2tGMFhHNVF4MlRsS1dJQQ==", false), TOKEN);
+        assert_eq!(blob(&digits, false), digits);
+    }
+}

@@ -1,0 +1,274 @@
+//! `jeton bench check`: how much a local check of an access token costs a resource server.
+//!
+//! One node that really syncs gets the revocations. The benchmark builds a view of them, as any
+//! resource server would, and queries it in random order. It checks every answer. For comparison,
+//! it also measures the least that such a check could cost: a look-up in a plain hash map.
+
+use std::collections::HashMap;
+use std::hint::black_box;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use futures::{StreamExt, TryStreamExt};
+use jeton_client::{Claims, Cut, FamilyId, Position, RevocationView, Tenant, Verdict, ViewOptions};
+use jeton_harness::footprint::Memory;
+use tokio::time::Instant;
+
+use super::nodes::{self, CLIENT, PATIENCE, TENANT};
+use super::order::spread;
+use super::report::{ratio, rounded};
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout, say};
+
+/// Time limit for the whole snapshot.
+const SNAPSHOT_TIME: Duration = Duration::from_secs(120);
+/// Concurrent revocations.
+const CONCURRENCY: usize = 1_024;
+/// One in this many entries revokes a subject, the others revoke access tokens.
+const CUT_EVERY: usize = 4;
+/// Number of checks between two readings of the clock.
+const ROUND: usize = 65_536;
+
+/// The arguments of `jeton bench check`.
+#[derive(Debug, Clone, Args)]
+pub struct CheckArgs {
+    /// Number of revocations in the view.
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(16..=20_000_000))]
+    pub entries: u32,
+    /// How long each figure is measured, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 2)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub seconds: u64,
+    /// Keep the node's data in this directory, which must be empty, instead of a temporary one.
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+}
+
+/// Runs the benchmark.
+pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
+    let (mut cluster, client) = nodes::one(args.dir.clone()).await?;
+    let tenant = client.tenant(TENANT)?;
+
+    let started = Instant::now();
+    revoke(&tenant, args.entries as usize).await?;
+    let seconds = started.elapsed().as_secs_f64();
+    say(&format!("{} revocations in {seconds:.1} s", args.entries));
+    let last = tenant.revoke_where(Cut::of_subject("last"), PATIENCE).await?;
+
+    let resident = || Memory::of(std::process::id()).map(|memory| memory.now_bytes);
+    let before = resident();
+    let started = Instant::now();
+    // Only the check is measured, so a view that lags must not change the answers.
+    let options = ViewOptions { max_staleness: PATIENCE, ..ViewOptions::default() };
+    let view = tenant.view(options)?;
+    view.fresh(last, SNAPSHOT_TIME).await?;
+    let loaded = started.elapsed();
+    let entries = view.len();
+    ensure!(entries == u64::from(args.entries) + 1, "the view holds {entries} entries");
+    let resident = resident().zip(before).map(|(now, before)| now.saturating_sub(before));
+
+    let bench = Bench {
+        view,
+        names: PreparedClaims::new(args.entries as usize),
+        seconds: Duration::from_secs(args.seconds),
+        last,
+    };
+    let bytes = bench.view.bytes();
+    let times = bench.measure().await?;
+    cluster.stop_all(Duration::from_secs(20)).await?;
+    format.print(&printout(&times, entries, bytes, resident, loaded))?;
+    Ok(Exit::Ok)
+}
+
+/// Nanoseconds for one call.
+#[derive(Debug)]
+struct CheckTimes {
+    /// An active token with all claims: no look-up finds anything.
+    active_ns: f64,
+    /// A token with all claims that was revoked by its `jti`.
+    denied_ns: f64,
+    /// A revoked token with only its `jti`: one look-up.
+    one_look_ns: f64,
+    /// The check of the view's age, which is a part of `active_ns`.
+    staleness_ns: f64,
+    /// The same names in `std`'s hash map: one look-up.
+    hash_map_ns: f64,
+}
+
+/// Formats the results. `resident` is the growth of the process's memory, including what the
+/// snapshot left behind. `bytes` is the size of the view's tables alone.
+fn printout(
+    times: &CheckTimes,
+    entries: u64,
+    bytes: u64,
+    resident: Option<u64>,
+    loaded: Duration,
+) -> Printout {
+    let one_decimal = |value: f64| (value * 10.0).round() / 10.0;
+    let each = |bytes: u64| one_decimal(ratio(u128::from(bytes), u128::from(entries)));
+    let snapshot_s = rounded(loaded.as_secs_f64());
+    let printout = Printout::default()
+        .fact("entries", entries)
+        .json("snapshot_s", snapshot_s)
+        .row("snapshot", format!("{snapshot_s:.2} s"))
+        .json("bytes_per_entry", each(bytes))
+        .row("tables, per entry", format!("{:.0} B", each(bytes)))
+        .json_if("resident_bytes_per_entry", resident.map(each));
+    let figures = [
+        ("active_ns", "active token, all claims", times.active_ns),
+        ("staleness_ns", "of this, the clock", times.staleness_ns),
+        ("denied_ns", "revoked token, all claims", times.denied_ns),
+        ("one_look_ns", "revoked token, one look", times.one_look_ns),
+        ("hash_map_ns", "plain hash map, one look", times.hash_map_ns),
+    ];
+    figures
+        .into_iter()
+        .fold(printout, |printout, (name, label, ns)| {
+            let ns = one_decimal(ns);
+            printout.json(name, ns).row(label, format!("{ns:.1} ns"))
+        })
+        .json("one_look_per_hash_map", rounded(times.one_look_ns / times.hash_map_ns))
+}
+
+async fn revoke(tenant: &Tenant, entries: usize) -> Result<()> {
+    let revoked = (0..entries).map(|number| async move {
+        if number % CUT_EVERY == 0 {
+            let cut = Cut::of_subject(format!("user-{number}"));
+            tenant.revoke_where(cut, PATIENCE).await.map(drop)
+        } else {
+            tenant.revoke_access_token(jti(number), CLIENT, None, PATIENCE).await.map(drop)
+        }
+    });
+    futures::stream::iter(revoked).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    Ok(())
+}
+
+fn jti(number: usize) -> String {
+    format!("{number:016x}-access-token")
+}
+
+/// The claims of tokens, created before the measurement, in the order of the checks.
+struct PreparedClaims {
+    revoked: Vec<String>,
+    active: Vec<String>,
+    subjects: Vec<String>,
+    sessions: Vec<String>,
+}
+
+impl PreparedClaims {
+    fn new(entries: usize) -> Self {
+        let revoked: Vec<_> = spread(entries).filter(|number| number % CUT_EVERY != 0).collect();
+        let of = |prefix: &str| -> Vec<_> {
+            revoked.iter().map(|number| format!("{prefix}-{number}")).collect()
+        };
+        Self {
+            active: of("other-access-token"),
+            subjects: of("user"),
+            sessions: of("session"),
+            revoked: revoked.into_iter().map(jti).collect(),
+        }
+    }
+}
+
+struct Bench {
+    view: RevocationView,
+    names: PreparedClaims,
+    seconds: Duration,
+    /// Tokens are newer than every revocation of a subject.
+    last: Position,
+}
+
+impl Bench {
+    async fn measure(&self) -> Result<CheckTimes> {
+        let (view, names) = (&self.view, &self.names);
+        let all = |jti, place: usize| {
+            let mut family = [0; 16];
+            family[..8].copy_from_slice(&(place as u64).to_le_bytes());
+            Claims {
+                jti: Some(jti),
+                subject: Some(&*names.subjects[place]),
+                client: Some(CLIENT),
+                device: None,
+                session: Some(&*names.sessions[place]),
+                family: Some(FamilyId(family)),
+                position: Some(self.last),
+                issued_at: None,
+            }
+        };
+        let active_ns = self
+            .time(|place| view.check(&all(&*names.active[place], place)) == Verdict::Active)
+            .await?;
+        let is_denied = |claims: &Claims<'_>| matches!(view.check(claims), Verdict::Denied(_));
+        let denied_ns = self.time(|place| is_denied(&all(&*names.revoked[place], place))).await?;
+        let only_jti = |place: usize| Claims {
+            jti: Some(&*names.revoked[place]),
+            client: Some(CLIENT),
+            ..Claims::default()
+        };
+        let one_look_ns = self.time(|place| is_denied(&only_jti(place))).await?;
+        let staleness_ns = self.time(|_| view.staleness().is_some()).await?;
+        let map: HashMap<&str, usize> =
+            names.revoked.iter().enumerate().map(|(place, jti)| (&**jti, place)).collect();
+        let hash_map_ns =
+            self.time(|place| map.get(&*names.revoked[place]) == Some(&place)).await?;
+        Ok(CheckTimes { active_ns, denied_ns, one_look_ns, staleness_ns, hash_map_ns })
+    }
+
+    /// Measures the nanoseconds of one call, and checks that each answer is right. Other threads of
+    /// the runtime update the view meanwhile.
+    async fn time(&self, mut ask: impl FnMut(usize) -> bool) -> Result<f64> {
+        let len = self.names.revoked.len();
+        let (mut calls, mut right, mut place) = (0_u64, 0_u64, 0);
+        let started = Instant::now();
+        while started.elapsed() < self.seconds {
+            for _ in 0..ROUND {
+                right += u64::from(black_box(ask(black_box(place))));
+                place = if place + 1 == len { 0 } else { place + 1 };
+            }
+            calls += ROUND as u64;
+            // Lets the benchmark react to a signal between two rounds.
+            tokio::task::yield_now().await;
+        }
+        let elapsed = started.elapsed();
+        ensure!(right == calls, "{} of {calls} answers were wrong", calls - right);
+        Ok(ratio(elapsed.as_nanos(), u128::from(calls)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_revoked_name_is_asked_about_once_a_round() {
+        for entries in [16, 1_000, 4_096] {
+            let names = PreparedClaims::new(entries);
+            let mut seen = names.revoked.clone();
+            seen.sort();
+            seen.dedup();
+            assert_eq!(seen.len(), entries - entries.div_ceil(CUT_EVERY));
+            assert_eq!(names.subjects.len(), seen.len());
+        }
+    }
+
+    #[test]
+    fn memory_is_per_entry_and_a_check_is_compared_with_a_hash_map() {
+        let times = CheckTimes {
+            active_ns: 123.44,
+            denied_ns: 80.0,
+            one_look_ns: 75.0,
+            staleness_ns: 20.06,
+            hash_map_ns: 100.0,
+        };
+        let report = printout(&times, 10, 1_000, None, Duration::from_millis(1_500));
+        assert_eq!(
+            serde_json::to_string(&report).unwrap(),
+            "{\"entries\":10,\"snapshot_s\":1.5,\"bytes_per_entry\":100.0,\"active_ns\":123.4,\
+             \"staleness_ns\":20.1,\"denied_ns\":80.0,\"one_look_ns\":75.0,\
+             \"hash_map_ns\":100.0,\"one_look_per_hash_map\":0.75}"
+        );
+    }
+}

@@ -1,0 +1,119 @@
+//! `jeton bench cluster`: rotates refresh tokens on a running cluster, at steady rates.
+//!
+//! It works in a tenant of its own. At the end it revokes the tenant's families. If it is stopped
+//! before, they expire within an hour.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use jeton_client::admin::SettingsChange;
+use jeton_client::{Client, Cut, NewFamily, Reach};
+
+use super::clock::Nodes;
+use super::nodes::PATIENCE;
+use super::operations::Caller;
+use super::operations::report::{LoadReport, Step};
+use super::operations::rotate::{self, Family};
+use super::report::Figures;
+use super::{fill, load};
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::Format;
+use jeton_cli_base::output::exit::{Exit, Usage};
+
+/// The tenant of the benchmark. All its logins are revoked at the end, so nobody else may use it.
+const TENANT: &str = "jeton-bench";
+/// How long the load runs before each measurement.
+const WARMUP: Duration = Duration::from_secs(1);
+
+/// The arguments of `jeton bench cluster`.
+#[derive(Debug, Clone, Args)]
+pub struct ClusterArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// Rotations per second, at even intervals. Several numbers make several steps of one run.
+    #[arg(long, value_name = "PER_SECOND,…", value_delimiter = ',', default_value = "100,500")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub rate: Vec<u32>,
+    /// Number of callers, each of which waits for one answer at a time.
+    #[arg(long, value_name = "COUNT", default_value_t = 64)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub in_flight: u32,
+    /// How long each step is measured, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub seconds: u64,
+    /// Number of families that are used in turn, at least one for each caller.
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    pub families: u32,
+}
+
+/// The nodes of a running cluster.
+struct Running(Vec<Client>);
+
+impl Running {
+    /// Connects to every member separately.
+    async fn reach(connection: &Connection, client: &Client) -> Result<Self> {
+        let mut clients = Vec::new();
+        for member in client.admin().status(PATIENCE).await?.members {
+            let one = connection.only(&member.client_address);
+            let one = Client::connect(connect::config(&one)?.reach(Reach::Configured)).await;
+            clients
+                .push(one.with_context(|| format!("{} can't be reached", member.client_address))?);
+        }
+        Ok(Self(clients))
+    }
+}
+
+impl Nodes for Running {
+    fn clients(&self) -> Result<Vec<Client>> {
+        Ok(self.0.clone())
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        None
+    }
+}
+
+/// Runs the benchmark.
+pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
+    let ClusterArgs { connection, rate, in_flight, seconds, families } = args;
+    if in_flight > families {
+        return Err(Usage::error("--families must be at least --in-flight: one for each"));
+    }
+    let client = Client::connect(connect::config(&connection)?.prefer_leader(true)).await?;
+    let nodes = Running::reach(&connection, &client).await?;
+    let made = client.admin().create_tenant(TENANT, unlimited(), PATIENCE).await;
+    if made.is_err() {
+        // It exists since an earlier run, unless this fails, too.
+        client.admin().set_tenant(TENANT, None, unlimited(), PATIENCE).await?;
+    }
+    let tenants = [client.tenant(TENANT)?];
+    let filled = fill::fill(&tenants, families, in_flight, None, short_lived).await?;
+
+    let (mut items, mut steps) = (Family::all(filled), Vec::new());
+    for rate in rate.into_iter().map(Some) {
+        let callers = Caller::distribute(&tenants, items, in_flight);
+        let time = Duration::from_secs(seconds);
+        let (callers, measured) = load::measure(&nodes, callers, WARMUP, time, rate).await?;
+        items = Caller::gather(callers);
+        steps.push(Step { in_flight, rate, figures: Figures::of(&measured) });
+    }
+    rotate::check(&tenants, items, None).await?;
+    let all = Cut::of_whole_tenant().reason("the benchmark has ended");
+    tenants[0].revoke_where(all, PATIENCE).await?;
+    let durability = format!("that of the {} running nodes", nodes.0.len());
+    let stock = ("families", families);
+    LoadReport { done: "rotations", steps, durability, stock, footprint: None }.print(format, None)
+}
+
+fn unlimited() -> SettingsChange {
+    SettingsChange::new().rotations_per_s(0)
+}
+
+fn short_lived(number: u32) -> NewFamily {
+    fill::plain(number).lifetime(Duration::from_secs(3_600))
+}

@@ -1,0 +1,68 @@
+//! `jeton bench create`: creates families in a closed loop until there are as many as requested.
+//!
+//! It reports the speed with few families and the speed with many separately.
+
+use anyhow::Result;
+use clap::Args;
+
+use super::clock::Clock;
+use super::fill;
+use super::footprint::Footprint;
+use super::load::Measurement;
+use super::nodes::{self, NodesArgs};
+use super::operations::rotate::{self, Family};
+use super::report::{Figures, per};
+use jeton_cli_base::output::Format;
+use jeton_cli_base::output::exit::Exit;
+
+/// The arguments of `jeton bench create`.
+#[derive(Debug, Clone, Args)]
+pub struct CreateArgs {
+    /// The nodes.
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+    /// Number of callers, each of which waits for one answer at a time.
+    #[arg(long, value_name = "COUNT", default_value_t = 256)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub in_flight: u32,
+    /// Number of families to create.
+    #[arg(long, value_name = "COUNT", default_value_t = 100_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    pub families: u32,
+    /// Number of connections that the callers share.
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub connections: u32,
+}
+
+/// Runs the benchmark.
+pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
+    let mut cluster = args.nodes.start().await?;
+    let tenants =
+        nodes::tenants(&cluster, args.connections, |config| config.prefer_leader(true)).await?;
+    let mut footprint = Footprint::empty(&cluster);
+    let clock = Clock::start(&cluster).await?;
+    let filled = fill::fill(&tenants, args.families, args.in_flight, None, fill::plain).await?;
+    let spent = clock.stop(&cluster).await?;
+    footprint.filled(&cluster);
+
+    let (first, last) = filled.first_and_last_tenth_per_s();
+    let measured = Measurement { latencies: filled.latencies()?, spent };
+    rotate::check(&tenants, Family::all(filled), None).await?;
+    footprint.end(&cluster, args.families as usize)?;
+    let durability = args.nodes.durability(&cluster);
+    nodes::stop(&mut cluster).await?;
+    let printout = Figures::of(&measured)
+        .printout("creations")
+        .json("first_tenth_per_s", first)
+        .row("the first tenth", format!("{first:.0}/s"))
+        .json("last_tenth_per_s", last)
+        .row("the last tenth", format!("{last:.0}/s"))
+        .json("last_per_first", per(last, first))
+        .json("durability", &*durability)
+        .json("families", measured.latencies.len())
+        .and(footprint.printout())
+        .row("durability", durability);
+    format.print(&printout)?;
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,111 @@
+//! Measures the memory and disk space of the nodes, and how much each family needs.
+
+use anyhow::Result;
+use jeton_harness::cluster::Cluster;
+
+use super::report::{as_f64, per};
+use jeton_cli_base::output::{Printout, or_dash};
+
+/// Memory of each node at three moments, and the disk space of its data at the last. `None` if the
+/// system doesn't report the memory.
+#[derive(Debug, Clone, Default)]
+pub struct Footprint {
+    /// Memory of each node before any family existed.
+    memory_empty_bytes: Vec<Option<u64>>,
+    /// Memory of each node after all families were created.
+    memory_filled_bytes: Vec<Option<u64>>,
+    /// Memory of each node at the end.
+    memory_end_bytes: Vec<Option<u64>>,
+    /// The memory that a node gained since it was empty, for each family; the largest value of all
+    /// nodes.
+    pub memory_bytes_per_family: Option<f64>,
+    /// Disk space of each node's data at the end.
+    disk_bytes: Vec<u64>,
+    /// The largest of `disk_bytes`, for each family.
+    pub disk_bytes_per_family: f64,
+}
+
+impl Footprint {
+    /// Records the memory of nodes without families.
+    pub fn empty(cluster: &Cluster) -> Self {
+        Self { memory_empty_bytes: memory(cluster), ..Self::default() }
+    }
+
+    /// Records the memory of the nodes after all families were created.
+    pub fn filled(&mut self, cluster: &Cluster) {
+        self.memory_filled_bytes = memory(cluster);
+    }
+
+    /// Records memory and disk space at the end of the run.
+    pub fn end(&mut self, cluster: &Cluster, families: usize) -> Result<()> {
+        self.ended(memory(cluster), cluster.disk_bytes()?, families);
+        Ok(())
+    }
+
+    fn ended(&mut self, memory: Vec<Option<u64>>, disk: Vec<u64>, families: usize) {
+        let each = |bytes: u64| per(as_f64(bytes), as_f64(families as u64)).round();
+        let grown = memory.iter().zip(&self.memory_empty_bytes);
+        let grown = grown.filter_map(|(end, empty)| Some((*end)?.saturating_sub((*empty)?)));
+        self.memory_bytes_per_family = grown.max().map(each);
+        self.disk_bytes_per_family = each(disk.iter().copied().max().unwrap_or_default());
+        (self.memory_end_bytes, self.disk_bytes) = (memory, disk);
+    }
+
+    /// Returns the memory of the largest node at the end.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.memory_end_bytes.iter().copied().flatten().max()
+    }
+
+    /// Returns the disk space of the largest data directory.
+    pub fn disk_bytes(&self) -> u64 {
+        self.disk_bytes.iter().copied().max().unwrap_or_default()
+    }
+
+    /// Formats the values.
+    pub fn printout(&self) -> Printout {
+        let of_family = self.memory_bytes_per_family;
+        let disk: Vec<_> = self.disk_bytes.iter().copied().map(Some).collect();
+        let nodes = |printout: Printout, name, label, bytes: &[Option<u64>]| {
+            printout.json(name, bytes).row(label, mebibytes(bytes))
+        };
+        let printout = Printout::default();
+        let (empty, filled) = (&self.memory_empty_bytes, &self.memory_filled_bytes);
+        let printout = nodes(printout, "memory_empty_bytes", "nodes' memory, empty", empty);
+        let printout = nodes(printout, "memory_filled_bytes", "nodes' memory, filled", filled);
+        let end = &self.memory_end_bytes;
+        let printout = nodes(printout, "memory_end_bytes", "nodes' memory, at the end", end)
+            .json("memory_bytes_per_family", of_family)
+            .row("of this, a family and node", or_dash(of_family.map(|it| format!("{it:.0} B"))));
+        nodes(printout, "disk_bytes", "nodes' disk", &disk)
+            .json("disk_bytes_per_family", self.disk_bytes_per_family)
+    }
+}
+
+fn memory(cluster: &Cluster) -> Vec<Option<u64>> {
+    cluster.memory().into_iter().map(|memory| Some(memory?.now_bytes)).collect()
+}
+
+fn mebibytes(nodes: &[Option<u64>]) -> String {
+    let node = |bytes: &Option<u64>| {
+        or_dash(bytes.map(|bytes| format!("{:.0}", as_f64(bytes) / as_f64(1 << 20))))
+    };
+    nodes.iter().map(node).collect::<Vec<_>>().join(", ") + " MiB"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_family_takes_what_the_largest_node_has_beyond_the_empty_one() {
+        let empty = vec![Some(30 << 20), Some(20 << 20), None];
+        let mut footprint = Footprint { memory_empty_bytes: empty, ..Footprint::default() };
+        let end = vec![Some((30 << 20) + 5_000), Some((20 << 20) + 9_000), Some(1 << 30)];
+        footprint.ended(end, vec![7_000, 8_000, 1_000], 10);
+        assert_eq!(footprint.memory_bytes_per_family, Some(900.0));
+        assert_eq!(footprint.disk_bytes_per_family, 800.0);
+        assert_eq!(mebibytes(&footprint.memory_end_bytes), "30, 20, 1024 MiB");
+        footprint.ended(vec![None; 3], Vec::new(), 0);
+        assert_eq!(footprint.memory_bytes_per_family, None);
+    }
+}

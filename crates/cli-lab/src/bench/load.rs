@@ -1,0 +1,224 @@
+//! Callers that each wait for an answer before they send the next request: at once, or when it is
+//! due.
+
+use std::future::Future;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use hdrhistogram::Histogram;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::clock::{Clock, Nodes, ResourceUsage};
+use super::report::{as_f64, micros};
+use jeton_cli_base::runtime::progress::timed;
+
+/// The work of a caller.
+pub trait Work: Send + 'static {
+    /// Sends one request, and checks the answer.
+    fn ask(&mut self) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// The results of a measurement.
+#[derive(Debug)]
+pub struct Measurement {
+    /// Latencies as the callers measured them, in microseconds.
+    pub latencies: Histogram<u64>,
+    /// The resources that the nodes used.
+    pub spent: ResourceUsage,
+}
+
+/// Callers at work. Dropping this stops them.
+#[derive(Debug)]
+pub struct Load<W> {
+    callers: JoinSet<Result<Caller<W>>>,
+    stage: watch::Sender<Stage>,
+}
+
+/// The state that all callers follow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Callers send requests, and latencies don't count.
+    Idle,
+    /// Callers send requests, and latencies count.
+    Clocked,
+    /// Callers send no more requests.
+    Over,
+}
+
+/// The results of a caller.
+#[derive(Debug)]
+struct Caller<W> {
+    work: W,
+    /// Latencies during the measurement, in microseconds.
+    latencies: Vec<u32>,
+}
+
+impl<W: Work> Load<W> {
+    /// Starts the callers. With a rate, together they send this many requests per second.
+    pub fn start(callers: Vec<W>, rate: Option<u32>) -> Self {
+        let stage = watch::Sender::new(Stage::Idle);
+        let (count, began) = (callers.len(), Instant::now());
+        let mut set = JoinSet::new();
+        for (number, work) in callers.into_iter().enumerate() {
+            let schedule = rate.map(|rate| Schedule::of(number, count, rate, began));
+            set.spawn(call(work, schedule, stage.subscribe()));
+        }
+        Self { callers: set, stage }
+    }
+
+    /// Keeps the callers running while `other` runs. Ends early if a caller fails.
+    pub async fn during<T>(&mut self, other: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            done = other => done,
+            Some(ended) = self.callers.join_next() => match ended.context("a caller panicked")? {
+                Ok(_) => bail!("a caller of the benchmark stopped early"),
+                Err(error) => Err(error),
+            },
+        }
+    }
+
+    /// Keeps the callers running for this long.
+    async fn keep_running(&mut self, time: Duration) -> Result<()> {
+        let pause = async {
+            sleep(time).await;
+            Ok(())
+        };
+        self.during(pause).await
+    }
+
+    /// Sets whether latencies of answers count from now on.
+    fn set_clock(&self, runs: bool) {
+        self.stage.send_replace(if runs { Stage::Clocked } else { Stage::Idle });
+    }
+
+    /// Stops the callers after their current request. Returns their work and the measured
+    /// latencies.
+    pub async fn stop(mut self) -> Result<(Vec<W>, Histogram<u64>)> {
+        self.stage.send_replace(Stage::Over);
+        let (mut callers, mut latencies) = (Vec::new(), Histogram::new(3)?);
+        while let Some(caller) = self.callers.join_next().await {
+            let caller = caller.context("a caller panicked")??;
+            for latency in caller.latencies {
+                latencies.record(latency.into())?;
+            }
+            callers.push(caller.work);
+        }
+        Ok((callers, latencies))
+    }
+}
+
+async fn call<W: Work>(
+    mut work: W,
+    mut schedule: Option<Schedule>,
+    mut stage: watch::Receiver<Stage>,
+) -> Result<Caller<W>> {
+    let mut latencies = Vec::new();
+    while *stage.borrow() != Stage::Over {
+        let due = match &mut schedule {
+            None => Instant::now(),
+            Some(schedule) => tokio::select! {
+                due = schedule.next() => due,
+                _ = stage.wait_for(|stage| *stage == Stage::Over) => break,
+            },
+        };
+        work.ask().await?;
+        let took = due.elapsed();
+        if *stage.borrow() == Stage::Clocked {
+            latencies.push(u32::try_from(micros(took)).unwrap_or(u32::MAX));
+        }
+    }
+    Ok(Caller { work, latencies })
+}
+
+/// When a caller sends its requests, whatever the nodes do. The callers take turns at even
+/// intervals.
+#[derive(Debug)]
+struct Schedule {
+    next: Instant,
+    every: Duration,
+}
+
+impl Schedule {
+    /// Creates the schedule of one of `callers` callers that together send `rate` requests per
+    /// second.
+    fn of(number: usize, callers: usize, rate: u32, began: Instant) -> Self {
+        let turns = |turns: usize| Duration::from_secs_f64(as_f64(turns as u64) / f64::from(rate));
+        Self { next: began + turns(number), every: turns(callers) }
+    }
+
+    /// Waits until the next request is due, and returns the time from which its latency counts. If
+    /// the previous request delayed a caller, the latency counts from when the new one was due.
+    /// Otherwise a pause of the nodes would affect only one answer instead of all that it delayed.
+    /// If the caller had time to sleep, it is late only because of its timer, which doesn't count.
+    async fn next(&mut self) -> Instant {
+        let mut due = self.next;
+        if due > Instant::now() {
+            sleep_until(due).await;
+            due = Instant::now();
+        }
+        self.next += self.every;
+        due
+    }
+}
+
+/// Runs callers for `warmup`, and then for the time of the measurement: in a closed loop, or at a
+/// rate. They can continue afterwards.
+pub async fn measure<W: Work>(
+    nodes: &impl Nodes,
+    callers: Vec<W>,
+    warmup: Duration,
+    time: Duration,
+    rate: Option<u32>,
+) -> Result<(Vec<W>, Measurement)> {
+    let mut load = Load::start(callers, rate);
+    load.keep_running(warmup).await?;
+    let clock = Clock::start(nodes).await?;
+    load.set_clock(true);
+    timed("measuring", time, load.keep_running(time)).await?;
+    load.set_clock(false);
+    let spent = clock.stop(nodes).await?;
+    let (callers, latencies) = load.stop().await?;
+    Ok((callers, Measurement { latencies, spent }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes these durations, one for each request.
+    struct Slow(Vec<Duration>);
+
+    impl Work for Slow {
+        async fn ask(&mut self) -> Result<()> {
+            sleep(self.0.pop().unwrap_or(Duration::from_millis(1))).await;
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_counts_for_all_that_were_due_meanwhile() {
+        // A hundred requests per second, and the first answer takes 50 ms instead of one.
+        let work = vec![Slow(vec![Duration::from_millis(50)])];
+        let mut load = Load::start(work, Some(100));
+        load.set_clock(true);
+        load.keep_running(Duration::from_millis(995)).await.unwrap();
+        let (_, latencies) = load.stop().await.unwrap();
+        assert_eq!(latencies.len(), 100);
+        let late = latencies.count_between(2_000, 1_000_000);
+        assert_eq!(late, 6, "those that were due after 0, 10, 20, 30, 40 ms and 50");
+        assert!(latencies.max() >= 50_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_share_a_rate_and_end_while_they_wait() {
+        let mut load = Load::start((0..500).map(|_| Slow(Vec::new())).collect(), Some(10));
+        load.set_clock(true);
+        load.keep_running(Duration::from_millis(1_950)).await.unwrap();
+        let ended = Instant::now();
+        let (callers, latencies) = load.stop().await.unwrap();
+        assert!(ended.elapsed() < Duration::from_millis(10));
+        assert_eq!((callers.len(), latencies.len()), (500, 20));
+    }
+}

@@ -1,0 +1,160 @@
+//! `jeton bench local-checks`: the same calls at every node, with and without local checks.
+
+mod calls;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+use futures::future::try_join;
+use jeton_client::Tenant;
+use jeton_harness::cluster::Cluster;
+use jeton_harness::distances::RoundTrips;
+use tokio::time::{Instant, sleep};
+
+use super::nodes::{self, NodesArgs, PATIENCE, TENANT};
+use super::regions::{WARMUP, centre, lead, percentile};
+use super::report::micros;
+use calls::Call;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Json, Printout, say};
+
+/// The arguments of `jeton bench local-checks`.
+#[derive(Debug, Clone, Args)]
+pub struct LocalChecksArgs {
+    /// The voters.
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+    /// The round trips between the regions 1–2, 1–3, 2–3, 1–4 and so on, in milliseconds. Each
+    /// region beyond --nodes gets a learner. Default: one data centre.
+    #[arg(long, value_name = "MS,…")]
+    pub round_trips: Option<RoundTrips>,
+    /// Checks per second at each node. Default: one check after the other, at one node at a time.
+    #[arg(long, value_name = "PER_SECOND")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub rate: Option<u32>,
+    /// How long the checks of one turn take, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 4)]
+    #[arg(value_parser = clap::value_parser!(u64).range(2..=60))]
+    pub seconds: u64,
+    /// How often each setting is measured.
+    #[arg(long, value_name = "COUNT", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=99))]
+    pub turns: u8,
+}
+
+/// By call and setting, the times at each node.
+type Times = BTreeMap<(Call, bool), Vec<Vec<Duration>>>;
+
+/// Runs the benchmark.
+pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
+    let (mut cluster, leader) = start(&args).await?;
+    let at = cluster.pinned()?.into_iter().map(|node| node.tenant(TENANT));
+    let (at, admin) = (at.collect::<Result<Vec<_>, _>>()?, cluster.client(leader)?.admin());
+    let mut times = Times::new();
+    for is_local in [false, true].repeat(args.turns.into()) {
+        match is_local {
+            true => drop(admin.enable_local_checks(&[], &[], PATIENCE).await?),
+            false => admin.disable_local_checks(PATIENCE).await?,
+        }
+        say(if is_local { "a turn with local checks" } else { "a turn without local checks" });
+        sleep(WARMUP).await;
+        let checks = calls::checks(&at, args.rate, Duration::from_secs(args.seconds)).await?;
+        let logins = calls::logins(&at).await?;
+        for (node, (checks, logins)) in checks.into_iter().zip(logins).enumerate() {
+            for (call, took) in checks.into_iter().chain(logins) {
+                times.entry((call, is_local)).or_insert(vec![Vec::new(); at.len()])[node]
+                    .push(took);
+            }
+        }
+    }
+    let mut printout = table(times, at.len())
+        .json("leader_node", leader + 1)
+        .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
+    let voters = usize::from(args.nodes.nodes);
+    if args.round_trips.is_some() && voters >= 3 {
+        printout = printout.and(cut_off_followers(&cluster, &at[..voters], leader).await?);
+    }
+    nodes::stop(&mut cluster).await?;
+    format.print(&printout)?;
+    Ok(Exit::Ok)
+}
+
+/// Starts the voters and the learners. Returns the leader, too.
+async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
+    let mut cluster = args.nodes.start_apart(args.round_trips.clone()).await?;
+    let leader = args.round_trips.as_ref().map_or(0, |trips| centre(trips, cluster.len()));
+    calls::log_in(&nodes::tenants(&cluster, 1, |config| config).await?[0]).await?;
+    lead(&cluster, leader).await?;
+    while cluster.len() < args.round_trips.as_ref().map_or(0, RoundTrips::regions) {
+        let learner = cluster.grow()?;
+        sleep(WARMUP).await;
+        let address = cluster.peer_address(learner);
+        cluster.client(leader)?.admin().add_member(&address, false, PATIENCE).await?;
+        cluster.wait_ready(PATIENCE).await?;
+    }
+    Ok((cluster, leader))
+}
+
+/// Cuts off one follower after the other. Its callers go on checking, and the others log out.
+async fn cut_off_followers(
+    cluster: &Cluster,
+    voters: &[Tenant],
+    leader: usize,
+) -> Result<Printout> {
+    let (mut answered, mut logout) = (Duration::ZERO, Duration::ZERO);
+    for follower in (0..voters.len()).filter(|node| *node != leader) {
+        say(&format!("node {} is cut off", follower + 1));
+        cluster.cut_off(Some(follower))?;
+        let checks = async {
+            let (begun, mut last) = (Instant::now(), Duration::ZERO);
+            while begun.elapsed() < WARMUP {
+                if calls::check(&voters[follower], 0, WARMUP / 10).await.is_ok() {
+                    last = begun.elapsed();
+                }
+                sleep(Duration::from_millis(1)).await;
+            }
+            Ok(last)
+        };
+        let others = [&voters[..follower], &voters[follower + 1..]].concat();
+        let (last, logins) = try_join(checks, calls::logins(&others)).await?;
+        answered = answered.max(last);
+        let logouts = logins.concat().into_iter().filter(|(call, _)| *call == Call::LogOut);
+        logout = logouts.fold(logout, |longest, (_, took)| longest.max(took));
+        cluster.cut_off(None)?;
+        calls::check(&voters[follower], 0, PATIENCE).await?;
+        sleep(WARMUP).await;
+    }
+    Ok(Printout::default()
+        .json("cut_off_answers_us", micros(answered))
+        .json("cut_off_logout_max_us", micros(logout))
+        .note(format!(
+            "A follower that was cut off said \"active\" for at most {} ms. Logouts at the other \
+             voters then took at most {} ms.",
+            answered.as_millis(),
+            logout.as_millis()
+        )))
+}
+
+/// Formats a row for each call and setting, and a column for each node.
+fn table(times: Times, nodes: usize) -> Printout {
+    let headings = ["CALL", "LOCAL"].map(str::to_owned).into_iter();
+    let mut printout =
+        Printout::default().cells(headings.chain((1..=nodes).map(|node| format!("NODE {node}"))));
+    let mut rows = Vec::new();
+    for ((call, is_local), at_nodes) in times {
+        let mut cells =
+            vec![call.name().to_owned(), if is_local { "on" } else { "off" }.to_owned()];
+        for (node, mut times) in (1_usize..).zip(at_nodes) {
+            times.sort_unstable();
+            let [p50, p99] = [50, 99].map(|at| micros(percentile(&times, at)));
+            let digits = if p50 < 10_000 { 2 } else { 0 };
+            cells.push(format!("{:.digits$} ({:.digits$})", p50 as f64 / 1e3, p99 as f64 / 1e3));
+            let row = Printout::default().json("call", call.name()).json("local_checks", is_local);
+            rows.push(row.json("node", node).json("p50_us", p50).json("p99_us", p99));
+        }
+        printout = printout.cells(cells);
+    }
+    printout.json("calls", rows.into_iter().collect::<Json>())
+}

@@ -1,0 +1,122 @@
+//! The nodes of a benchmark, which are real processes, and clients for them.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use jeton_client::admin::SettingsChange;
+use jeton_client::{Client, Config, Tenant};
+use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_harness::distances::RoundTrips;
+
+use jeton_cli_base::input::parse::setting;
+use jeton_cli_base::output::say;
+
+/// Time limit for any step of a benchmark.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+/// How long nodes may take to stop. They write their state to disk first, which may be large.
+const STOP_PATIENCE: Duration = Duration::from_secs(120);
+/// The tenant for everything that a benchmark creates.
+pub const TENANT: &str = "bench";
+/// The OAuth client of its tokens.
+pub const CLIENT: &str = "bench";
+
+/// The options for the nodes.
+#[derive(Debug, Clone, Args)]
+pub struct NodesArgs {
+    /// Number of nodes. Each is a process of its own.
+    #[arg(long, value_name = "COUNT", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=9))]
+    pub nodes: u8,
+    /// Keep the nodes' data in this directory, which must be empty, instead of a temporary one.
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// The `jeton` program for the nodes, to compare versions. Default: this program.
+    #[arg(long, value_name = "FILE")]
+    pub server: Option<PathBuf>,
+    /// Use TLS, between the nodes and between callers and nodes.
+    #[arg(long)]
+    pub tls: bool,
+    /// A setting for all nodes, by its name in the configuration; may be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
+    pub settings: Vec<(String, String)>,
+}
+
+impl NodesArgs {
+    /// Starts the nodes, and waits until one of them leads.
+    pub async fn start(&self) -> Result<Cluster> {
+        self.start_apart(None).await
+    }
+
+    /// The same with distances between them.
+    pub async fn start_apart(&self, round_trips: Option<RoundTrips>) -> Result<Cluster> {
+        let binary = match &self.server {
+            Some(server) => server.clone(),
+            None => this_program()?,
+        };
+        let mut spec = ClusterSpec::new(binary, usize::from(self.nodes));
+        spec.dir = self.dir.clone();
+        spec.tls = self.tls;
+        spec.round_trips = round_trips;
+        spec.flags = vec!["--log-filter".into(), "warn".into()];
+        for (key, value) in &self.settings {
+            spec.flags.push(format!("--{}={value}", key.replace('_', "-")).into());
+        }
+        let mut cluster = Cluster::start(spec)?;
+        say(&format!("{} nodes start, data in {}", self.nodes, cluster.dir().display()));
+        cluster.wait_ready(PATIENCE).await?;
+        cluster.leader(PATIENCE).await?;
+        Ok(cluster)
+    }
+
+    /// Describes how durable an acknowledged write is: a directory in memory makes syncs worthless.
+    pub fn durability(&self, cluster: &Cluster) -> String {
+        let (nodes, majority) = (self.nodes, self.nodes / 2 + 1);
+        match jeton_harness::process::is_in_memory(cluster.dir()) {
+            Ok(false) => format!("fdatasync on {majority} of {nodes} nodes before each answer"),
+            Ok(true) => "none: the data directory is in memory (tmpfs), give --dir".to_owned(),
+            Err(error) => format!("unknown: {error:#}"),
+        }
+    }
+}
+
+/// Starts a single node, and creates the tenant.
+pub async fn one(dir: Option<PathBuf>) -> Result<(Cluster, Client)> {
+    let mut spec = ClusterSpec::new(this_program()?, 1);
+    spec.dir = dir;
+    spec.flags = vec!["--log-filter".into(), "warn".into()];
+    let mut cluster = Cluster::start(spec)?;
+    cluster.wait_ready(PATIENCE).await?;
+    let client = Client::connect(Config::new(cluster.endpoints())).await?;
+    client.admin().create_tenant(TENANT, Default::default(), PATIENCE).await?;
+    Ok((cluster, client))
+}
+
+fn this_program() -> Result<PathBuf> {
+    std::env::current_exe().context("can't find this program")
+}
+
+/// Stops all nodes in the normal way.
+pub async fn stop(cluster: &mut Cluster) -> Result<()> {
+    cluster.stop_all(STOP_PATIENCE).await
+}
+
+/// Creates the tenant without a rotation limit, and opens connections to it. Each connection is a
+/// separate client with the configuration that `config` returns for the nodes' addresses.
+pub async fn tenants(
+    cluster: &Cluster,
+    connections: u32,
+    config: impl Fn(Config) -> Config,
+) -> Result<Vec<Tenant>> {
+    let mut tenants = Vec::new();
+    for _ in 0..connections {
+        let client = Client::connect(config(cluster.config(cluster.endpoints()))).await?;
+        if tenants.is_empty() {
+            let unlimited = SettingsChange::new().rotations_per_s(0);
+            client.admin().create_tenant(TENANT, unlimited, PATIENCE).await?;
+        }
+        tenants.push(client.tenant(TENANT)?);
+    }
+    Ok(tenants)
+}

@@ -1,0 +1,230 @@
+//! `jeton bench rotate`, `validate`, `read`, `consume`, `lock` and `mixed`: repeats one operation,
+//! or a mix of them, on nodes that really sync.
+//!
+//! Each caller owns its share of the families, records or locks, uses them in turn, and checks
+//! every answer. One run may have several steps with increasing numbers of callers or operations
+//! per second. Together they show how latency grows with throughput.
+
+pub mod consume;
+pub mod lock;
+pub mod mixed;
+pub mod read;
+pub mod report;
+pub mod rotate;
+pub mod validate;
+
+use std::future::Future;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+use jeton_client::Tenant;
+use jeton_harness::cluster::Cluster;
+
+use super::fill;
+use super::footprint::Footprint;
+use super::load::{self, Work};
+use super::nodes::{self, NodesArgs};
+use super::order::spread;
+use super::plot::PlotFile;
+use super::report::{Figures, as_f64};
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::runtime::parallel;
+use report::{LoadReport, Step};
+
+/// The options that all of these benchmarks have.
+#[derive(Debug, Clone, Args)]
+pub struct LoadArgs {
+    /// The nodes.
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+    /// Number of callers, each of which waits for one answer at a time. Several numbers make
+    /// several steps of one run.
+    #[arg(long, value_name = "COUNT,…", value_delimiter = ',', default_value = "256")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub in_flight: Vec<u32>,
+    /// Send this many operations per second, at even intervals, instead of each after the last
+    /// answer. Latencies then count from when an operation was due, so that a pause of the nodes
+    /// affects all operations that it delays. Several numbers make several steps of one run.
+    #[arg(long, value_name = "PER_SECOND,…", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    pub rate: Vec<u32>,
+    /// How long each step is measured, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub seconds: u64,
+    /// How long the load runs before the measurement, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 2)]
+    #[arg(value_parser = clap::value_parser!(u64).range(0..=86_400))]
+    pub warmup: u64,
+    /// Send every operation as a separate call instead of sharing messages on a stream.
+    #[arg(long)]
+    pub unary: bool,
+    /// Number of connections that the callers share.
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub connections: u32,
+    /// Connect to any node instead of the leader.
+    #[arg(long)]
+    pub any_node: bool,
+    /// Draw latency against throughput into this SVG file.
+    #[arg(long, value_name = "FILE")]
+    pub plot: Option<PathBuf>,
+}
+
+/// The options of benchmarks that use families.
+#[derive(Debug, Clone, Args)]
+pub struct FamiliesArgs {
+    /// The options of the load.
+    #[command(flatten)]
+    pub load: LoadArgs,
+    /// Number of families that are used in turn, at least one for each caller. Even a short run
+    /// spreads evenly over all of them.
+    #[arg(long, value_name = "COUNT", default_value_t = 10_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    pub families: u32,
+}
+
+/// The object of one operation: a family, a record, a lock.
+pub trait Item: Send + 'static {
+    /// What a caller keeps between operations, besides its items.
+    type CallerState: Default + Send;
+
+    /// Runs the operation once, and checks the answer. `turn` grows by one with each operation of
+    /// the caller.
+    fn visit(
+        &mut self,
+        tenant: &Tenant,
+        turn: usize,
+        aside: &mut Self::CallerState,
+    ) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// A caller that uses its items in turn.
+#[derive(Debug)]
+pub struct Caller<I: Item> {
+    tenant: Tenant,
+    items: Vec<I>,
+    turns: usize,
+    /// The caller's first turn. It differs between callers, so that those that choose by their turn
+    /// don't all choose the same at once.
+    first: usize,
+    aside: I::CallerState,
+}
+
+impl<I: Item> Caller<I> {
+    /// Distributes items among this many callers, so that together they spread evenly over the
+    /// whole set from the beginning.
+    pub fn distribute(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
+        let callers = callers as usize;
+        let mut dealt: Vec<Self> = (0..callers)
+            .map(|caller| Self {
+                tenant: tenants[caller % tenants.len()].clone(),
+                items: Vec::with_capacity(items.len() / callers + 1),
+                turns: 0,
+                first: caller,
+                aside: I::CallerState::default(),
+            })
+            .collect();
+        let mut items: Vec<Option<I>> = items.into_iter().map(Some).collect();
+        for (turn, place) in spread(items.len()).enumerate() {
+            dealt[turn % callers].items.extend(items[place].take());
+        }
+        dealt
+    }
+
+    /// Takes all items back.
+    pub fn gather(callers: Vec<Self>) -> Vec<I> {
+        callers.into_iter().flat_map(|caller| caller.items).collect()
+    }
+}
+
+impl<I: Item> Work for Caller<I> {
+    async fn ask(&mut self) -> Result<()> {
+        let (place, turn) = (self.turns % self.items.len(), self.first + self.turns);
+        self.items[place].visit(&self.tenant, turn, &mut self.aside).await?;
+        self.turns += 1;
+        Ok(())
+    }
+}
+
+impl LoadArgs {
+    /// Returns the callers and the rate of each step.
+    fn steps(&self) -> Result<Vec<(u32, Option<u32>)>> {
+        match (self.in_flight.as_slice(), self.rate.as_slice()) {
+            (callers, []) => Ok(callers.iter().map(|callers| (*callers, None)).collect()),
+            ([callers], rates) => Ok(rates.iter().map(|rate| (*callers, Some(*rate))).collect()),
+            _ => Err(Usage::error("with --rate, give one --in-flight: it counts for all steps")),
+        }
+    }
+
+    /// Checks the options before anything takes long.
+    fn check(&self, items: u32, of: &str) -> Result<Option<PlotFile>> {
+        self.steps()?;
+        if self.in_flight.iter().any(|callers| *callers > items) {
+            let problem = format!("--{of} must be at least --in-flight: one for each");
+            return Err(Usage::error(problem));
+        }
+        self.plot.as_deref().map(PlotFile::at).transpose()
+    }
+
+    async fn tenants(&self, cluster: &Cluster) -> Result<Vec<Tenant>> {
+        let (unary, prefer_leader) = (self.unary, !self.any_node);
+        let config =
+            |config: jeton_client::Config| config.unary(unary).prefer_leader(prefer_leader);
+        nodes::tenants(cluster, self.connections, config).await
+    }
+
+    /// Runs the load, step after step. Returns the items and the measurements.
+    async fn measure<I: Item>(
+        &self,
+        cluster: &Cluster,
+        tenants: &[Tenant],
+        mut items: Vec<I>,
+    ) -> Result<(Vec<I>, Vec<Step>)> {
+        let (warmup, time) = (Duration::from_secs(self.warmup), Duration::from_secs(self.seconds));
+        let steps = self.steps()?;
+        let mut done = Vec::new();
+        for (in_flight, rate) in &steps {
+            let callers = Caller::distribute(tenants, items, *in_flight);
+            let (callers, measured) = load::measure(cluster, callers, warmup, time, *rate).await?;
+            items = Caller::gather(callers);
+            let figures = Figures::of(&measured);
+            if steps.len() > 1 {
+                let (speed, p99) = (figures.ops_per_s, as_f64(figures.p99_us) / 1_000.0);
+                let at = rate.map(|rate| format!(" at {rate}/s")).unwrap_or_default();
+                say(&format!("{in_flight} in flight{at}: {speed:.0}/s, p99 {p99:.1} ms"));
+            }
+            done.push(Step { in_flight: *in_flight, rate: *rate, figures });
+        }
+        Ok((items, done))
+    }
+}
+
+/// Runs an operation on families. `make` converts each family to what the operation needs.
+async fn over_families<I: Item>(
+    args: FamiliesArgs,
+    format: Format,
+    done: &'static str,
+    make: impl Fn(rotate::Family) -> I,
+    back: impl Fn(I) -> rotate::Family,
+) -> Result<Exit> {
+    let FamiliesArgs { load, families } = args;
+    let plot = load.check(families, "families")?;
+    let mut cluster = load.nodes.start().await?;
+    let tenants = load.tenants(&cluster).await?;
+    let mut footprint = Footprint::empty(&cluster);
+    let filled = fill::fill(&tenants, families, parallel::MANY, None, fill::plain).await?;
+    footprint.filled(&cluster);
+
+    let items = rotate::Family::all(filled).into_iter().map(make).collect();
+    let (items, steps) = load.measure(&cluster, &tenants, items).await?;
+    footprint.end(&cluster, families as usize)?;
+    rotate::check(&tenants, items.into_iter().map(back).collect(), None).await?;
+    let durability = load.nodes.durability(&cluster);
+    nodes::stop(&mut cluster).await?;
+    let stock = ("families", families);
+    LoadReport { done, steps, durability, stock, footprint: Some(footprint) }.print(format, plot)
+}

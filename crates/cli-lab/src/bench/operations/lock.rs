@@ -1,0 +1,55 @@
+//! Acquires locks without competition, and releases them: two commands each.
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use jeton_client::{Acquisition, NewLease, Tenant};
+
+use super::report::LoadReport;
+use super::{Item, LoadArgs};
+use crate::bench::nodes::{self, PATIENCE};
+use jeton_cli_base::output::Format;
+use jeton_cli_base::output::exit::Exit;
+
+/// The arguments of `jeton bench lock`.
+#[derive(Debug, Clone, Args)]
+pub struct LockArgs {
+    /// The options of the load.
+    #[command(flatten)]
+    pub load: LoadArgs,
+    /// Number of locks that are used in turn, at least one for each caller.
+    #[arg(long, value_name = "COUNT", default_value_t = 10_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    pub locks: u32,
+}
+
+/// Runs `jeton bench lock`.
+pub async fn run(LockArgs { load, locks }: LockArgs, format: Format) -> Result<Exit> {
+    let plot = load.check(locks, "locks")?;
+    let mut cluster = load.nodes.start().await?;
+    let tenants = load.tenants(&cluster).await?;
+    let all = (0..locks).map(|number| Lock { name: format!("lock-{number}") }).collect();
+    let (_, steps) = load.measure(&cluster, &tenants, all).await?;
+    let durability = load.nodes.durability(&cluster);
+    nodes::stop(&mut cluster).await?;
+    let (done, stock) = ("locks and unlocks", ("locks", locks));
+    LoadReport { done, steps, durability, stock, footprint: None }.print(format, plot)
+}
+
+#[derive(Debug)]
+struct Lock {
+    name: String,
+}
+
+impl Item for Lock {
+    type CallerState = ();
+
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+        match tenant.acquire(NewLease::new(self.name.as_str()), PATIENCE).await? {
+            Acquisition::Granted(lease) => {
+                ensure!(lease.release(PATIENCE).await?, "a lease was lost while it was held");
+                Ok(())
+            }
+            held @ Acquisition::Held { .. } => bail!("a free lock was not granted: {held:?}"),
+        }
+    }
+}

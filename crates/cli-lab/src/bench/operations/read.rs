@@ -1,0 +1,29 @@
+//! Reads families with linearizable reads.
+
+use anyhow::{Result, ensure};
+use jeton_client::{Consistency, Tenant};
+
+use super::rotate::Family;
+use super::{FamiliesArgs, Item};
+use crate::bench::nodes::PATIENCE;
+use jeton_cli_base::output::Format;
+use jeton_cli_base::output::exit::Exit;
+
+/// Runs `jeton bench read`.
+pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
+    super::over_families(args, format, "reads", ReadItem, |seen| seen.0).await
+}
+
+#[derive(Debug)]
+struct ReadItem(Family);
+
+impl Item for ReadItem {
+    type CallerState = ();
+
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+        let Family { token, rotations } = &self.0;
+        let read = tenant.get_family(token.family(), Consistency::Linearizable, PATIENCE).await?;
+        ensure!(read.value.generation.0 == *rotations, "a read has another generation");
+        Ok(())
+    }
+}

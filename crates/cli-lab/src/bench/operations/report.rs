@@ -1,0 +1,110 @@
+//! The results of a load with one operation: a single step, or several that form a curve.
+
+use anyhow::Result;
+
+use crate::bench::footprint::Footprint;
+use crate::bench::plot::{Panel, Plot, PlotFile, Series};
+use crate::bench::report::{Figures, as_f64};
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Json, Printout, or_dash};
+
+/// A step with a fixed number of callers, or a fixed number of operations per second.
+#[derive(Debug)]
+pub struct Step {
+    pub in_flight: u32,
+    /// The requested rate. The figures contain the actual one.
+    pub rate: Option<u32>,
+    pub figures: Figures,
+}
+
+impl Step {
+    fn printout(&self, done: &str) -> Printout {
+        let printout = Printout::default().json("in_flight", self.in_flight);
+        printout.json_if("rate", self.rate).and(self.figures.printout(done))
+    }
+}
+
+/// The results at the end.
+#[derive(Debug)]
+pub struct LoadReport {
+    /// The name of the operations for people.
+    pub done: &'static str,
+    /// The results of each step; at least one.
+    pub steps: Vec<Step>,
+    /// How durable an acknowledged write was.
+    pub durability: String,
+    /// The name and number of the items that the callers shared.
+    pub stock: (&'static str, u32),
+    pub footprint: Option<Footprint>,
+}
+
+impl LoadReport {
+    /// Prints the results, and draws them if requested.
+    pub fn print(self, format: Format, plot: Option<PlotFile>) -> Result<Exit> {
+        let footprint = self.footprint.as_ref().map(Footprint::printout).unwrap_or_default();
+        let around = Printout::default()
+            .json("durability", &*self.durability)
+            .json(self.stock.0, self.stock.1);
+        let printout = match &self.steps[..] {
+            [step] => {
+                let printout = step.printout(self.done).and(around).and(footprint);
+                printout.row("durability", &*self.durability)
+            }
+            _ => self.steps_printout().and(around).and(footprint.for_programs()),
+        };
+        format.print(&printout)?;
+        if let Some(file) = plot {
+            file.write(&self.plot())?;
+        }
+        Ok(Exit::Ok)
+    }
+
+    fn steps_printout(&self) -> Printout {
+        let headings = ["IN FLIGHT", "ASKED/S", "DONE/S", "P50", "P99", "P99.9", "CPU/1,000"];
+        let latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
+        let table = self.steps.iter().fold(Printout::under(headings), |table, step| {
+            let Step { in_flight, rate, figures } = step;
+            table.cells([
+                in_flight.to_string(),
+                or_dash(*rate),
+                format!("{:.0}", figures.ops_per_s),
+                latency(figures.p50_us),
+                latency(figures.p99_us),
+                latency(figures.p999_us),
+                format!("{:.4} s", figures.server_cpu_s_per_1k),
+            ])
+        });
+        let steps: Json = self.steps.iter().map(|step| step.printout(self.done)).collect();
+        table.json("steps", steps).note(format!("{}; durability: {}", self.done, self.durability))
+    }
+
+    fn plot(&self) -> Plot {
+        let most = self.steps.iter().map(|step| step.figures.ops_per_s).fold(1.0, f64::max);
+        // Three digits are enough to read, and more than the variation justifies.
+        let unit = 10_f64.powf(most.log10().floor() - 2.0);
+        let line = |name, latency: fn(&Figures) -> u64| {
+            let point = |Step { figures, .. }: &Step| {
+                let speed = (figures.ops_per_s / unit).round() * unit;
+                (speed, as_f64(latency(figures)) / 1_000.0)
+            };
+            Series { name, points: self.steps.iter().map(point).collect() }
+        };
+        let lines = vec![
+            line("99.9 %", |figures| figures.p999_us),
+            line("99 %", |figures| figures.p99_us),
+            line("half of them", |figures| figures.p50_us),
+        ];
+        let panel = Panel {
+            title: "answered within, milliseconds".to_owned(),
+            x: "a second",
+            x_log: false,
+            y_log: true,
+            lines,
+        };
+        Plot {
+            title: format!("jeton bench: latency and throughput of {}", self.done),
+            subtitle: self.durability.clone(),
+            panels: vec![panel],
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Rotates the tokens of families. Afterwards it reads every family's generation, which must equal
+//! the number of acknowledged rotations.
+
+use std::convert::identity;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use jeton_client::{Consistency, RefreshToken, RotateContext, Rotation, Tenant};
+use tokio::time::Instant;
+
+use super::{FamiliesArgs, Item};
+use crate::bench::fill::FillResult;
+use crate::bench::nodes::{CLIENT, PATIENCE};
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::numbers::grouped;
+use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::runtime::parallel;
+
+/// Runs `jeton bench rotate`.
+pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
+    super::over_families(args, format, "rotations", identity, identity).await
+}
+
+/// A family's current token, and how often it was rotated.
+#[derive(Debug)]
+pub struct Family {
+    pub token: RefreshToken,
+    pub rotations: u64,
+}
+
+impl Family {
+    /// Returns all created families, in the order of their numbers.
+    pub fn all(filled: FillResult) -> Vec<Self> {
+        let mut families = filled.families;
+        families.sort_unstable_by_key(|family| family.number);
+        let family = |token| Self { token, rotations: 0 };
+        families.into_iter().map(|created| family(created.issued.token)).collect()
+    }
+
+    /// Rotates the token once.
+    pub async fn rotate(&mut self, tenant: &Tenant) -> Result<()> {
+        let generation = self.token.generation();
+        let rotation = tenant.rotate(&self.token, RotateContext::new(CLIENT), PATIENCE).await?;
+        let Rotation::Rotated(issued) = rotation else {
+            bail!("a rotation without competitors returned {rotation:?}");
+        };
+        ensure!(
+            issued.generation == generation.next(),
+            "generation {} was rotated into {}",
+            generation.0,
+            issued.generation.0
+        );
+        self.token = issued.token;
+        self.rotations += 1;
+        Ok(())
+    }
+}
+
+impl Item for Family {
+    type CallerState = ();
+
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+        self.rotate(tenant).await
+    }
+}
+
+/// Reads every family, or as many as there is time for, and checks that its generation is the one
+/// in its caller's last answer.
+pub async fn check(
+    tenants: &[Tenant],
+    families: Vec<Family>,
+    until: Option<Instant>,
+) -> Result<()> {
+    let count = u32::try_from(families.len())?;
+    let (families, tenants) = (Arc::new(families), tenants.to_vec());
+    let ask = move |number: u32| {
+        let (families, number) = (Arc::clone(&families), number as usize);
+        let tenant = tenants[number % tenants.len()].clone();
+        async move {
+            let Family { token, rotations } = &families[number];
+            let id = token.family();
+            let read = tenant.get_family(id, Consistency::Linearizable, PATIENCE).await?;
+            let generation = read.value.generation.0;
+            ensure!(read.value.dead.is_none(), "family {id} is revoked or expired");
+            ensure!(
+                generation == *rotations,
+                "family {id} has generation {generation} after {rotations} acknowledged rotations"
+            );
+            Ok(())
+        }
+    };
+    let asked = parallel::each("checking families", count, parallel::MANY, until, ask).await;
+    let asked = asked.context("the benchmark's own results are wrong")?.len();
+    let which = if asked == count as usize {
+        "every family".to_owned()
+    } else {
+        format!("each of {} families, as many as there was time for,", grouped(asked as u64))
+    };
+    say(&format!("{which} is at the generation that was acknowledged"));
+    Ok(())
+}

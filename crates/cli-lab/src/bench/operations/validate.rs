@@ -1,0 +1,41 @@
+//! Checks families' current tokens with linearizable reads.
+
+use anyhow::{Result, bail, ensure};
+use jeton_client::{Check, Tenant, Validation};
+
+use super::rotate::Family;
+use super::{FamiliesArgs, Item};
+use crate::bench::nodes::{CLIENT, PATIENCE};
+use jeton_cli_base::output::Format;
+use jeton_cli_base::output::exit::Exit;
+
+/// Runs `jeton bench validate`.
+pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
+    super::over_families(args, format, "validations", ValidationItem, |valid| valid.0).await
+}
+
+#[derive(Debug)]
+struct ValidationItem(Family);
+
+impl Item for ValidationItem {
+    type CallerState = ();
+
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+        validate(&self.0, tenant).await
+    }
+}
+
+/// Checks that the token is valid: nobody rotates or revokes it meanwhile.
+pub async fn validate(family: &Family, tenant: &Tenant) -> Result<()> {
+    let check = Check::new().client(CLIENT);
+    match tenant.validate(&family.token, check, PATIENCE).await? {
+        Validation::Active(read) => {
+            ensure!(
+                read.value.generation == family.token.generation(),
+                "it has another generation"
+            );
+            Ok(())
+        }
+        refused => bail!("validating a valid token returned {refused:?}"),
+    }
+}

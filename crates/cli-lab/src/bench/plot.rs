@@ -1,0 +1,394 @@
+//! Draws line charts as SVG, without a library: panels below each other, with one y axis each.
+//!
+//! The name of a line stands at its end, in its colour, so that the chart needs no legend. Colours
+//! follow the reader's light or dark background if the viewer supports that. Otherwise the light
+//! ones appear.
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use tempfile::NamedTempFile;
+
+use super::report::as_f64;
+use jeton_cli_base::output::exit::Usage;
+
+const WIDTH: f64 = 760.0;
+const LEFT: f64 = 76.0;
+/// Space for the names of lines.
+const RIGHT: f64 = 170.0;
+const HEAD: f64 = 66.0;
+const PANEL: f64 = 230.0;
+/// Space between panels, for the numbers and name of the axis and the next panel's title.
+const GAP: f64 = 84.0;
+/// Distance between two names.
+const LINE_HEIGHT: f64 = 17.0;
+/// Distance between the middles of two labels below an x axis.
+const LABEL_WIDTH: f64 = 44.0;
+
+const STYLE: &str = "\
+text{font:13px system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif;fill:#59636e}\
+.head{font-size:17px;font-weight:600;fill:#1f2328}.name{font-weight:600;fill:#1f2328}\
+.back{fill:#fff}.grid{stroke:#d8dee4}.axis{stroke:#818b98}.line{fill:none;stroke-width:2.25}\
+.line0{stroke:#0969da}.dot0{fill:#0969da}.line1{stroke:#bc4c00}.dot1{fill:#bc4c00}\
+.line2{stroke:#1a7f37}.dot2{fill:#1a7f37}.line3{stroke:#8250df}.dot3{fill:#8250df}\
+@media(prefers-color-scheme:dark){text{fill:#9198a1}.head,.name{fill:#f0f6fc}.back{fill:#0d1117}\
+.grid{stroke:#2a313c}.axis{stroke:#656c76}\
+.line0{stroke:#58a6ff}.dot0{fill:#58a6ff}.line1{stroke:#f0883e}.dot1{fill:#f0883e}\
+.line2{stroke:#3fb950}.dot2{fill:#3fb950}.line3{stroke:#bc8cff}.dot3{fill:#bc8cff}}";
+const COLOURS: usize = 4;
+
+/// A drawing.
+#[derive(Debug)]
+pub struct Plot {
+    /// The heading above the panels.
+    pub title: String,
+    /// A smaller line below the title, with the circumstances.
+    pub subtitle: String,
+    /// The charts, from top to bottom.
+    pub panels: Vec<Panel>,
+}
+
+/// One chart.
+#[derive(Debug)]
+pub struct Panel {
+    /// The quantity on the y axis, with its unit.
+    pub title: String,
+    /// The quantity on the x axis.
+    pub x: &'static str,
+    /// Whether the x axis is logarithmic.
+    pub x_log: bool,
+    /// Whether the y axis is logarithmic.
+    pub y_log: bool,
+    /// At most four lines.
+    pub lines: Vec<Series>,
+}
+
+/// One line of a chart.
+#[derive(Debug)]
+pub struct Series {
+    /// The name at the line's end.
+    pub name: &'static str,
+    /// x and y values, in the order in which they are joined.
+    pub points: Vec<(f64, f64)>,
+}
+
+/// The file for a drawing at the end of a long run. It is checked before the run whether the file
+/// can be written. The file's old content stays until then.
+#[derive(Debug)]
+pub struct PlotFile {
+    path: PathBuf,
+    file: NamedTempFile,
+}
+
+impl PlotFile {
+    /// Makes sure that the file can be written.
+    pub fn at(path: &Path) -> Result<Self> {
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+        let folder = folder.unwrap_or(Path::new("."));
+        let file = tempfile::Builder::new().prefix(".plot-").tempfile_in(folder);
+        let can_not = |why: String| Usage::error(format!("--plot {}: {why}", path.display()));
+        if path.is_dir() {
+            return Err(can_not("is a directory: name a file in it".to_owned()));
+        }
+        let file = file.map_err(|error| can_not(format!("can't be written: {error}")))?;
+        Ok(Self { path: path.to_owned(), file })
+    }
+
+    /// Writes the drawing.
+    pub fn write(mut self, plot: &Plot) -> Result<()> {
+        let shown = self.path.display().to_string();
+        self.file
+            .write_all(plot.svg().as_bytes())
+            .with_context(|| format!("can't write {shown}"))?;
+        // Temporary files are readable by their owner only. This one is now a document.
+        let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+        self.file.as_file().set_permissions(public).context("can't set permissions")?;
+        self.file.persist(&self.path).with_context(|| format!("can't write {shown}"))?;
+        Ok(())
+    }
+}
+
+impl Plot {
+    /// Returns the drawing as an SVG document.
+    pub fn svg(&self) -> String {
+        let panels = as_f64(self.panels.len() as u64);
+        let height = HEAD + panels * (PANEL + GAP);
+        let mut svg = String::new();
+        let title = escaped(&self.title);
+        // Writing to a String can't fail.
+        let _ = write!(
+            svg,
+            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
+             width=\"{WIDTH}\" height=\"{height}\" role=\"img\" aria-label=\"{title}\">\n\
+             <style>{STYLE}</style>\n\
+             <rect class=\"back\" width=\"{WIDTH}\" height=\"{height}\"/>\n\
+             <text class=\"head\" x=\"20\" y=\"30\">{title}</text>\n\
+             <text x=\"20\" y=\"50\">{}</text>\n",
+            escaped(&self.subtitle)
+        );
+        for (place, panel) in self.panels.iter().enumerate() {
+            let top = HEAD + 34.0 + as_f64(place as u64) * (PANEL + GAP);
+            panel.draw(&mut svg, top);
+        }
+        svg.push_str("</svg>\n");
+        svg
+    }
+}
+
+impl Panel {
+    fn draw(&self, svg: &mut String, top: f64) {
+        let points = || self.lines.iter().flat_map(|line| &line.points);
+        let x = Axis::over(points().map(|point| point.0), self.x_log, LEFT, WIDTH - RIGHT);
+        let x = x.labelled(points().map(|point| point.0).collect());
+        let y = Axis::over(points().map(|point| point.1), self.y_log, top + PANEL, top);
+        let (left, right, bottom) = (LEFT, WIDTH - RIGHT, top + PANEL);
+        let title = escaped(&self.title);
+        let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
+        for tick in &y.ticks {
+            let (at, text) = (y.place(*tick), short(*tick));
+            let _ = writeln!(
+                svg,
+                "<path class=\"grid\" d=\"M{left} {at:.1}H{right}\"/>\
+                 <text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
+                left - 9.0,
+                at + 4.5
+            );
+        }
+        let _ = writeln!(svg, "<path class=\"axis\" d=\"M{left} {bottom}H{right}\"/>");
+        for tick in &x.ticks {
+            let (at, text) = (x.place(*tick), short(*tick));
+            let _ = writeln!(
+                svg,
+                "<path class=\"axis\" d=\"M{at:.1} {bottom}v5\"/>\
+                 <text x=\"{at:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{text}</text>",
+                bottom + 20.0
+            );
+        }
+        let (middle, below) = (f64::midpoint(left, right), bottom + 38.0);
+        let name = escaped(self.x);
+        let _ = writeln!(
+            svg,
+            "<text x=\"{middle:.1}\" y=\"{below:.1}\" text-anchor=\"middle\">{name}</text>"
+        );
+        for (colour, line) in self.lines.iter().enumerate().filter(|it| !it.1.points.is_empty()) {
+            let colour = colour % COLOURS;
+            let places = line.points.iter().map(|point| (x.place(point.0), y.place(point.1)));
+            let places: Vec<(f64, f64)> = places.collect();
+            let joined: Vec<_> = places.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
+            let joined = joined.join("L");
+            let _ = writeln!(svg, "<path class=\"line line{colour}\" d=\"M{joined}\"/>");
+            for (x, y) in &places {
+                let _ = writeln!(
+                    svg,
+                    "<circle class=\"dot{colour}\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.5\"/>"
+                );
+            }
+        }
+        self.name_lines(svg, &x, &y, bottom);
+    }
+
+    /// Writes each name at the height of its line's end, as far as the other names leave room.
+    fn name_lines(&self, svg: &mut String, x: &Axis, y: &Axis, bottom: f64) {
+        let ends = self.lines.iter().enumerate().filter_map(|(colour, line)| {
+            let (end_x, end_y) = line.points.last()?;
+            Some((y.place(*end_y), x.place(*end_x), colour % COLOURS, line.name))
+        });
+        let mut ends: Vec<_> = ends.collect();
+        ends.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let heights = spread_labels(ends.iter().map(|end| end.0).collect(), bottom);
+        for ((_, end_x, colour, name), height) in ends.into_iter().zip(heights) {
+            let _ = writeln!(
+                svg,
+                "<text class=\"dot{colour}\" x=\"{:.1}\" y=\"{:.1}\">{}</text>",
+                end_x + 11.0,
+                height + 4.5,
+                escaped(name)
+            );
+        }
+    }
+}
+
+/// Moves heights down, from top to bottom, until names there don't overlap. Moves them up again
+/// where they would leave the panel.
+fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
+    for place in 1..heights.len() {
+        heights[place] = heights[place].max(heights[place - 1] + LINE_HEIGHT);
+    }
+    let mut below = bottom + LINE_HEIGHT;
+    for height in heights.iter_mut().rev() {
+        *height = height.min(below - LINE_HEIGHT);
+        below = *height;
+    }
+    heights
+}
+
+/// The pixels of an axis's values, and the values that get a label.
+#[derive(Debug)]
+struct Axis {
+    log: bool,
+    from: f64,
+    to: f64,
+    from_pixel: f64,
+    to_pixel: f64,
+    ticks: Vec<f64>,
+}
+
+impl Axis {
+    /// Creates an axis that has room for all values. A linear one begins at 0.
+    fn over(values: impl Iterator<Item = f64>, log: bool, from_pixel: f64, to_pixel: f64) -> Self {
+        let values = values.filter(|value| value.is_finite() && (!log || *value > 0.0));
+        let (least, most) = values
+            .fold((f64::MAX, 0.0_f64), |(least, most), value| (least.min(value), most.max(value)));
+        let ticks = match log {
+            _ if most <= 0.0 => vec![1.0, 10.0],
+            true => log_ticks(least, most),
+            false => linear_ticks(most),
+        };
+        let (from, to) = (ticks[0], ticks[ticks.len() - 1]);
+        Self { log, from, to, from_pixel, to_pixel, ticks }
+    }
+
+    /// Labels these values instead of round numbers, as far as there is room.
+    fn labelled(mut self, mut values: Vec<f64>) -> Self {
+        values.sort_by(f64::total_cmp);
+        let mut free = f64::MIN;
+        values.retain(|value| {
+            let at = self.place(*value);
+            let has_room = at >= free;
+            if has_room {
+                free = at + LABEL_WIDTH;
+            }
+            has_room
+        });
+        self.ticks = values;
+        self
+    }
+
+    fn place(&self, value: f64) -> f64 {
+        let scaled = |value: f64| if self.log { value.max(self.from).log10() } else { value };
+        let (from, to) = (scaled(self.from), scaled(self.to));
+        let part = (scaled(value) - from) / (to - from);
+        self.from_pixel + part * (self.to_pixel - self.from_pixel)
+    }
+}
+
+/// Returns labels from 0 to at least `most`, in four to eight steps of 1, 2 or 5 times a power of
+/// ten.
+fn linear_ticks(most: f64) -> Vec<f64> {
+    let power = 10_f64.powf((most / 4.0).log10().floor());
+    let step = [5.0, 2.0, 1.0].map(|of| of * power).into_iter().find(|step| step * 4.0 <= most);
+    let step = step.unwrap_or(power);
+    let steps = (most / step).ceil();
+    (0..).map(f64::from).take_while(|tick| *tick <= steps).map(|tick| tick * step).collect()
+}
+
+/// Returns powers of ten from below `least` to above `most`. If these are at most two powers apart,
+/// also 2 and 5 times each.
+fn log_ticks(least: f64, most: f64) -> Vec<f64> {
+    let all = |between: &'static [f64]| {
+        let powers = (-9..18).map(|power| 10_f64.powi(power));
+        let all: Vec<f64> =
+            powers.flat_map(|power| between.iter().map(move |of| of * power)).collect();
+        // A small tolerance, since powers of ten are not exact.
+        let first = all.iter().rposition(|tick| *tick <= least * 1.000_001).unwrap_or(0);
+        let last = all.iter().position(|tick| *tick >= most * 0.999_999).unwrap_or(all.len() - 1);
+        all[first..=last.max(first + 1)].to_vec()
+    };
+    if most / least < 100.0 { all(&[1.0, 2.0, 5.0]) } else { all(&[1.0]) }
+}
+
+/// Formats a number on an axis.
+fn short(value: f64) -> String {
+    for (unit, name) in [(1e9, "G"), (1e6, "M"), (1e3, "k")] {
+        if value >= unit {
+            return format!("{}{name}", trimmed(value / unit));
+        }
+    }
+    trimmed(value)
+}
+
+fn trimmed(value: f64) -> String {
+    let text = format!("{value:.3}");
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn axes_have_round_numbers_and_room_for_all() {
+        assert_eq!(linear_ticks(23_000.0), [0.0, 5e3, 10e3, 15e3, 20e3, 25e3]);
+        assert_eq!(linear_ticks(4.0), [0.0, 1.0, 2.0, 3.0, 4.0]);
+        assert_eq!(log_ticks(10_000.0, 1_000_000.0).map_short(), ["10k", "100k", "1M"]);
+        assert_eq!(log_ticks(300.0, 4_000.0).map_short(), ["200", "500", "1k", "2k", "5k"]);
+        assert_eq!(log_ticks(100.0, 100.0).map_short(), ["100", "200"]);
+    }
+
+    trait Short {
+        fn map_short(&self) -> Vec<String>;
+    }
+
+    impl Short for Vec<f64> {
+        fn map_short(&self) -> Vec<String> {
+            self.iter().map(|tick| short(*tick)).collect()
+        }
+    }
+
+    #[test]
+    fn sizes_are_written_below_their_points_once_each_and_as_far_as_they_have_room() {
+        let sizes = [300.0, 4_000.0, 300.0, 310.0];
+        let axis = Axis::over(sizes.into_iter(), true, 0.0, 500.0).labelled(sizes.to_vec());
+        assert_eq!(axis.ticks.map_short(), ["300", "4k"]);
+    }
+
+    #[test]
+    fn names_don_t_touch_and_stay_within_the_panel() {
+        assert_eq!(spread_labels(vec![10.0, 12.0, 100.0], 200.0), [10.0, 27.0, 100.0]);
+        assert_eq!(spread_labels(vec![190.0, 199.0], 200.0), [183.0, 200.0]);
+    }
+
+    #[test]
+    fn a_drawing_has_a_place_for_every_point() {
+        let line = |name, points| Series { name, points };
+        let plot = Plot {
+            title: "Speed & size".into(),
+            subtitle: String::new(),
+            panels: vec![Panel {
+                title: "a second".into(),
+                x: "families",
+                x_log: true,
+                y_log: false,
+                lines: vec![
+                    line("rotations", vec![(1e4, 20_000.0), (1e5, 10_000.0), (1e6, 5_000.0)]),
+                    line("none", Vec::new()),
+                ],
+            }],
+        };
+        let svg = plot.svg();
+        assert!(svg.contains("Speed &amp; size"));
+        assert_eq!(svg.matches("<circle").count(), 3);
+        // The first point is at the very left and top, the last at the right.
+        assert!(svg.contains("d=\"M76.0 100.0L333.0 215.0L590.0 272.5\""), "{svg}");
+        assert!(!svg.contains("NaN"));
+    }
+
+    #[test]
+    fn a_file_that_can_t_be_written_is_reported_before_the_run() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(PlotFile::at(dir.path()).is_err());
+        assert!(PlotFile::at(&dir.path().join("none/plot.svg")).is_err());
+        let path = dir.path().join("plot.svg");
+        let file = PlotFile::at(&path).unwrap();
+        assert!(!path.exists());
+        let plot = Plot { title: String::new(), subtitle: String::new(), panels: Vec::new() };
+        file.write(&plot).unwrap();
+        assert!(std::fs::read_to_string(&path).unwrap().starts_with("<svg "));
+    }
+}

@@ -1,0 +1,160 @@
+//! `jeton bench regions`: measures calls from each region of a cluster whose nodes are far apart.
+//!
+//! Visitors arrive at random moments, and each makes one call of every kind at the node of its own
+//! region. A visitor doesn't wait for earlier ones, so pauses show in full.
+
+mod outage;
+mod visit;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use futures::future::try_join_all;
+use jeton_client::Client;
+use jeton_harness::cluster::Cluster;
+use jeton_harness::distances::RoundTrips;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::nodes::{self, NodesArgs, PATIENCE, TENANT};
+use super::report::micros;
+use crate::demo::random_seed;
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Json, Printout, say};
+use visit::{CALLS, Region};
+
+/// Time for the nodes to measure their distances and open their streams.
+pub(super) const WARMUP: Duration = Duration::from_secs(2);
+
+/// The arguments of `jeton bench regions`.
+#[derive(Debug, Clone, Args)]
+pub struct RegionsArgs {
+    /// The nodes.
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+    /// The round trips between the regions 1–2, 1–3, 2–3, 1–4 and so on, in milliseconds. Nodes
+    /// take the regions in turn, so five nodes in three regions are 2 + 2 + 1.
+    #[arg(long, value_name = "MS,…", default_value = "65,80,140")]
+    pub round_trips: RoundTrips,
+    /// The region of the leader. Default: the centre, to which the leader would move by itself.
+    #[arg(long, value_name = "REGION", value_parser = clap::value_parser!(u8).range(1..))]
+    pub leader: Option<u8>,
+    /// Calls per second in each region.
+    #[arg(long, value_name = "PER_SECOND", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=2_000))]
+    pub rate: u32,
+    /// How long new calls begin, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 15)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
+    pub seconds: u64,
+    /// Afterwards, let the leader's region fall silent this often, and measure how long calls in
+    /// the other regions wait.
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    pub outages: u8,
+}
+
+/// Runs the benchmark.
+pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
+    let (trips, count) = (&args.round_trips, usize::from(args.nodes.nodes));
+    let leader = args.leader.map_or_else(|| centre(trips, count), |it| usize::from(it) - 1);
+    let wrong = if count < trips.regions() {
+        Some(format!("--nodes must be at least {}: one for each region", trips.regions()))
+    } else if leader >= trips.regions() {
+        Some(format!("--leader must be a region from 1 to {}", trips.regions()))
+    } else if args.outages > 0 && outage::silenced(trips, count, leader).len() * 2 >= count {
+        Some("--outages needs a majority of the nodes outside the leader's region".to_owned())
+    } else {
+        None
+    };
+    if let Some(wrong) = wrong {
+        return Err(Usage::error(&wrong));
+    }
+    let mut cluster = args.nodes.start_apart(Some(trips.clone())).await?;
+    nodes::tenants(&cluster, 1, |config| config).await?;
+    lead(&cluster, leader).await?;
+    let regions = (0..trips.regions()).map(|node| Region::at(&cluster, node));
+    let regions = regions.collect::<Result<Vec<Region>>>()?;
+    let measure = |time| try_join_all(regions.iter().map(move |it| visits(it, args.rate, time)));
+    measure(WARMUP).await?;
+    let times = measure(Duration::from_secs(args.seconds)).await?;
+    let mut printout = table(&times).json("leader_region", leader + 1);
+    printout = printout
+        .note(format!("\nMedians and 99th percentiles; the leader is in region {}.", leader + 1));
+    if args.outages > 0 {
+        say(&format!("the leader's region falls silent {} times", args.outages));
+        printout =
+            outage::measure(&mut cluster, trips, leader, args.outages).await?.add_to(printout);
+    }
+    nodes::stop(&mut cluster).await?;
+    format.print(&printout)?;
+    Ok(Exit::Ok)
+}
+
+/// The first node under which calls at all nodes take the least time.
+pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
+    let calls = |leader: &usize| {
+        let mut all: Vec<Duration> = (0..nodes).map(|node| trips.between(*leader, node)).collect();
+        all.sort_unstable();
+        all.iter().map(|trip| all[nodes / 2].max(*trip)).sum::<Duration>()
+    };
+    (0..nodes).min_by_key(calls).unwrap_or_default()
+}
+
+/// Makes a node the leader.
+pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
+    let (id, until) = (cluster.status(node).await?.node_id, Instant::now() + PATIENCE);
+    loop {
+        let leader: &Client = cluster.client(cluster.leader(PATIENCE).await?)?;
+        // It fails while that node has not caught up.
+        let moved = leader.admin().transfer_leader(Some(id), PATIENCE / 10).await;
+        if moved.is_ok() && cluster.leader(PATIENCE).await? == node {
+            return Ok(());
+        }
+        ensure!(
+            Instant::now() < until,
+            "{} does not become the leader: {moved:?}",
+            cluster.name(node)
+        );
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Lets visitors arrive for some time. Returns the times of each kind of call, the shortest first.
+async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Duration>>> {
+    let (begun, count) = (Instant::now(), (time * rate).as_secs().div_ceil(CALLS.len() as u64));
+    let visits = (0..count).map(async |_| {
+        let number = random_seed()?;
+        sleep_until(begun + time / 10_000 * (number % 10_000) as u32).await;
+        region.visit(&format!("{TENANT}-{number}-{}", random_seed()?)).await
+    });
+    let visits = try_join_all(visits).await?;
+    let of_call = |call: usize| {
+        let mut times: Vec<Duration> = visits.iter().map(|visit| visit[call]).collect();
+        times.sort_unstable();
+        times
+    };
+    Ok((0..CALLS.len()).map(of_call).collect())
+}
+
+/// The time within which this percentage of the sorted `times` lies.
+pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
+    times.get(times.len() * percent / 100).copied().unwrap_or_default()
+}
+
+/// Formats a row for each kind of call, and a column for each region.
+fn table(regions: &[Vec<Vec<Duration>>]) -> Printout {
+    let headings = (1..=regions.len()).map(|region| format!("REGION {region}"));
+    let mut printout = Printout::default().cells(["CALL".to_owned()].into_iter().chain(headings));
+    let mut calls = Vec::new();
+    for (call, name) in CALLS.into_iter().enumerate() {
+        let figures = regions.iter().map(|it| [50, 99].map(|at| percentile(&it[call], at)));
+        let cell =
+            |[p50, p99]: [Duration; 2]| format!("{} ms ({})", p50.as_millis(), p99.as_millis());
+        printout = printout.cells([name.to_owned()].into_iter().chain(figures.clone().map(cell)));
+        calls.extend((1_usize..).zip(figures).map(|(region, [p50, p99])| {
+            let row = Printout::default().json("call", name).json("region", region);
+            row.json("p50_us", micros(p50)).json("p99_us", micros(p99))
+        }));
+    }
+    printout.json("calls", calls.into_iter().collect::<Json>())
+}

@@ -1,0 +1,203 @@
+//! The results of `jeton bench sizes`, as text and as a drawing.
+
+use std::cmp::Ordering;
+
+use crate::bench::footprint::Footprint;
+use crate::bench::plot::{Panel, Plot, Series};
+use crate::bench::report::{Figures, as_f64, per};
+use jeton_cli_base::output::numbers::grouped;
+use jeton_cli_base::output::{Json, Printout, or_dash};
+
+/// The results.
+#[derive(Debug)]
+pub struct SizesReport {
+    /// One result for each size, in the requested order.
+    pub sizes: Vec<SizeReport>,
+    /// How durable an acknowledged write was.
+    pub durability: String,
+}
+
+/// The results for one size. Figures of rotations are medians over all measurements.
+#[derive(Debug)]
+pub struct SizeReport {
+    /// How many families were created.
+    pub families: u64,
+    /// The creation of all families.
+    pub created: Figures,
+    /// While the last tenth of the families was created.
+    pub created_last_tenth_per_s: f64,
+    /// The measurements of rotations, at least one.
+    pub turns: Vec<Figures>,
+    /// Those at a steady rate, if one was given.
+    pub steady_turns: Vec<Figures>,
+    /// The nodes' memory and disk.
+    pub footprint: Footprint,
+    /// Time from SIGKILL to a node until it served again; `None` if it took too long.
+    pub restart_s: Option<f64>,
+    /// Time from the start of a new node until it had caught up under load.
+    pub join_s: Option<f64>,
+    /// The new node's peak memory.
+    pub join_peak_bytes: Option<u64>,
+}
+
+fn mebibytes(bytes: u64) -> f64 {
+    as_f64(bytes) / as_f64(1 << 20)
+}
+
+/// Returns a figure's median. For an even number, that is the upper one of the middle two.
+fn median<T: Copy + Default + PartialOrd>(turns: &[Figures], figure: fn(&Figures) -> T) -> T {
+    let mut sorted: Vec<T> = turns.iter().map(figure).collect();
+    sorted.sort_by(|one, other| one.partial_cmp(other).unwrap_or(Ordering::Equal));
+    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+}
+
+impl SizeReport {
+    /// Describes the latencies at the steady rate, if they were measured.
+    fn steady_note(&self) -> Option<String> {
+        let worst = self.steady_turns.iter().max_by_key(|turn| turn.longest_us)?;
+        let p99 = median(&self.steady_turns, |turn| turn.p99_us);
+        let [p99, longest, standstill] =
+            [p99, worst.longest_us, worst.standstill_us.max(worst.disk_standstill_us.unwrap_or(0))]
+                .map(|us| as_f64(us) / 1_000.0);
+        Some(format!(
+            "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
+             {longest:.0} ms, in a turn in which machine or disk paused for {standstill:.0} ms.",
+            grouped(self.families)
+        ))
+    }
+
+    /// Counts files in all measurements together, by the node that finished the fewest.
+    fn fewest(&self, counts: fn(&Figures) -> &Vec<u32>) -> u32 {
+        let nodes = self.turns.first().map_or(0, |turn| counts(turn).len());
+        let of = |node: usize| self.turns.iter().map(|turn| counts(turn)[node]).sum();
+        (0..nodes).map(of).min().unwrap_or_default()
+    }
+
+    fn rotations_per_s(&self) -> f64 {
+        median(&self.turns, |turn| turn.ops_per_s)
+    }
+
+    fn printout(&self) -> Printout {
+        let steady = self.steady_turns.iter().map(|turn| turn.printout("rotations"));
+        let speeds = || self.turns.iter().map(|turn| turn.ops_per_s);
+        Printout::default()
+            .json("families", self.families)
+            .json("created_per_s", self.created.ops_per_s)
+            .json("created_last_tenth_per_s", self.created_last_tenth_per_s)
+            .json("created_cpu_s_per_1k", self.created.server_cpu_s_per_1k)
+            .json("rotations_per_s", self.rotations_per_s())
+            .json("rotations_per_s_least", speeds().reduce(f64::min))
+            .json("rotations_per_s_most", speeds().reduce(f64::max))
+            .json("p50_us", median(&self.turns, |turn| turn.p50_us))
+            .json("p99_us", median(&self.turns, |turn| turn.p99_us))
+            .json("server_cpu_s_per_1k", median(&self.turns, |turn| turn.server_cpu_s_per_1k))
+            .json("checkpoints", self.fewest(|turn| &turn.checkpoints))
+            .json("bases", self.fewest(|turn| &turn.bases))
+            .json("steady", steady.collect::<Json>())
+            .and(self.footprint.printout())
+            .json("restart_s", self.restart_s)
+            .json("join_s", self.join_s)
+            .json("join_peak_bytes", self.join_peak_bytes)
+    }
+}
+
+impl SizesReport {
+    /// Formats the results.
+    pub fn printout(&self) -> Printout {
+        let headings = [
+            "FAMILIES",
+            "CREATED/S",
+            "ROTATIONS/S",
+            "P99",
+            "CPU/1,000",
+            "MEMORY",
+            "A FAMILY",
+            "DISK/FAMILY",
+            "KILLED, BACK",
+            "NEW, CAUGHT UP",
+            "ITS MEMORY",
+        ];
+        let whole =
+            |bytes: Option<u64>| or_dash(bytes.map(|bytes| format!("{:.0} MiB", mebibytes(bytes))));
+        let seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
+        let table = self.sizes.iter().fold(Printout::under(headings), |table, size| {
+            let memory = size.footprint.memory_bytes_per_family;
+            table.cells([
+                grouped(size.families),
+                format!("{:.0}", size.created.ops_per_s),
+                format!("{:.0}", size.rotations_per_s()),
+                format!("{:.1} ms", as_f64(median(&size.turns, |turn| turn.p99_us)) / 1_000.0),
+                format!("{:.3} s", median(&size.turns, |turn| turn.server_cpu_s_per_1k)),
+                whole(size.footprint.memory_bytes()),
+                or_dash(memory.map(|bytes| format!("{bytes:.0} B"))),
+                format!("{:.0} B", size.footprint.disk_bytes_per_family),
+                seconds(size.restart_s),
+                seconds(size.join_s),
+                whole(size.join_peak_bytes),
+            ])
+        });
+        let compared = match &self.sizes[..] {
+            [first, .., last] => Some(format!(
+                "Rotations with {} families: {:.2} of the speed with {}.",
+                grouped(last.families),
+                per(last.rotations_per_s(), first.rotations_per_s()),
+                grouped(first.families)
+            )),
+            _ => None,
+        };
+        table
+            .notes(compared)
+            .notes(self.sizes.iter().filter_map(SizeReport::steady_note))
+            .note(format!("Durability: {}.", self.durability))
+            .json("sizes", self.sizes.iter().map(SizeReport::printout).collect::<Json>())
+            .json("durability", &*self.durability)
+    }
+
+    /// Draws speed, memory, disk and recovery against size.
+    pub fn plot(&self) -> Plot {
+        let line = |name, value: fn(&SizeReport) -> Option<f64>| {
+            let points =
+                self.sizes.iter().filter_map(|size| Some((as_f64(size.families), value(size)?)));
+            let mut points: Vec<_> = points.collect();
+            points.sort_by(|one, other| one.0.total_cmp(&other.0));
+            Series { name, points }
+        };
+        let panel = |title: &str, y_log, lines| Panel {
+            title: title.to_owned(),
+            x: "families",
+            x_log: true,
+            y_log,
+            lines,
+        };
+        Plot {
+            title: "Speed and size against the number of families".to_owned(),
+            subtitle: format!("Nodes and callers on one machine; {}", self.durability),
+            panels: vec![
+                panel(
+                    "Operations a second",
+                    false,
+                    vec![
+                        line("rotations", |size| Some(size.rotations_per_s())),
+                        line("creations", |size| Some(size.created.ops_per_s)),
+                    ],
+                ),
+                panel(
+                    "MiB of the largest node",
+                    true,
+                    vec![
+                        line("memory", |size| size.footprint.memory_bytes().map(mebibytes)),
+                        line("disk", |size| Some(mebibytes(size.footprint.disk_bytes()))),
+                    ],
+                ),
+                panel(
+                    "Seconds until a node serves",
+                    false,
+                    vec![
+                        line("after SIGKILL", |size| size.restart_s),
+                        line("new, under load", |size| size.join_s),
+                    ],
+                ),
+            ],
+        }
+    }
+}

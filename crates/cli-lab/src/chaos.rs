@@ -1,0 +1,242 @@
+//! `jeton chaos`: attacks a cluster of real processes, and checks that every promise is kept.
+//!
+//! As root, it first gets a network and mounts of its own (`unshare`), and keeps its process id. So
+//! networks and disks of the nodes can't touch the machine's, and the kernel removes them with the
+//! last process, also after SIGKILL.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use jeton_core::ids::millis;
+use jeton_harness::chaos::{self, Count, Fault, Plan, Report};
+use jeton_harness::distances::RoundTrips;
+use parking_lot::Mutex;
+
+use crate::demo::random_seed;
+use crate::demo::view::View;
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, Printout, say};
+use jeton_cli_base::runtime::CommandFuture;
+use jeton_cli_base::runtime::interrupt::unless_interrupted;
+use jeton_cli_base::runtime::progress::timed;
+
+/// Names the network of this process.
+const NETWORK: &str = "/proc/self/ns/net";
+/// How many violations are described.
+const PRINTED_MAX: usize = 20;
+
+const HELP: &str = "\
+While callers rotate tokens, redeem codes, hold locks, save sessions, log users out, erase them, and
+use the Redis protocol, one fault follows another. Each proves its effect, or the run fails:
+
+  kill       SIGKILL to the leader, another node, or all at once
+  pause      nodes stand still, and go on as if no time had passed
+  clock      a node's clock is up to a day wrong
+  member     a node loses its disk, and is replaced by a new member
+  bit        bits flip in a node's files: each must be reported
+  upgrade    each node becomes one of this build; needs --from
+  partition  links between nodes are cut, in one direction or both; needs root
+  full-disk  one disk, or all, have no free block; needs root
+  slow-disk  a disk stands still again and again; needs root
+  power      one node loses power, or all at once, and what was not synced; needs root
+
+Then every node is asked for each login, and the nodes' states are compared. All traffic stays on
+this machine. Everything that this command makes is removed when it ends. Only if a promise was
+broken, or the run failed, the history and the nodes' logs stay, and it prints where they are.
+
+Exit codes: 0 every promise was kept, 1 one was broken, 3 the run itself failed.";
+
+/// The arguments of `jeton chaos`.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct ChaosArgs {
+    /// How long faults go on, in seconds. Each happens at least once.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub seconds: u64,
+    /// The seed of every random choice. Default: random.
+    #[arg(long, value_name = "NUMBER")]
+    pub seed: Option<u64>,
+    /// Number of nodes.
+    #[arg(long, value_name = "COUNT", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u8).range(3..=9))]
+    pub nodes: u8,
+    /// Put the nodes into regions with these round trips, as `jeton bench regions` does.
+    #[arg(long, value_name = "MS,…")]
+    pub round_trips: Option<RoundTrips>,
+    /// Turn local checks on, and check at every node that a login has ended as soon as the call
+    /// that ends it has returned.
+    #[arg(long, conflicts_with = "from")]
+    pub local_checks: bool,
+    /// Number of concurrent callers.
+    #[arg(long, value_name = "COUNT", default_value_t = 32)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub callers: u32,
+    /// Only these faults.
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = Fault::named)]
+    pub faults: Vec<Fault>,
+    /// The `jeton` program to attack. Default: this one.
+    #[arg(long, value_name = "FILE")]
+    pub binary: Option<PathBuf>,
+    /// Begin with nodes of this older `jeton` program, and upgrade them under attack.
+    #[arg(long, value_name = "FILE")]
+    pub from: Option<PathBuf>,
+    /// Keep the history and the nodes' data and logs, and print where they are. As root, the data
+    /// is in the file systems `disk-N.image`.
+    #[arg(long)]
+    pub keep: bool,
+    /// The network that this process had before it got one, and mounts, of its own.
+    #[arg(long, hide = true)]
+    pub isolated: Option<PathBuf>,
+}
+
+/// Runs the command.
+pub fn run(args: ChaosArgs, format: Format) -> CommandFuture<'static> {
+    Box::pin(test(args, format))
+}
+
+async fn test(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
+    let own_network = std::fs::read_link(NETWORK).ok();
+    let isolated = args.isolated.is_some_and(|former| own_network.is_some_and(|it| it != former));
+    if !isolated && rustix::process::geteuid().is_root() {
+        isolate()?;
+    }
+    let program = |path: PathBuf| {
+        path.canonicalize().with_context(|| format!("can't find the program {}", path.display()))
+    };
+    let seed = args.seed.map_or_else(random_seed, Ok)?;
+    let upgrade = args.from.is_some().then_some(Fault::Upgrade);
+    let plan = Plan {
+        binary: program(args.binary.map_or_else(std::env::current_exe, Ok)?)?,
+        from: args.from.map(program).transpose()?,
+        nodes: usize::from(args.nodes),
+        round_trips: args.round_trips,
+        local_checks: args.local_checks,
+        seed,
+        duration: Duration::from_secs(args.seconds),
+        callers: args.callers as usize,
+        faults: match args.faults.is_empty() {
+            true => Fault::ALL.into(),
+            false => args.faults.into_iter().chain(upgrade).collect(),
+        },
+        isolated,
+        keep: args.keep,
+    };
+    let view = Mutex::new(View::new());
+    let run = chaos::run(&plan, |what| view.lock().say(what));
+    let result = unless_interrupted(timed("attacking", plan.duration, run)).await;
+    let report = result.with_context(|| format!("the run failed (--seed {seed})"))?;
+    for violation in report.violations.iter().take(PRINTED_MAX) {
+        say(violation);
+    }
+    format.print(&printout(&report, &plan))?;
+    Ok(if report.ok() { Exit::Ok } else { Exit::Refused })
+}
+
+/// Starts this program again in namespaces of its own. Returns only if this machine allows none.
+fn isolate() -> anyhow::Result<()> {
+    const NAMESPACES: [&str; 3] = ["--net", "--mount", "--"];
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args(NAMESPACES);
+        command
+    };
+    match unshare().args(["ip", "link", "set", "lo", "up"]).output() {
+        Ok(tried) if tried.status.success() => {
+            let program = std::env::current_exe().context("can't find this program")?;
+            let words = std::env::args_os().skip(1);
+            let former = std::fs::read_link(NETWORK)?;
+            let mut again = unshare();
+            again.arg(program).args(words).arg("--isolated").arg(former);
+            Err(again.exec().into())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn printout(report: &Report, plan: &Plan) -> Printout {
+    let Report { operations, objects, faults, left_out, violations, .. } = report;
+    let mut printout = Printout::default()
+        .fact("seed", plan.seed)
+        .fact("nodes", plan.nodes)
+        .fact("operations", *operations)
+        .labelled("objects", "histories judged", *objects);
+    let mut happened = Printout::default();
+    for (fault, Count { times, on_all_nodes }) in faults {
+        let all = match on_all_nodes {
+            0 => String::new(),
+            count => format!(", {count} on all nodes at once"),
+        };
+        happened = happened.row(fault.name(), format!("{times} ×{all}")).json(
+            fault.name(),
+            Printout::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
+        );
+    }
+    let mut missing = Printout::default();
+    for (fault, why) in left_out {
+        missing = missing.labelled(fault.name(), fault.name(), format!("left out: {why}"));
+    }
+    printout = printout.part("faults", happened).part("left_out", missing);
+    if let Some((gap, after)) = report.longest_gap {
+        let gap = millis(gap);
+        printout = printout
+            .row("longest time without a write", format!("{gap} ms after {after} had ended"))
+            .json("longest_gap_ms", gap)
+            .json("longest_gap_after", after.name());
+    }
+    let kept = if plan.keep { "data and logs" } else { "history and logs" };
+    printout
+        .fact("violations", violations.len())
+        .json_if("kept", report.kept.as_ref().map(|dir| dir.display().to_string()))
+        .notes(report.kept.as_ref().map(|dir| format!("{kept}: {}", dir.display())))
+        .json("ok", report.ok())
+        .note(match report.ok() {
+            true => "ok: every promise was kept",
+            false => "NOT OK: a promise was broken, or nothing happened",
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_result_names_what_happened_and_what_did_not() {
+        let plan = Plan {
+            binary: "jeton".into(),
+            from: None,
+            nodes: 3,
+            round_trips: None,
+            local_checks: false,
+            seed: 7,
+            duration: Duration::from_secs(1),
+            callers: 1,
+            faults: Fault::ALL.into(),
+            isolated: false,
+            keep: false,
+        };
+        let mut report = Report {
+            operations: 9,
+            objects: 1,
+            faults: [(Fault::Kill, Count { times: 4, on_all_nodes: 1 })].into(),
+            left_out: [(Fault::Power, "needs root".to_owned())].into(),
+            longest_gap: Some((Duration::from_millis(812), Fault::Kill)),
+            ..Report::default()
+        };
+        assert_eq!(
+            serde_json::to_string(&printout(&report, &plan)).unwrap(),
+            "{\"seed\":7,\"nodes\":3,\"operations\":9,\"objects\":1,\
+             \"faults\":{\"kill\":{\"times\":4,\"on_all_nodes\":1}},\
+             \"left_out\":{\"power\":\"left out: needs root\"},\"longest_gap_ms\":812,\
+             \"longest_gap_after\":\"kill\",\"violations\":0,\"ok\":true}"
+        );
+        report.violations.push("lost".into());
+        assert!(!report.ok());
+        report = Report { operations: 9, ..Report::default() };
+        assert!(!report.ok(), "nothing happened");
+    }
+}

@@ -1,0 +1,198 @@
+//! `jeton demo`: puts three real nodes under load, kills the leader, and checks that nothing was
+//! lost.
+//!
+//! The nodes are processes of this very program. Progress goes to standard error, and the result to
+//! standard output.
+
+mod report;
+pub mod view;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use jeton_client::Client;
+use jeton_harness::cluster::{Cluster, ClusterSpec, status_of};
+use jeton_harness::recorder::Recorder;
+use jeton_harness::workload::{Drill, Moment, Plan};
+use parking_lot::Mutex;
+
+use jeton_cli_base::output::exit::Exit;
+use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::runtime::CommandFuture;
+use jeton_cli_base::runtime::interrupt::unless_interrupted;
+use report::{is_ok, printout};
+use view::{NodeLine, View};
+
+/// How long three nodes may take to form a cluster.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+/// How much longer a busy machine may take until every event has happened once.
+const SLOW_MACHINE: Duration = Duration::from_secs(60);
+/// How many violations are described.
+const PRINTED_MAX: usize = 20;
+
+const HELP: &str = "\
+Users of two tenants rotate refresh tokens through all three nodes. Now and then, 100 callers
+present one token at once, answers are lost and requested again, thieves present used tokens, and
+users are logged out while they rotate. Many processes of a client, and thieves, redeem the same
+codes. Callers compete for locks. A resource server keeps a local view of revocations. Halfway, the
+leader is killed with SIGKILL, and restarted. Then this is checked on every node:
+
+  every acknowledged rotation and revocation holds on every node
+  every token has one successor
+  every theft was detected, and no family was revoked by mistake
+  every code made one family, and a reused code revoked its family
+  no lock had two holders at once, fences only grew, and no write had an outdated one
+  the local view accepted no token that it knew to be revoked
+  all three nodes have the same digest at one position
+
+Exit codes: 0 if all of this holds, 1 if not, 3 if the demo itself failed.";
+
+/// The arguments of `jeton demo`.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct DemoArgs {
+    /// How long the users are active, in seconds. Thefts of tokens need some time to happen.
+    #[arg(long, value_name = "SECONDS", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u64).range(5..=86_400))]
+    pub seconds: u64,
+    /// The seed of every random choice. It is printed if something was wrong. Default: random.
+    #[arg(long, value_name = "NUMBER")]
+    pub seed: Option<u64>,
+    /// Use TLS, between the nodes and between users and nodes.
+    #[arg(long)]
+    pub tls: bool,
+    /// Keep the data and logs of the nodes, and print where they are.
+    #[arg(long)]
+    pub keep: bool,
+    /// Number of users. Half of them are in each tenant.
+    #[arg(long, value_name = "COUNT", default_value_t = 400)]
+    #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000))]
+    pub users: u32,
+    /// Number of families of refresh tokens, distributed over the users.
+    #[arg(long, value_name = "COUNT", default_value_t = 3_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(2..=1_000_000))]
+    pub families: u32,
+    /// Number of concurrent callers, without the extra ones of stampedes.
+    #[arg(long, value_name = "COUNT", default_value_t = 64)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub callers: u32,
+}
+
+/// Runs the command.
+pub fn run(args: DemoArgs, format: Format) -> CommandFuture<'static> {
+    Box::pin(demonstrate(args, format))
+}
+
+async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
+    let seed = args.seed.map_or_else(random_seed, Ok)?;
+    let view = Arc::new(Mutex::new(View::new()));
+    let result = unless_interrupted(run_drill(&args, seed, &view)).await;
+    view.lock().finish();
+    let drill = result.with_context(|| format!("the demo failed (--seed {seed})"))?;
+    let ok = is_ok(&drill);
+    if !ok {
+        for violation in drill.verdict.violations.iter().take(PRINTED_MAX) {
+            say(&violation.to_string());
+        }
+        match drill.verdict.violations.len() {
+            0 => say("the run was too short for all situations: give it more --seconds"),
+            count => say(&format!("{count} violations; run it again with --seed {seed}")),
+        }
+    }
+    format.print(&printout(&drill))?;
+    Ok(if ok { Exit::Ok } else { Exit::Refused })
+}
+
+async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyhow::Result<Drill> {
+    let binary = std::env::current_exe().context("can't find this program")?;
+    let spec = ClusterSpec { tls: args.tls, ..ClusterSpec::new(binary, 3) };
+    let mut cluster = Cluster::start(spec)?;
+    if args.keep {
+        cluster.keep()?;
+    }
+    if cfg!(debug_assertions) {
+        view.lock().say("this build is not optimized; for speed: cargo run --release -- demo");
+    }
+    view.lock().say(&format!("three nodes start, data in {}", cluster.dir().display()));
+    cluster.wait_ready(READY_WITHIN).await?;
+    let leader = cluster.leader(READY_WITHIN).await?;
+    view.lock().say(&format!("the cluster is formed, {} leads", cluster.name(leader)));
+
+    let recorder = Recorder::default();
+    let names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
+    let watch = tokio::spawn(watch(Arc::clone(view), recorder.clone(), names, cluster.pinned()?));
+    let plan = Plan {
+        seed,
+        duration: Duration::from_secs(args.seconds),
+        patience: SLOW_MACHINE,
+        users: args.users as usize,
+        families: args.families as usize,
+        callers: args.callers as usize,
+        ..Plan::default()
+    };
+    let drill =
+        Drill::run(plan, &mut cluster, recorder, |event| view.lock().say(&describe(&event))).await;
+    watch.abort();
+    view.lock().finish();
+    let drill = drill?;
+    cluster.stop_all(Duration::from_secs(20)).await?;
+    if args.keep {
+        view.lock().say(&format!("kept: {}", cluster.dir().display()));
+    }
+    Ok(drill)
+}
+
+/// Updates the view until the work ends.
+async fn watch(
+    view: Arc<Mutex<View>>,
+    recorder: Recorder,
+    names: Vec<String>,
+    clients: Vec<Client>,
+) {
+    let mut tick = tokio::time::interval(view.lock().tick());
+    loop {
+        tick.tick().await;
+        let statuses = futures::future::join_all(clients.iter().map(status_of)).await;
+        let nodes: Vec<NodeLine> = names
+            .iter()
+            .zip(statuses)
+            .map(|(name, status)| match status {
+                Ok(status) => NodeLine {
+                    name: name.clone(),
+                    role: if status.leader_id == Some(status.node_id) {
+                        "leader"
+                    } else {
+                        "follower"
+                    },
+                    applied: Some(status.applied_index),
+                },
+                Err(_) => NodeLine { name: name.clone(), role: "down", applied: None },
+            })
+            .collect();
+        view.lock().update(recorder.totals(), &nodes);
+    }
+}
+
+fn describe(event: &Moment) -> String {
+    match event {
+        Moment::Ready { families, took } => {
+            format!("{families} families were created in {:.1} s", took.as_secs_f64())
+        }
+        Moment::Killed { node } => format!("{node} leads: SIGKILL"),
+        Moment::Back { node, unavailable } => format!(
+            "{node} serves again; the longest time without a successful write was {} ms",
+            unavailable.as_millis()
+        ),
+        Moment::Surveying { families } => {
+            format!("the load has ended: checking {families} families on every node")
+        }
+    }
+}
+
+/// A new seed.
+pub fn random_seed() -> anyhow::Result<u64> {
+    // Short enough to type.
+    Ok(u64::from(getrandom::u32().map_err(|error| anyhow::anyhow!("no randomness: {error}"))?))
+}

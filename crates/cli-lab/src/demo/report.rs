@@ -1,0 +1,140 @@
+//! The result of the demo.
+
+use jeton_core::ids::millis;
+use jeton_harness::check::Rule;
+use jeton_harness::workload::Drill;
+
+use jeton_cli_base::output::Printout;
+
+/// Returns whether every guarantee held, including those without a number in the answer. A run in
+/// which one kind of event never happened proves nothing about it, so it doesn't count.
+pub fn is_ok(drill: &Drill) -> bool {
+    let everything_happened = drill.totals.have_all() && drill.leader_kills > 0;
+    drill.verdict.ok() && drill.digests_equal && everything_happened
+}
+
+/// Formats the results of a run.
+pub fn printout(drill: &Drill) -> Printout {
+    let (verdict, totals) = (&drill.verdict, drill.totals);
+    let (unavailable, slowest) = (millis(drill.unavailable), millis(totals.slowest_denial));
+    let kills = drill.leader_kills;
+    Printout::default()
+        .fact("rotated", totals.rotated)
+        .labelled("replayed", "replayed, identical successor", totals.replayed)
+        .labelled("reused", "thefts caught", totals.reused)
+        .labelled("revoked", "revocations in force", totals.revoked)
+        // Acknowledged operations whose effect is missing.
+        .fact("lost", verdict.count(Rule::Lost))
+        // Tokens with two successors.
+        .fact("double_successors", verdict.count(Rule::DoubleSuccessor))
+        // Families that were revoked although nobody requested it.
+        .fact("false_revocations", verdict.count(Rule::FalseRevocation))
+        .json("leader_kills", kills)
+        .row("leader killed", format!("{kills} ×"))
+        .json("unavailable_ms", unavailable)
+        .row("longest time without a write", format!("{unavailable} ms"))
+        .labelled("codes", "codes redeemed", totals.codes)
+        // Or redeemed by a client that they were not issued to.
+        .labelled(
+            "double_redemptions",
+            "codes redeemed twice",
+            verdict.count(Rule::DoubleRedemption),
+        )
+        .labelled("lock_grants", "locks granted", totals.grants)
+        // Or a fence did not increase.
+        .labelled("lock_overlaps", "locks held by two", verdict.count(Rule::LockOverlap))
+        .labelled("stale_writes_refused", "writes with old fences refused", totals.stale_refused)
+        .labelled("stale_writes", "such writes taken", verdict.count(Rule::StaleWrite))
+        .labelled("view_denied", "denied by the local view", totals.denied)
+        // Time from a revocation's acknowledgement until the view denied access.
+        .json("view_slowest_ms", slowest)
+        .row("slowest of these", format!("{slowest} ms"))
+        // Revoked tokens that the view accepted although it reported itself as fresh.
+        .labelled("view_wrong", "wrongly accepted by it", verdict.count(Rule::StaleView))
+        .labelled("digests_equal", "digests equal on all nodes", drill.digests_equal)
+        .json("ok", is_ok(drill))
+        .note(match is_ok(drill) {
+            true => "ok: every promise was kept",
+            false => "NOT OK: a promise was broken, or a situation never occurred",
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use jeton_harness::check::{CheckReport, Violation};
+    use jeton_harness::recorder::Totals;
+
+    use super::*;
+
+    fn good() -> Drill {
+        Drill {
+            totals: Totals {
+                rotated: 9,
+                replayed: 5,
+                reused: 2,
+                revoked: 3,
+                codes: 4,
+                grants: 6,
+                stale_refused: 2,
+                denied: 3,
+                slowest_denial: Duration::from_millis(7),
+                ..Totals::default()
+            },
+            leader_kills: 1,
+            unavailable: Duration::from_millis(812),
+            digests_equal: true,
+            verdict: CheckReport::default(),
+        }
+    }
+
+    #[test]
+    fn the_result_is_one_object_with_the_promised_keys_in_order() {
+        let json = serde_json::to_string(&printout(&good())).unwrap();
+        assert_eq!(
+            json,
+            "{\"rotated\":9,\"replayed\":5,\"reused\":2,\"revoked\":3,\"lost\":0,\
+             \"double_successors\":0,\"false_revocations\":0,\"leader_kills\":1,\
+             \"unavailable_ms\":812,\"codes\":4,\"double_redemptions\":0,\"lock_grants\":6,\
+             \"lock_overlaps\":0,\"stale_writes_refused\":2,\"stale_writes\":0,\
+             \"view_denied\":3,\"view_slowest_ms\":7,\"view_wrong\":0,\
+             \"digests_equal\":true,\"ok\":true}"
+        );
+    }
+
+    #[test]
+    fn a_broken_promise_is_not_ok_whether_or_not_it_has_a_number() {
+        for rule in [Rule::Lost, Rule::MissedTheft, Rule::Undecided] {
+            let mut drill = good();
+            let detail = String::new();
+            drill.verdict.violations.push(Violation {
+                rule,
+                family: None,
+                detail,
+                operations: Vec::new(),
+            });
+            assert!(!is_ok(&drill), "{rule:?}");
+        }
+    }
+
+    #[test]
+    fn a_run_without_a_kill_or_a_theft_or_a_lock_proves_nothing() {
+        let mut drill = good();
+        drill.leader_kills = 0;
+        assert!(!is_ok(&drill));
+        let mut drill = good();
+        drill.totals.reused = 0;
+        assert!(!is_ok(&drill));
+        let unset: [fn(&mut Totals); 4] =
+            [|t| t.codes = 0, |t| t.grants = 0, |t| t.stale_refused = 0, |t| t.denied = 0];
+        for unset in unset {
+            let mut drill = good();
+            unset(&mut drill.totals);
+            assert!(!is_ok(&drill));
+        }
+        let mut drill = good();
+        drill.digests_equal = false;
+        assert!(!is_ok(&drill));
+    }
+}

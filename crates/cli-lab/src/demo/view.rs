@@ -1,0 +1,166 @@
+//! The demo's live view: a few lines that update in place on a terminal, otherwise plain progress
+//! lines.
+//!
+//! Everything goes to standard error, since standard output is for the result.
+
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal, Write as _};
+use std::time::Duration;
+
+use jeton_harness::recorder::Totals;
+use tokio::time::Instant;
+
+/// Time between two updates on a terminal.
+pub const TICK_TERMINAL: Duration = Duration::from_millis(250);
+/// Time between two progress lines elsewhere.
+pub const TICK_PLAIN: Duration = Duration::from_secs(2);
+
+/// The visible state of one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeLine {
+    /// The node's name.
+    pub name: String,
+    /// Leader, follower, or that the node does not answer.
+    pub role: &'static str,
+    /// The last log index that the node has applied.
+    pub applied: Option<u64>,
+}
+
+/// Shows the progress on standard error.
+#[derive(Debug)]
+pub struct View {
+    terminal: bool,
+    started: Instant,
+    drawn: usize,
+    last: (Instant, Totals),
+}
+
+impl View {
+    /// Creates a view that redraws its lines if standard error is a terminal.
+    pub fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            terminal: io::stderr().is_terminal(),
+            started: now,
+            drawn: 0,
+            last: (now, Totals::default()),
+        }
+    }
+
+    /// Returns how often [`View::update`] should be called.
+    pub fn tick(&self) -> Duration {
+        if self.terminal { TICK_TERMINAL } else { TICK_PLAIN }
+    }
+
+    /// Prints a line about an event. It stays on the screen.
+    pub fn say(&mut self, what: &str) {
+        let line = format!("{} {what}", clock(self.started.elapsed()));
+        emit(&self.erase());
+        jeton_cli_base::output::say(&line);
+    }
+
+    /// Prints the current state. Replaces the last update on a terminal.
+    pub fn update(&mut self, totals: Totals, nodes: &[NodeLine]) {
+        let now = Instant::now();
+        let (before, old) = self.last;
+        let rate = rate(totals.rotated - old.rotated, now - before);
+        self.last = (now, totals);
+        let text = if self.terminal {
+            let lines = live(self.started.elapsed(), totals, rate, nodes);
+            let erase = self.erase();
+            self.drawn = lines.lines().count();
+            erase + &lines
+        } else {
+            plain(self.started.elapsed(), totals, rate)
+        };
+        emit(&text);
+    }
+
+    /// Removes the updating lines.
+    pub fn finish(&mut self) {
+        let erase = self.erase();
+        emit(&erase);
+    }
+
+    /// Moves the cursor over the last update, and clears it.
+    fn erase(&mut self) -> String {
+        match std::mem::take(&mut self.drawn) {
+            0 => String::new(),
+            lines => format!("\x1b[{lines}A\x1b[J"),
+        }
+    }
+}
+
+fn live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> String {
+    let mut text = String::new();
+    for node in nodes {
+        let applied = node.applied.map(|a| format!("applied {a}")).unwrap_or_default();
+        // Writing to a String can't fail.
+        let _ = writeln!(text, "   {:<8} {:<10} {applied}", node.name, node.role);
+    }
+    // A line that wraps could not be erased, so each half of the counts gets its own.
+    let [refreshes, others] = counts(totals, rate);
+    format!("{text}{} {refreshes},\n{:9} {others}\n", clock(elapsed), "")
+}
+
+fn plain(elapsed: Duration, totals: Totals, rate: u64) -> String {
+    format!("{} {}\n", clock(elapsed), counts(totals, rate).join(", "))
+}
+
+fn counts(totals: Totals, rate: u64) -> [String; 2] {
+    let Totals { rotated, replayed, reused, revoked, refused_dead, codes, grants, .. } = totals;
+    [
+        format!("{rotated} rotated ({rate}/s), {replayed} replayed, {reused} thefts caught"),
+        format!(
+            "{revoked} revocations, {refused_dead} refused as revoked, {codes} codes, \
+             {grants} locks"
+        ),
+    ]
+}
+
+fn rate(count: u64, time: Duration) -> u64 {
+    let millis = jeton_core::ids::millis(time).max(1);
+    count.saturating_mul(1_000) / millis
+}
+
+fn clock(elapsed: Duration) -> String {
+    format!("[{:>5.1} s]", elapsed.as_secs_f64())
+}
+
+/// Writes to standard error. It doesn't matter if nobody reads it.
+fn emit(text: &str) {
+    let mut out = io::stderr().lock();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminal_s_lines_are_replaced_and_what_is_said_stays() {
+        let mut view = View { terminal: true, ..View::new() };
+        assert_eq!(view.erase(), "");
+        let nodes = [NodeLine { name: "node-1".into(), role: "leader", applied: Some(9) }];
+        view.update(Totals::default(), &nodes);
+        assert_eq!(view.drawn, 3);
+        assert_eq!(view.erase(), "\x1b[3A\x1b[J");
+        assert_eq!(view.erase(), "");
+    }
+
+    #[test]
+    fn the_live_lines_fit_80_columns() {
+        let (rotated, replayed, reused, revoked) = (9_999_999, 999_999, 9_999, 9_999);
+        let (refused_dead, codes, grants) = (99_999, 99_999, 99_999);
+        let totals = Totals { rotated, replayed, reused, revoked, ..Totals::default() };
+        let totals = Totals { refused_dead, codes, grants, ..totals };
+        let lines = live(Duration::from_secs(600), totals, 99_999, &[]);
+        assert!(lines.lines().all(|line| line.len() <= 80), "{lines}");
+    }
+
+    #[test]
+    fn rates_are_per_second() {
+        assert_eq!(rate(50, Duration::from_millis(250)), 200);
+        assert_eq!(rate(5, Duration::ZERO), 5_000);
+    }
+}
