@@ -18,6 +18,7 @@ import os
 from .part import Kind, Part
 
 BUILD, EXCLUSIVE, TEST, STATIC = Kind.BUILD, Kind.EXCLUSIVE, Kind.TEST, Kind.STATIC
+LIGHT_TEST = Kind.LIGHT_TEST
 TARGET = os.environ.get("CARGO_TARGET_DIR", "target")
 NODE_EXAMPLES = ("single-sign-on", "three-servers", "two-regions")
 
@@ -140,6 +141,7 @@ RUST = [
         "JETON_LINEAR_HISTORIES=$PWD/target/histories scripts/test --all",
         needs="curl ip jq",
         after="build-rust-tests",
+        locks="cargo",
     ),
     Part(
         "linearizability",
@@ -285,7 +287,7 @@ CLIENTS = [
 INTEROP = [
     Part(
         "keycloak",
-        TEST,
+        EXCLUSIVE,
         "tests/interop/keycloak/check --quick",
         after="binary install-keycloak",
     ),
@@ -297,7 +299,12 @@ INTEROP = [
         after="binary install-playwright",
     ),
     Part("terminal", TEST, "tests/interop/terminal/check", after="binary"),
-    Part("oauth-library", TEST, "tests/interop/oauth/check", after="binary install-oauth-library"),
+    Part(
+        "oauth-library",
+        LIGHT_TEST,
+        "tests/interop/oauth/check",
+        after="binary install-oauth-library",
+    ),
     Part(
         "redis-libraries",
         TEST,
@@ -306,7 +313,7 @@ INTEROP = [
     ),
     Part(
         "redis-differential",
-        TEST,
+        LIGHT_TEST,
         "tests/interop/redis/differential",
         after="binary install-redis",
     ),
@@ -322,7 +329,7 @@ INTEROP = [
 DEPLOY = [
     Part(
         "example-keycloak",
-        TEST,
+        EXCLUSIVE,
         "examples/keycloak/check",
         needs="initdb",
         after="binary keycloak-extension",
@@ -330,7 +337,7 @@ DEPLOY = [
     ),
     Part(
         "tutorials",
-        TEST,
+        LIGHT_TEST,
         "scripts/try-tutorials",
         needs="curl jq",
         after="binary",
@@ -370,12 +377,12 @@ DEPLOY = [
     Part("example-go-provider", TEST, "examples/go-provider/check", needs="go", after="binary"),
     Part(
         "packaging",
-        TEST,
+        LIGHT_TEST,
         'packaging/check "$JETON"',
         needs="cargo dpkg-deb help2man npm strip systemd-analyze",
         after="binary",
     ),
-    Part("chart", TEST, "deploy/check", after="binary install-helm"),
+    Part("chart", LIGHT_TEST, "deploy/check", after="binary install-helm"),
 ]
 
 LONG = [
@@ -399,6 +406,13 @@ LONG = [
         locks="cargo",
     ),
     Part("long-rust-package", STATIC, "crates/client/try-outside", needs="cargo", locks="cargo"),
+    Part(
+        "long-simulation",
+        STATIC,
+        "cargo test --locked --test simulation -- --ignored",
+        needs="cargo",
+        locks="cargo",
+    ),
     long_check("python", "packages/python/check"),
     long_check("typescript", "packages/typescript/check", needs="npm"),
     long_check("go", "packages/go/check", needs="go"),

@@ -9,10 +9,12 @@ class Kind(Enum):
 
     # Downloads or compiles. All of these finish before the first test starts.
     BUILD = auto()
-    # Has the machine to itself.
+    # Keeps both cores busy, and has deadlines. Only static parts run beside it.
     EXCLUSIVE = auto()
-    # Starts nodes, and has deadlines. Only static parts run beside it.
+    # Starts nodes, and has deadlines. Static parts and one light test run beside it.
     TEST = auto()
+    # Starts nodes, but has only generous deadlines.
+    LIGHT_TEST = auto()
     # Has no deadlines. It runs at the lowest priority, on the CPU time that the tests leave.
     STATIC = auto()
 

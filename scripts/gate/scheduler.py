@@ -21,9 +21,9 @@ POLL_INTERVAL_S = 0.1
 PROGRESS_INTERVAL_S = 120
 STOP_TIMEOUT_S = 15
 # A stage starts when the previous one has finished. Each number limits the parts of one kind
-# that run at the same time. The limits suit two cores: a second test would starve the first one,
-# and the static checks use what one test leaves.
-STAGES = [{Kind.BUILD: 4}, {Kind.EXCLUSIVE: 1}, {Kind.TEST: 1, Kind.STATIC: 2}]
+# that run at the same time. The limits suit two cores: a second test with tight deadlines would
+# starve the first one, and the static checks use what the tests leave.
+STAGES = [{Kind.BUILD: 4}, {Kind.EXCLUSIVE: 1, Kind.TEST: 1, Kind.LIGHT_TEST: 1, Kind.STATIC: 2}]
 
 
 class Outcome(Enum):
@@ -94,9 +94,9 @@ class Scheduler:
         return self._logs / f"{name}.log"
 
     def _run_stage(self, pending: list[Part], limits: dict[Kind, int]) -> None:
-        # Parts with locks form the longest chains, so they start as early as they can. Tests get
-        # a lock before static parts, which would hold it for long at their low priority.
-        pending.sort(key=lambda part: (part.kind is Kind.STATIC, not part.locks))
+        # Tests get a lock before static parts, which would hold it for long at their low priority.
+        # Parts with locks form the longest chains, so they start as early as they can.
+        pending.sort(key=lambda part: (part.kind.value, not part.locks))
         while pending or self._running:
             ready = next((part for part in pending if self._may_start(part, limits)), None)
             if ready:
@@ -111,10 +111,12 @@ class Scheduler:
     def _may_start(self, part: Part, limits: dict[Kind, int]) -> bool:
         others = [running.part for running in self._running]
         held_locks = {lock for other in others for lock in other.locks.split()}
+        tests = {other.kind for other in (part, *others)} - {Kind.STATIC}
         return (
             all(name in self.results for name in part.after.split())
             and held_locks.isdisjoint(part.locks.split())
             and sum(other.kind is part.kind for other in others) < limits[part.kind]
+            and (Kind.EXCLUSIVE not in tests or len(tests) == 1)
             and not (self._serial and others)
         )
 

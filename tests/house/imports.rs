@@ -55,8 +55,30 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("jeton-client", &["jeton-core", "jeton-wire", "jeton-seal", "jeton-tls"]),
     ("jeton-harness", &["jeton-core", "jeton-wire", "jeton-client", "jeton-pki"]),
     (
+        "jeton-cli-base",
+        &["jeton-core", "jeton-wire", "jeton-client", "jeton-harness", "jeton-server"],
+    ),
+    (
+        "jeton-cli-import",
+        &["jeton-core", "jeton-wire", "jeton-client", "jeton-server", "jeton-cli-base"],
+    ),
+    (
+        "jeton-cli-lab",
+        &["jeton-core", "jeton-wire", "jeton-client", "jeton-harness", "jeton-cli-base"],
+    ),
+    (
         "jeton",
-        &["jeton-client", "jeton-wire", "jeton-core", "jeton-server", "jeton-harness", "jeton-pki"],
+        &[
+            "jeton-client",
+            "jeton-wire",
+            "jeton-core",
+            "jeton-server",
+            "jeton-harness",
+            "jeton-pki",
+            "jeton-cli-base",
+            "jeton-cli-import",
+            "jeton-cli-lab",
+        ],
     ),
     ("jeton-tests", &["jeton-client"]),
     ("jeton-fuzz", &["jeton-core", "jeton-wire", "jeton-storage", "jeton-raft", "jeton-server"]),
@@ -71,7 +93,7 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     ("openraft-rt", &["jeton-raft"]),
     ("openraft-rt-tokio", &["jeton-raft"]),
     ("openraft-macros", &["jeton-raft"]),
-    ("clap", &["jeton"]),
+    ("clap", &["jeton", "jeton-cli-base", "jeton-cli-import", "jeton-cli-lab"]),
     // Seals of tokens and values; files under a passphrase (decision 12).
     ("chacha20poly1305", &["jeton-seal", "jeton-storage"]),
     ("scrypt", &["jeton-storage"]),

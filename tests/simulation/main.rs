@@ -44,7 +44,7 @@ const FAULT: &str = "JETON_SIMULATION_FAULT";
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 /// The same for local checks and their faults.
 const LOCAL_SEEDS: [u64; 3] = [1_000_014, 1_000_000, 1_000_001];
-/// For faults that the first seed doesn't find: the seed to try first. This only saves time.
+/// The faults that the first seed doesn't find, each with the seed to try first.
 const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::DivergentReplica, 11),
     (Fault::ForgottenReply, 1),
@@ -56,9 +56,18 @@ const LIKELY_SEEDS: [(Fault, u64); 7] = [
 ];
 /// So many of the short seeds run twice.
 const REPEATED: usize = 2;
+/// So many seeds from the end of `seeds.txt` always run.
+const LATEST_FOUND: usize = 2;
 const NOT_PLANTABLE: &str = "a release build needs --features jeton-core/planted-faults for this";
 
-/// One test, as other test programs call it.
+/// A test, as other test programs call it.
+struct Test {
+    check: Check,
+    /// Whether it takes long. It then counts as ignored, and the long checks run it.
+    is_scheduled: bool,
+}
+
+/// What a test checks.
 enum Check {
     /// The seed passes. If it is repeated, it does so in the same way.
     Seed { seed: u64, repeat: bool },
@@ -87,27 +96,32 @@ fn main() -> Result<()> {
         }
     }
     let exact = has("--exact");
-    let is_named = |check: &Check| {
-        let name = check.to_string();
+    let is_named = |test: &Test| {
+        let name = test.to_string();
         let fits = |part: &&String| if exact { name == **part } else { name.contains(*part) };
         (names.is_empty() || names.iter().any(fits)) && !skipped.iter().any(fits)
     };
-    // None is ignored.
-    let mut checks = if has("--ignored") { Vec::new() } else { checks()? };
-    checks.retain(is_named);
+    let mut tests = tests()?;
+    tests.retain(|test| is_named(test) && (test.is_scheduled || !has("--ignored")));
     if has("--list") {
-        checks.iter().for_each(|check| println!("{check}: test"));
+        tests.iter().for_each(|test| println!("{test}: test"));
         return Ok(());
     }
-    let (left, failed) = (Mutex::new(checks.into_iter()), AtomicBool::new(false));
+    if !has("--ignored") && !has("--include-ignored") {
+        for test in tests.extract_if(.., |test| test.is_scheduled) {
+            println!("{test}: ignored: it takes long, and runs with --ignored");
+        }
+    }
+    let left = Mutex::new(tests.into_iter());
+    let failed = AtomicBool::new(false);
     let work = || {
         loop {
             let next = left.lock().next();
-            let Some(check) = next else { return };
-            match check.run() {
-                Ok(how) => println!("{check}: ok: {how}"),
+            let Some(test) = next else { return };
+            match test.check.run() {
+                Ok(how) => println!("{test}: ok: {how}"),
                 Err(why) => {
-                    println!("{check}: FAILED: {why:#}");
+                    println!("{test}: FAILED: {why:#}");
                     failed.store(true, Ordering::Relaxed);
                 }
             }
@@ -122,26 +136,35 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn checks() -> Result<Vec<Check>> {
+fn tests() -> Result<Vec<Test>> {
     // Seeds that have found something.
     let list = Path::new(env!("CARGO_MANIFEST_DIR")).join("simulation/seeds.txt");
     let list = std::fs::read_to_string(list)?;
     let found = list.lines().filter(|line| !line.starts_with('#'));
     let found = found.map(|line| line.parse().with_context(|| format!("no seed: {line}")));
     let found: Vec<u64> = found.collect::<Result<_>>()?;
-    let always = (0..).zip(SEEDS).map(|(at, seed)| Check::Seed { seed, repeat: at < REPEATED });
-    let found =
-        found.into_iter().chain(LOCAL_SEEDS).map(|seed| Check::Seed { seed, repeat: false });
-    let planted = Fault::ALL.iter().map(|fault| Check::Planted(*fault));
-    Ok(planted.chain(always).chain(found).collect())
+    let earlier_found = &found[..found.len().saturating_sub(LATEST_FOUND)];
+    let planted = Fault::ALL.iter().map(|fault| Test {
+        check: Check::Planted(*fault),
+        is_scheduled: LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
+    });
+    let seeds = SEEDS.iter().chain(&found).chain(&LOCAL_SEEDS).enumerate();
+    let seeds = seeds.map(|(at, &seed)| Test {
+        check: Check::Seed { seed, repeat: at < REPEATED },
+        is_scheduled: earlier_found.contains(&seed),
+    });
+    Ok(planted.chain(seeds).collect())
 }
 
-impl fmt::Display for Check {
+impl fmt::Display for Test {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Seed { seed, repeat: false } => write!(f, "seed_{seed}_passes"),
-            Self::Seed { seed, repeat: true } => write!(f, "seed_{seed}_passes_twice_alike"),
-            Self::Planted(fault) => write!(f, "planted::{fault:?}_is_found"),
+        if self.is_scheduled {
+            f.write_str("scheduled::")?;
+        }
+        match &self.check {
+            Check::Seed { seed, repeat: false } => write!(f, "seed_{seed}_passes"),
+            Check::Seed { seed, repeat: true } => write!(f, "seed_{seed}_passes_twice_alike"),
+            Check::Planted(fault) => write!(f, "planted::{fault:?}_is_found"),
         }
     }
 }
