@@ -1,7 +1,8 @@
 //! Reads what the user gives a command: arguments, flags that several commands share, environment
-//! variables and secrets. It also creates the client that these describe.
+//! variables, secrets and audit logs. It also creates the client that these describe.
 
 pub mod argv;
+pub mod audit_log;
 pub mod connect;
 pub mod environment;
 pub mod flags;
