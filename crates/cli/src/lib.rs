@@ -1,6 +1,6 @@
-//! `jeton`: the program. Every command is a module, here or in `jeton-cli-import` or `jeton-cli-lab`.
-//! This file parses the command line, starts the
-//! runtime, and turns errors into messages and exit codes.
+//! `jeton`: the program. Every command is a module of this crate, of `jeton-cli-import` or of
+//! `jeton-cli-lab`. This file parses the command line, starts the runtime, and turns errors into
+//! messages and exit codes.
 //!
 //! The modules are declared from the lowest layer up. Each may import only from those before it.
 //!
