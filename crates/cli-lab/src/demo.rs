@@ -5,7 +5,7 @@
 //! standard output.
 
 mod report;
-pub mod view;
+pub(crate) mod view;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,7 +192,7 @@ fn describe(event: &Moment) -> String {
 }
 
 /// A new seed.
-pub fn random_seed() -> anyhow::Result<u64> {
+pub(crate) fn random_seed() -> anyhow::Result<u64> {
     // Short enough to type.
     Ok(u64::from(getrandom::u32().map_err(|error| anyhow::anyhow!("no randomness: {error}"))?))
 }
