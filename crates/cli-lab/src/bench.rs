@@ -23,7 +23,7 @@ mod status_list;
 
 use clap::{Args, Subcommand};
 
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::{Format, say};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use operations::{FamiliesArgs, LoadArgs, consume, lock, mixed, read, rotate, validate};
@@ -87,6 +87,9 @@ pub enum BenchCommand {
 
 /// Runs the benchmark.
 pub fn run(args: BenchArgs, format: Format) -> CommandFuture<'static> {
+    if cfg!(debug_assertions) && format == Format::Table {
+        say("warning: this build is not optimized; measure with cargo build --release");
+    }
     Box::pin(unless_interrupted(async move {
         match args.command {
             BenchCommand::Rotate(args) => rotate::run(args, format).await,
