@@ -1,8 +1,7 @@
 //! Reads what the user gives a command: arguments, flags that several commands share, environment
-//! variables, secrets and audit logs. It also creates the client that these describe.
+//! variables and secrets. It also creates the client that these describe.
 
 pub mod argv;
-pub mod audit_log;
 pub mod connect;
 pub mod environment;
 pub mod flags;

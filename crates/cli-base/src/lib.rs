@@ -10,7 +10,3 @@ pub mod input;
 
 // Parallel work, its progress, and Unix signals.
 pub mod runtime;
-
-/// The program's allocator. Its entry points are compiled here, because this crate is optimized.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

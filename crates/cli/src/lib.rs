@@ -40,6 +40,9 @@ use jeton_core::release;
 
 use args::{Cli, Command};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     release::built_from(env!("JETON_COMMIT"));

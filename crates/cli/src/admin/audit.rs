@@ -1,5 +1,6 @@
 //! `jeton audit`: searches the nodes' audit logs, and checks whether they were changed.
 
+mod source;
 mod tampering;
 
 use std::collections::BTreeSet;
@@ -13,11 +14,11 @@ use jeton_core::audit::ChainId;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use jeton_cli_base::input::audit_log::{self, LogSource, ParsedLine};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, OfCluster};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout, escape, say, time, write};
+use source::{LogSource, ParsedLine};
 use tampering::{Fault, LogLine, find_faults};
 
 /// How long the cluster may take to learn of a new log. Nodes report their logs once a second.
@@ -83,7 +84,7 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
                 false => files.into_iter().map(LogSource::File).collect(),
                 true => {
                     let admin = connect::client(&args.connection).await?.admin();
-                    audit_log::sources(&args.connection, &admin, files).await?
+                    source::of(&args.connection, &admin, files).await?
                 }
             };
             let asked = [
@@ -104,7 +105,7 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
             let (mut reads, mut exit) = (true, Exit::Ok);
             for source in sources {
                 let read = source.lines(&args.connection, |_, line| {
-                    if let Some(value) = audit_log::fields(line)
+                    if let Ok(value) = serde_json::from_slice::<Value>(line)
                         && reads
                         && fits(&value)
                     {
@@ -150,7 +151,7 @@ async fn verify(
     older_are_gone: bool,
 ) -> anyhow::Result<(Printout, Exit)> {
     let admin = connect::client(connection).await?.admin();
-    let sources = audit_log::sources(connection, &admin, files).await?;
+    let sources = source::of(connection, &admin, files).await?;
     // Ask first, so that lines that are written while the logs are read don't count as missing.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
     let (mut names, mut lines, mut said) = (Vec::new(), Vec::new(), Vec::new());

@@ -12,12 +12,11 @@ use jeton_core::audit::ChainId;
 use jeton_core::ids::Mac;
 use jeton_core::text::hex;
 use serde::Deserialize;
-use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::input::connect;
-use crate::input::flags::Connection;
-use crate::output::exit::Usage;
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::exit::Usage;
 
 /// The text before a line's code.
 const CODE: &[u8] = b",\"jeton.code\":\"";
@@ -45,7 +44,7 @@ impl fmt::Display for LogSource {
 }
 
 /// Returns the files, or all members if there are none.
-pub async fn sources(
+pub async fn of(
     connection: &Connection,
     admin: &Admin,
     files: Vec<PathBuf>,
@@ -116,11 +115,6 @@ impl LogSource {
         }
         Ok(())
     }
-}
-
-/// Returns all fields of a line, or `None` if it isn't JSON.
-pub fn fields(line: &[u8]) -> Option<Value> {
-    serde_json::from_slice(line).ok()
 }
 
 /// The parts of a line that the check needs.
