@@ -15,13 +15,18 @@ from .stories import Json
 class Node:
     """It serves inside an `async with` block. It advertises the address of its proxy."""
 
-    def __init__(self) -> None:
+    def __init__(self, *flags: str) -> None:
+        self._flags = flags
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
         self.proxy = Proxy(self.address)
 
     async def __aenter__(self) -> Self:
         await self.proxy.start()
-        flags = f"--listen={self.address}", f"--set=client_advertise={self.proxy.address}"
+        flags = (
+            f"--listen={self.address}",
+            f"--set=client_advertise={self.proxy.address}",
+            *self._flags,
+        )
         self._process = await asyncio.create_subprocess_exec(
             os.environ["JETON"], "dev", *flags, "--log-filter=error", stdout=DEVNULL, stderr=PIPE
         )

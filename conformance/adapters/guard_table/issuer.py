@@ -26,7 +26,7 @@ class Issuer:
             "p521": ec.generate_private_key(ec.SECP521R1()),
             "ed25519": ed25519.Ed25519PrivateKey.generate(),
         }
-        self._published = [
+        self.published = [
             self._public("rsa", "RS256"),
             self._public("p256", "ES256", alg="ES256", use="sig"),
             self._public("second", "ES256"),
@@ -36,7 +36,7 @@ class Issuer:
             self._public("ed25519", "EdDSA"),
             self._public("rsa", "RS256", alg="RS256", kid="rs256-only"),
         ]
-        self._keys |= {"public": json.dumps(self._published[0]).encode(), "none": None}
+        self._keys |= {"public": json.dumps(self.published[0]).encode(), "none": None}
 
     async def __aenter__(self) -> Self:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
@@ -60,7 +60,7 @@ class Issuer:
         with contextlib.suppress(OSError, EOFError):
             request = await reader.readuntil(b"\r\n\r\n")
             status, content = {
-                "publishes": (200, {"keys": self._published}),
+                "publishes": (200, {"keys": self.published}),
                 "fails": (500, {}),
                 "sends_nonsense": (200, {"error": "busy"}),
             }[self.mode]

@@ -40,7 +40,7 @@ class Scene:
         self, scene: Json, claims: Json, node: Node, issuer: Issuer, guards: list[Guard]
     ) -> None:
         self._scene, self._claims, self._node, self._issuer = scene, claims, node, issuer
-        self._guards = [it for it in guards if it.setup in scene.get("guards", ("view", "asking"))]
+        self._guards = guards
 
     async def run(self) -> list[str]:
         """Returns a line for each wrong response."""
@@ -98,7 +98,7 @@ class Scene:
                 present(row, guard)
                 for row in rows
                 for guard in self._guards
-                if field in row.fields and guard.framework not in row.fields.get("except", ())
+                if field in row.fields and guard.takes_part(self._scene, row.fields)
             )
         )
         return [it for it in results if it]

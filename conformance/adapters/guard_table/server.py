@@ -9,6 +9,7 @@ from asyncio.subprocess import DEVNULL, Process
 from pathlib import Path
 
 from lib.ports import free_ports
+from runner.stories import Json
 
 FOLDER = Path(__file__).parent
 NAMES: dict[str, list[str | Path]] = {
@@ -32,6 +33,11 @@ class Guard:
     def __init__(self, framework: str, setup: str, port: int) -> None:
         self.framework, self.setup, self.port = framework, setup, port
         self._turn = asyncio.Semaphore(4)
+
+    def takes_part(self, scene: Json, row: Json) -> bool:
+        """Whether this guard gets the token of a row."""
+        is_in_scene = self.setup in scene.get("guards", ("view", "asking"))
+        return is_in_scene and self.framework not in row.get("except", ())
 
     async def status(self, path: str, token: str | None) -> int:
         """Returns the status of a GET request. A 401 must name the scheme, or it counts as 0."""

@@ -23,6 +23,7 @@ use jeton_wire::record::get_record;
 use serde_json::{Value, json};
 
 use super::revoke::fresh_name;
+use super::visibility::TokenForm;
 use super::{ClientRequest, OAuthError};
 use crate::jwt::claims::Claims;
 
@@ -125,7 +126,7 @@ impl Reference {
         asked: &ClientRequest,
     ) -> Result<Option<Value>, OAuthError> {
         let Self { mut claims, client, record, position } = self;
-        if !claims.are_shown(&client, asked).await? {
+        if !claims.are_shown(TokenForm::Reference, &client, asked).await? {
             return Ok(None);
         }
         check_locally_from_now_on(asked, &record.kind);

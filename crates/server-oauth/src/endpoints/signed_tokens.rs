@@ -6,10 +6,11 @@
 //! | by an unknown key | 400 `unsupported_token_type`: it may stay valid | not active |
 //! | wrong | 200: no recipient accepts it | not active |
 //! | good, but no `jti`, client or `exp` to deny it by | as with an unknown key | as below |
+//! | good, but no revocation could match a claim | denied by its `jti`, if it can be | not active |
 //! | good | its `jti` is denied until it expires | by its claims and `CheckAccess` |
 //!
 //! ID tokens are signed with the same key. So only tokens that are marked as access tokens can be
-//! active: by the type `at+jwt`, or by a `client_id` (RFC 9068).
+//! active: by the type `at+jwt` or a `client_id` (RFC 9068), or by an `azp` with a scope.
 
 use jeton_core::oauth_client::Reach;
 use jeton_wire::pb::v1;
@@ -19,6 +20,7 @@ use tonic::Code;
 use super::ClientRequest;
 use super::error::OAuthError;
 use super::revoke::fresh_name;
+use super::visibility::TokenForm;
 use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verified;
 
@@ -43,7 +45,8 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> 
         Verified::Unknown => return Ok(Denied::MayLive),
     };
     let ends_s = claims.seconds("exp").ok().flatten();
-    let (Some(jti), Some(client), Some(ends_s)) = (claims.text("jti"), claims.client(), ends_s)
+    let (Ok(Some(jti)), Ok(Some(client)), Some(ends_s)) =
+        (claims.id("jti"), claims.client(), ends_s)
     else {
         return Ok(Denied::MayLive);
     };
@@ -53,8 +56,8 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> 
     let denial = v1::RevokeAccessTokenRequest {
         tenant: asked.tenant.as_str().to_owned(),
         request: Some(fresh_name()?),
-        jti: jti.to_owned(),
-        client: client.to_owned(),
+        jti,
+        client,
         expires_at_unix_ms: Some((ends_s * 1_000.0).ceil() as u64),
     };
     match asked.ask(denial).await {
@@ -62,7 +65,7 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> 
             Some(v1::revoke_access_token_response::Outcome::Result(_)) => Ok(Denied::Dead),
             _ => Err(OAuthError::server()),
         },
-        // The `jti` is too long, or the token expires later than its tenant's tokens may.
+        // The token expires later than its tenant's tokens may.
         Err(failure) if failure.code == Code::InvalidArgument => Ok(Denied::MayLive),
         Err(failure) => Err(failure.into()),
     }
@@ -74,14 +77,14 @@ pub(super) async fn introspected(asked: &ClientRequest) -> Result<Option<Value>,
     let verified = asked.endpoints.token_keys.verify(asked.tenant.as_str(), token);
     let Verified::Signed { kind, claims } = verified else { return Ok(None) };
     let claims = Claims(claims);
+    let Ok(access) = claims.for_check() else { return Ok(None) };
     let is_access_token = claims.are_of_access_token(kind.as_deref());
-    let client = claims.client().unwrap_or_default();
-    if !is_access_token || !claims.are_shown(client, asked).await? {
+    if !is_access_token || !claims.are_shown(TokenForm::Signed, &access.client, asked).await? {
         return Ok(None);
     }
     let question = v1::CheckAccessRequest {
         tenant: asked.tenant.as_str().to_owned(),
-        tokens: vec![claims.for_check()],
+        tokens: vec![access],
         consistency: None,
     };
     let answered = asked.ask(question).await?;

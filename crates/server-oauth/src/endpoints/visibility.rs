@@ -8,20 +8,33 @@ use serde_json::{Value, json};
 use super::{ClientRequest, OAuthError};
 use crate::jwt::claims::Claims;
 
+/// Where the claims of an access token come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TokenForm {
+    /// The token contains them.
+    Signed,
+    /// A record contains them.
+    Reference,
+}
+
 impl Claims {
     /// Whether the claims allow the token's use now, by the cluster's clock.
-    async fn is_current(&self, asked: &ClientRequest) -> Result<bool, OAuthError> {
-        if !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
+    async fn is_current(&self, form: TokenForm, asked: &ClientRequest) -> Result<bool, OAuthError> {
+        // Revocations compare the `iat` of a signed token, but the position of a stored one.
+        let checks_issue = form == TokenForm::Signed && self.0.contains_key("iat");
+        if !checks_issue && !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
             return Ok(true);
         }
+        let is_valid_at =
+            |now| self.is_current_at(now) && (!checks_issue || self.was_issued_by(now));
         let node = &asked.endpoints.dispatcher.services().node;
         if let Some(point) = node.local_checks().point(None)
-            && self.is_current_at(point.now)
-            && self.is_current_at(point.now.plus(LocalChecks::NEAR_END))
+            && is_valid_at(point.now)
+            && is_valid_at(point.now.plus(LocalChecks::NEAR_END))
         {
             return Ok(true);
         }
-        Ok(self.is_current_at(cluster_time(node, asked.deadline).await?))
+        Ok(is_valid_at(cluster_time(node, asked.deadline).await?))
     }
 
     /// Whether the caller may use the token. A resource server may only use tokens with its name in
@@ -34,12 +47,13 @@ impl Claims {
     /// Whether the client may see the token, and the token is valid now.
     pub(super) async fn are_shown(
         &self,
+        form: TokenForm,
         client: &str,
         asked: &ClientRequest,
     ) -> Result<bool, OAuthError> {
         let known = asked.client.introspect == Reach::Any || asked.client.id == client;
         let visible = known && self.is_meant_for(&asked.client.kind);
-        Ok(visible && self.is_current(asked).await?)
+        Ok(visible && self.is_current(form, asked).await?)
     }
 
     /// The response for an active token. Times are whole seconds, rounded so that nobody trusts the

@@ -3,11 +3,19 @@
 //! A token is valid from `nbf` to `exp`. Both are seconds, possibly with a fraction or as a string.
 //! If they can't be parsed, the token is treated as inactive.
 
-use jeton_core::ids::UnixMs;
-use jeton_core::limits::ID_BYTES_MAX;
+use jeton_core::ids::{SubjectId, UnixMs};
+use jeton_core::limits::ACCESS_SKEW;
 use jeton_core::text::hex;
 use jeton_wire::pb::v1;
 use serde_json::{Map, Value};
+
+/// The largest whole number up to which a float is exact.
+const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_991.0;
+
+/// A claim has a form that no revocation could match, so its token must be refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the claim {0} has the wrong form")]
+pub(crate) struct MalformedClaim(&'static str);
 
 /// The members of the JSON object.
 #[derive(Debug, Clone)]
@@ -44,40 +52,85 @@ impl Claims {
         let kind = kind.unwrap_or_default().to_ascii_lowercase();
         match kind.trim_start_matches("application/") {
             "at+jwt" => true,
-            "jwt" | "" => self.text("client_id").is_some(),
+            "jwt" | "" => self.has("client_id") || self.has_azp_of_access_token(),
             _ => false,
         }
     }
 
-    /// The claims for `CheckAccess`. Values that it would refuse are left out, and match nothing.
-    pub(crate) fn for_check(&self) -> v1::AccessClaims {
-        let id = |text: Option<&str>| {
-            text.filter(|text| text.len() <= ID_BYTES_MAX).unwrap_or_default().to_owned()
-        };
-        let client = id(self.client());
-        let family = self.text("jeton_family").and_then(hex::decode_array::<16>);
-        let issued_s = self.seconds("iat").ok().flatten();
-        v1::AccessClaims {
-            jti: id(self.text("jti").filter(|_| !client.is_empty())),
-            subject: id(self.text("sub")),
-            client,
-            device: String::new(),
+    /// ID tokens have an `azp`, too. But they have no scope, and are meant for that client alone.
+    fn has_azp_of_access_token(&self) -> bool {
+        let Ok(Some(client)) = self.id("azp") else { return false };
+        (self.has("scope") || self.has("scp")) && !self.audiences().eq([client.as_str()])
+    }
+
+    /// Returns the claims for `CheckAccess`, by the same rules as the guards of the client
+    /// libraries.
+    pub(crate) fn for_check(&self) -> Result<v1::AccessClaims, MalformedClaim> {
+        let client = self.client()?;
+        // A `jti` is revoked together with its client, and `CheckAccess` refuses one without it.
+        let jti = if client.is_some() { self.id("jti")? } else { None };
+        let family = self.parsed("jeton_family", hex::decode_array::<16>)?;
+        Ok(v1::AccessClaims {
+            jti: jti.unwrap_or_default(),
+            subject: self.id("sub")?.unwrap_or_default(),
+            client: client.unwrap_or_default(),
+            device: self.id("jeton_device")?.unwrap_or_default(),
             family_id: family.map(|family| family.to_vec().into()).unwrap_or_default(),
-            position: self.position(),
-            issued_at_unix_ms: issued_s.map(|seconds| (seconds * 1_000.0) as u64),
-            session: id(self.text("sid")),
+            position: self.parsed("jpos", |digits| digits.parse().ok())?,
+            issued_at_unix_ms: self.issued_at()?.map(|issued_at| issued_at.0),
+            session: self.id("sid")?.unwrap_or_default(),
+        })
+    }
+
+    /// Returns the client to which the token was issued. Some servers only write `azp`, the
+    /// authorized party.
+    pub(crate) fn client(&self) -> Result<Option<String>, MalformedClaim> {
+        self.id("client_id")?.map_or_else(|| self.id("azp"), |client| Ok(Some(client)))
+    }
+
+    /// Returns a claim that identifies something. Some issuers write ids as numbers.
+    pub(crate) fn id(&self, name: &'static str) -> Result<Option<String>, MalformedClaim> {
+        let id = match self.0.get(name).filter(|_| self.has(name)) {
+            None => return Ok(None),
+            Some(Value::String(text)) => Some(text.clone()),
+            Some(Value::Number(number)) if !number.is_f64() => Some(number.to_string()),
+            // The parser has rounded larger numbers.
+            Some(Value::Number(number)) => number
+                .as_f64()
+                .filter(|number| number.fract() == 0.0 && number.abs() <= EXACT_FLOAT_MAX)
+                .map(|whole| (whole as i64).to_string()),
+            Some(_) => None,
+        };
+        // All kinds of ids have the same rules.
+        id.filter(|id| SubjectId::new(id).is_ok()).map(Some).ok_or(MalformedClaim(name))
+    }
+
+    /// Whether the token was issued by this time, within the allowed skew of clocks. A token that
+    /// claims a later time would escape all revocations until then.
+    pub(crate) fn was_issued_by(&self, clock: UnixMs) -> bool {
+        let latest = clock.plus(ACCESS_SKEW);
+        self.issued_at().is_ok_and(|issued_at| issued_at.is_none_or(|at| at <= latest))
+    }
+
+    fn issued_at(&self) -> Result<Option<UnixMs>, MalformedClaim> {
+        match self.seconds("iat") {
+            Ok(None) => Ok(None),
+            Ok(Some(seconds)) if seconds >= 0.0 => Ok(Some(UnixMs((seconds * 1_000.0) as u64))),
+            _ => Err(MalformedClaim("iat")),
         }
     }
 
-    /// The client to which it was issued. Some servers only write `azp`, the authorized party.
-    pub(crate) fn client(&self) -> Option<&str> {
-        self.text("client_id").or_else(|| self.text("azp"))
+    fn parsed<T>(
+        &self,
+        name: &'static str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, MalformedClaim> {
+        self.id(name)?.map(|text| parse(&text).ok_or(MalformedClaim(name))).transpose()
     }
 
-    /// The position in it. It is often written as a string, since JSON can't represent it exactly.
-    pub(crate) fn position(&self) -> Option<u64> {
-        let claim = self.0.get("jpos")?;
-        claim.as_u64().or_else(|| claim.as_str()?.parse().ok())
+    /// Whether the token has this claim. A claim that is null or empty counts as absent.
+    fn has(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|value| !value.is_null() && value != "")
     }
 
     /// The values of `aud`.
@@ -110,6 +163,49 @@ mod tests {
             assert_eq!(claims.are_of_access_token(kind), is_one, "{kind:?}");
         }
         assert!(!Claims(Map::new()).are_of_access_token(Some("JWT")), "an ID token");
+    }
+
+    fn claims(value: Value) -> Claims {
+        Claims(serde_json::from_value(value).expect("an object"))
+    }
+
+    #[test]
+    fn a_token_with_only_azp_is_an_access_token_if_it_has_a_scope() {
+        let is_access_token = |value| claims(value).are_of_access_token(Some("JWT"));
+        assert!(is_access_token(json!({ "azp": "web", "scope": "read" })));
+        assert!(is_access_token(json!({ "azp": "web", "scp": ["read"] })));
+        assert!(!is_access_token(json!({ "azp": "web", "scope": null })));
+        assert!(!is_access_token(json!({ "scope": "read" })));
+        assert!(!is_access_token(json!({ "azp": "web", "aud": "web", "scope": "read" })));
+        assert!(is_access_token(json!({ "azp": "web", "aud": ["web", "api"], "scope": "read" })));
+    }
+
+    #[test]
+    fn a_whole_number_is_an_id_unless_it_may_have_been_rounded() {
+        let subject = |number| {
+            let text = format!(r#"{{ "sub": {number} }}"#);
+            claims(serde_json::from_str(&text).expect("JSON")).id("sub").ok().flatten()
+        };
+        for exact in ["42", "-7", "0", "18446744073709551615"] {
+            assert_eq!(subject(exact).as_deref(), Some(exact));
+        }
+        assert_eq!(subject("4.2e1").as_deref(), Some("42"));
+        for inexact in ["18446744073709551616", "9007199254740993.0", "7.5"] {
+            assert_eq!(subject(inexact), None, "{inexact}");
+        }
+    }
+
+    #[test]
+    fn a_claim_that_no_revocation_could_match_is_an_error() {
+        for name in ["sub", "client_id", "jti", "sid", "jeton_device", "jeton_family", "jpos"] {
+            let check = |value| claims(json!({ "azp": "web", name: value })).for_check();
+            for wrong in [json!(["1"]), json!(true), json!("1\n"), json!("1".repeat(257))] {
+                assert_eq!(check(wrong), Err(MalformedClaim(name)));
+            }
+            let only_client = v1::AccessClaims { client: "web".into(), ..Default::default() };
+            assert_eq!(check(json!("")), Ok(only_client.clone()));
+            assert_eq!(check(json!(null)), Ok(only_client));
+        }
     }
 
     #[test]

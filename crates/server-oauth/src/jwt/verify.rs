@@ -12,8 +12,8 @@ use jeton_core::text::error_chain;
 use jeton_server_base::files::reread;
 use jeton_server_base::files::text::{self, TextError};
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
-use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
+use jsonwebtoken::jwk::{Jwk, KeyAlgorithm, PublicKeyUse};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tracing::{error, info};
@@ -85,6 +85,8 @@ struct Source {
 
 struct Key {
     id: Option<String>,
+    /// The only algorithm that may be used with it, if the key names a known one.
+    algorithm: Option<KeyAlgorithm>,
     public: DecodingKey,
 }
 
@@ -112,9 +114,11 @@ pub(crate) enum Verified {
 
 impl Key {
     /// Whether a token with this header may be signed with this key.
-    fn may_have_signed(&self, family: AlgorithmFamily, id: Option<&str>) -> bool {
+    fn may_have_signed(&self, algorithm: Algorithm, id: Option<&str>) -> bool {
         let named = id.zip(self.id.as_deref());
-        self.public.family() == family && named.is_none_or(|(said, own)| said == own)
+        self.public.family() == algorithm.family()
+            && self.algorithm.is_none_or(|own| own == algorithm.into())
+            && named.is_none_or(|(said, own)| said == own)
     }
 }
 
@@ -130,7 +134,9 @@ fn keys_in(text: &str) -> Vec<Key> {
     });
     let keys = signing.filter_map(|key| {
         let public = DecodingKey::from_jwk(&key).ok()?;
-        Some(Key { id: key.common.key_id, public })
+        let algorithm =
+            key.common.key_algorithm.filter(|named| *named != KeyAlgorithm::UNKNOWN_ALGORITHM);
+        Some(Key { id: key.common.key_id, algorithm, public })
     });
     keys.filter(|key| key.public.family() != AlgorithmFamily::Hmac).collect()
 }
@@ -198,7 +204,7 @@ impl TokenVerifier {
         let (mut known, mut is_of_others) = (false, false);
         for source in self.0.iter().filter(|source| source.from.tenant == tenant) {
             for key in source.keys.load().iter() {
-                if !key.may_have_signed(header.alg.family(), header.kid.as_deref()) {
+                if !key.may_have_signed(header.alg, header.kid.as_deref()) {
                     continue;
                 }
                 known = true;

@@ -130,11 +130,16 @@ async fn client(
     let claims = Claims(claims);
     let node = &transmitter.services.node;
     let clock = cluster_time(node, until).await?;
-    let client = claims.text("client_id").map(str::to_owned);
+    let access = claims.for_check().map_err(|malformed| {
+        let words = format!("the access token can't be checked for revocations: {malformed}");
+        unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, words)
+    })?;
+    let client = claims.id("client_id").ok().flatten();
     let Some(client) = client.filter(|_| claims.are_of_access_token(kind.as_deref())) else {
         return Err(unknown("this is no access token with a client_id"));
     };
-    if !claims.is_current_at(clock) || !matches!(claims.seconds("exp"), Ok(Some(_))) {
+    let is_current = claims.is_current_at(clock) && claims.was_issued_by(clock);
+    if !is_current || !matches!(claims.seconds("exp"), Ok(Some(_))) {
         return Err(unknown("the access token has expired, or is not valid yet"));
     }
     let kept = read_state(node, |rows, _| issuer::of(rows, tenant))?;
@@ -148,7 +153,7 @@ async fn client(
     }
     let question = v1::CheckAccessRequest {
         tenant: tenant.to_string(),
-        tokens: vec![claims.for_check()],
+        tokens: vec![access],
         consistency: None,
     };
     let scopes = claims.text("scope").unwrap_or_default().split(' ');

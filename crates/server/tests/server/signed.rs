@@ -213,3 +213,24 @@ async fn a_signed_token_is_active_as_long_as_it_and_the_store_say_so() {
     inactive(&ask(API, made).await);
     rig.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_whose_ids_are_numbers_is_revoked_like_any_other() {
+    let signer = Signer::new("1", Algorithm::ES256);
+    let (rig, _keys) = start(&[&signer]).await;
+    let form = format!("token={}", signer.sign(json!({ "sub": 42, "client_id": 7, "jti": 1001 })));
+    assert_eq!(post(&rig, INTROSPECT, API, &form).await.json()["active"], true);
+    succeeded(&post(&rig, REVOKE, OPS, &form).await);
+    assert!(!is_active(&rig, "1001", "7").await);
+    inactive(&post(&rig, INTROSPECT, API, &form).await);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_without_an_expiry_stays_active() {
+    let signer = Signer::new("1", Algorithm::ES256);
+    let (rig, _keys) = start(&[&signer]).await;
+    let form = format!("token={}", signer.sign(json!({ "exp": null })));
+    assert_eq!(post(&rig, INTROSPECT, API, &form).await.json()["active"], true);
+    rig.stop().await;
+}
