@@ -84,6 +84,7 @@ pub enum ImportCommand {
 pub struct RedisArgs {
     /// The Redis, as apps name it: redis://[[user]:password@]host[:port][/database]. Other users of
     /// this machine can read arguments: set the variable instead if it contains a password.
+    #[allow(rustdoc::broken_intra_doc_links, reason = "this is the text of --help")]
     #[arg(value_name = "URL", env = "REDIS_URL", hide_env_values = true)]
     pub url: String,
     /// For rediss://, trust the certificate authorities in this file (PEM), not the system's.
