@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"connectrpc.com/connect"
@@ -21,6 +22,8 @@ type fakeNode struct {
 	status status
 	// mux can get further procedures.
 	mux *http.ServeMux
+	// isSweeping makes its echoes incomplete.
+	isSweeping atomic.Bool
 
 	mu         sync.Mutex
 	answer     answerFunc

@@ -49,6 +49,8 @@ type NewFamily struct {
 	Device, IP string
 	// Session is the session that the family is bound to: it ends with it at the latest.
 	Session string
+	// RequireSession makes an empty Session an error. Otherwise the family would outlast all sessions.
+	RequireSession bool
 	// Grant is your name for one consent: see [WhereGrant]. By default, it is that of Code.
 	Grant string
 	// Binding names the keys that its tokens are bound to.
@@ -61,7 +63,8 @@ type NewFamily struct {
 	Lifetime, Idle time.Duration
 	// Grace is how long a spent token can still be exchanged for its successor: at most 1 h. Nil: as the tenant's settings say.
 	Grace *time.Duration
-	// GraceUntilUsed keeps the grace of the newest token's predecessor until the newest one is used, however late.
+	// GraceUntilUsed keeps the grace of the newest token's predecessor until the newest one is used, however late. If
+	// it is false and Grace is nil, the tenant's settings decide.
 	GraceUntilUsed bool
 	// AuthenticatedAt is the position that you read before you checked the user's credentials: see [Tenant.Position].
 	// Revocations since then apply.
@@ -117,6 +120,9 @@ func createFamily(family NewFamily) step[IssuedToken] {
 
 func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedToken] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
+		if family.RequireSession && family.Session == "" {
+			return nil, nil, invalid(Violation{"Session", "is empty, so the family would outlast its session's logout"})
+		}
 		digest := Key(string(secret[:]))
 		if family.Token != "" {
 			if shown, err := presented(family.Token); err != nil || len(shown.OpaqueDigest) == 0 {

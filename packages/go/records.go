@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 	"github.com/jeton-store/jeton/packages/go/internal/seal"
 )
@@ -53,6 +55,8 @@ type NewRecord struct {
 	// IndexKeys are further keys to find it by: at most 8.
 	IndexKeys []Digest
 	Roots     Roots
+	// RequireSubject makes an empty Roots.Subject an error. Otherwise the record would outlast its user's logout.
+	RequireSubject bool
 	// Family is the one that the record is about.
 	Family FamilyID
 	// Preconditions must be shown to consume the record, such as the client: at most 8.
@@ -78,6 +82,11 @@ func (t *Tenant) PutRecord(ctx context.Context, record NewRecord) (StoredVersion
 }
 
 func putRecord(record NewRecord) step[StoredVersion] {
+	if record.RequireSubject && record.Roots.Subject == "" {
+		return func(*Tenant) (proto.Message, func(proto.Message) (StoredVersion, error), error) {
+			return nil, nil, invalid(Violation{"Roots.Subject", "is empty, so the record would outlast its user's logout"})
+		}
+	}
 	request := &pb.PutRecordRequest{
 		Kind:                    record.Kind,
 		Key:                     record.Key[:],
@@ -212,11 +221,33 @@ func (t *Tenant) getRecord(ctx context.Context, request *pb.GetRecordRequest) (R
 
 // FindRecords iterates over the records with an index key, in the order of their keys.
 func (t *Tenant) FindRecords(ctx context.Context, kind string, indexKey Digest, options ...ReadOption) iter.Seq2[Record, error] {
+	return t.findRecords(ctx, &pb.FindRecordsRequest{Kind: kind, IndexKey: indexKey[:], Consistency: consistency(options)})
+}
+
+func (t *Tenant) findRecords(ctx context.Context, first *pb.FindRecordsRequest) iter.Seq2[Record, error] {
 	return pages(func(token string) ([]Record, string, error) {
-		request := &pb.FindRecordsRequest{Kind: kind, IndexKey: indexKey[:], PageToken: token, Consistency: consistency(options)}
+		request := proto.CloneOf(first)
+		request.PageToken = token
 		response, err := call[*pb.FindRecordsResponse](ctx, t, request)
 		return convert(response.GetPage().GetRecords(), recordFrom), response.GetPage().GetNextPageToken(), err
 	})
+}
+
+// LogoutReader also reads the records that a suspension hides. Use it only to find what a logout must end, never to grant
+// access. Its reads renew no idle lifetime. Nodes before release 0.4.0 still hide these records.
+type LogoutReader struct{ tenant *Tenant }
+
+// IncludingSuspended returns a reader for logouts and revocations.
+func (t *Tenant) IncludingSuspended() LogoutReader { return LogoutReader{t} }
+
+// GetRecord returns a record, even if it is suspended.
+func (r LogoutReader) GetRecord(ctx context.Context, kind string, key Digest) (Record, error) {
+	return r.tenant.getRecord(ctx, &pb.GetRecordRequest{Kind: kind, Key: key[:], IncludeSuspended: true})
+}
+
+// FindRecords iterates over the records with an index key, including the suspended ones.
+func (r LogoutReader) FindRecords(ctx context.Context, kind string, indexKey Digest) iter.Seq2[Record, error] {
+	return r.tenant.findRecords(ctx, &pb.FindRecordsRequest{Kind: kind, IndexKey: indexKey[:], IncludeSuspended: true})
 }
 
 // LookUpRecord returns a record of a kind that counts misses. The guesser is the caller: the digest of a session or address.
@@ -358,6 +389,8 @@ type Proof struct {
 	ID Digest
 	// ExpiresAt is when the proof expires (`exp`).
 	ExpiresAt time.Time
+	// IssuedAt is when the proof was issued (`iat`). With it, a restored cluster can tell new proofs from old ones. Zero: unknown.
+	IssuedAt time.Time
 }
 
 // SeenOnce accepts a proof that is presented for the first time. Others are refused with [ErrReplay]. It returns the position.
@@ -368,6 +401,7 @@ func (t *Tenant) SeenOnce(ctx context.Context, proof Proof) (uint64, error) {
 func seenOnce(proof Proof) step[uint64] {
 	request := &pb.SeenOnceRequest{
 		Kind: proof.Kind, Issuer: proof.Issuer, Key: proof.ID[:], ExpiresAtUnixMs: uint64(max(0, proof.ExpiresAt.UnixMilli())),
+		IssuedAtUnixMs: unixMs(proof.IssuedAt),
 	}
 	return changeOf(request, (*pb.SeenOnceResponse).GetPosition)
 }

@@ -121,7 +121,7 @@ func CreatedBefore(at time.Time) Criterion {
 	}
 }
 
-// WholeTenant matches everything of the tenant.
+// WholeTenant matches everything of the tenant, also registered clients and consents. [Tenant.LogOutAllUsers] keeps those.
 func WholeTenant() Criterion {
 	return setting(func(it *pb.RevokeWhereRequest) { it.WholeTenant = true })
 }
@@ -163,6 +163,13 @@ type MatchCount struct {
 // LogOut revokes all logins of a user. The subject must not be empty, and the reason may be. An unknown tenant is an [*Error].
 func (t *Tenant) LogOut(ctx context.Context, subject, reason string) (MatchCount, error) {
 	return t.Strict().RevokeWhere(ctx, WhereSubject(subject), Because(reason))
+}
+
+// LogOutAllUsers ends every login of the tenant. It keeps the records that are no logins, such as registered clients, consents,
+// lockouts and used proofs. The reason may be empty. It fails unless all nodes run release 0.4.0 or later.
+func (t *Tenant) LogOutAllUsers(ctx context.Context, reason string) (MatchCount, error) {
+	allUsers := setting(func(request *pb.RevokeWhereRequest) { request.AllUsers = true })
+	return t.Strict().RevokeWhere(ctx, allUsers, Because(reason))
 }
 
 // RevokeWhere revokes everything that matches all criteria, in one log entry, however much that is.

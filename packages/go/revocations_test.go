@@ -1,6 +1,7 @@
 package jeton
 
 import (
+	"errors"
 	"reflect"
 	"testing"
 
@@ -22,5 +23,23 @@ func TestARevocationCountsRecordsAndRedisKeys(t *testing.T) {
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v, %v; want %+v", got, err, want)
 		}
+	}
+}
+
+func TestARequiredRootMustNotBeEmpty(t *testing.T) {
+	node := newFakeNode(t)
+	node.answers(stores)
+	tenant := clientOf(t, Config{Endpoints: []string{node.address}})
+	family := NewFamily{Subject: "alice", Client: "web", RequireSession: true}
+	if _, err := tenant.CreateFamily(t.Context(), family); !errors.Is(err, ErrInvalidRequest) {
+		t.Errorf("a family without its session: %v", err)
+	}
+	owned := NewRecord{Kind: "code", Key: Key("a code"), RequireSubject: true}
+	if _, err := tenant.PutRecord(t.Context(), owned); !errors.Is(err, ErrInvalidRequest) {
+		t.Errorf("a record without its subject: %v", err)
+	}
+	owned.Roots.Subject = "alice"
+	if _, err := tenant.PutRecord(t.Context(), owned); err != nil {
+		t.Error(err)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -12,7 +13,7 @@ import (
 	"unicode/utf8"
 )
 
-// ErrStale is the error of a [View] that is too old to accept tokens.
+// ErrStale is the error of a [View] that can't decide: it is too old, or the token is older than the revocations that it has.
 const ErrStale Code = "STALE"
 
 const (
@@ -25,8 +26,8 @@ const (
 type ViewOptions struct {
 	// MaxStaleness is the age, by a monotonic clock, up to which the view accepts tokens. 0: 3 s.
 	MaxStaleness time.Duration
-	// AllowStale also accepts tokens if the view is older. It still denies what it knows to be revoked. Until it has loaded, it
-	// accepts every token.
+	// AllowStale also accepts tokens if the view is older. It still denies what it knows to be revoked. It accepts no token
+	// until it has loaded, and none that is older than the revocations that it has.
 	AllowStale bool
 }
 
@@ -38,6 +39,9 @@ type View struct {
 
 	mu    sync.Mutex
 	marks marks
+	// horizon is that of the latest echo. Nil: the view has not loaded.
+	horizon *horizon
+	cluster string
 	// confirmedAt is when the view certainly knew everything, by monotonic(). 0: never.
 	confirmedAt time.Duration
 	// forgottenAt is when the view last removed old marks, by the same clock.
@@ -49,6 +53,23 @@ type View struct {
 	// changed is closed, and replaced, when the view changes.
 	changed chan struct{}
 }
+
+// horizon separates the tokens that the feed can decide about from older ones, whose revocations it may lack.
+type horizon struct {
+	at       time.Time // Zero: no limit.
+	position uint64
+	// formedAt is a further limit for tokens with a position, which may be that of a lost cluster.
+	formedAt time.Time
+}
+
+func (h *horizon) hides(claims Claims) bool {
+	if !claims.IssuedAt.IsZero() {
+		return claims.IssuedAt.Before(h.at) || claims.Position != 0 && claims.IssuedAt.Before(h.formedAt)
+	}
+	return claims.Position != 0 && claims.Position < h.position
+}
+
+var warnedOfHorizon sync.Once
 
 // View begins to follow the revocations of the tenant. Check needs no network from then on.
 func (t *Tenant) View(options ViewOptions) *View {
@@ -63,7 +84,7 @@ func (t *Tenant) View(options ViewOptions) *View {
 func (v *View) Close() { v.cancel() }
 
 // Check returns nil if nothing revokes an access token. Its signature and expiry are yours to check. Otherwise the error is a
-// [*AccessDenied], [ErrInvalidRequest] for unusable claims, or [ErrStale] if the view is too old.
+// [*AccessDenied], [ErrInvalidRequest] for unusable claims, or [ErrStale] if the view can't decide.
 func (v *View) Check(claims Claims) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -79,13 +100,23 @@ func (v *View) Check(claims Claims) error {
 	if claims.ID != "" && claims.Client == "" {
 		return invalid(Violation{"Client", "is empty: give the client that the token's ID was issued to"})
 	}
+	if v.horizon == nil {
+		return ErrStale
+	}
+	if v.horizon.hides(claims) {
+		warnedOfHorizon.Do(func() {
+			slog.Warn("jeton: only the cluster can check an access token that is older than the view's revocations: " +
+				"set the tenant's access_ttl_max to the lifetime of your access tokens")
+		})
+		return ErrStale
+	}
 	if v.options.AllowStale || v.isFresh() {
 		return nil
 	}
 	return ErrStale
 }
 
-// CheckOrAsk is [View.Check], but asks the cluster if the view is too old. Accept the token only if the error is nil.
+// CheckOrAsk is [View.Check], but asks the cluster if the view can't decide. Accept the token only if the error is nil.
 func (v *View) CheckOrAsk(ctx context.Context, claims Claims) error {
 	err := v.Check(claims)
 	if !errors.Is(err, ErrStale) {
@@ -149,16 +180,23 @@ func (v *View) keep(ctx context.Context) {
 func (v *View) take(it feedUpdate) {
 	if it.isSnapshot {
 		v.marks = marks{byName: map[markName]mark{}}
+		if cluster := string(it.at.GetClusterId()); cluster != v.cluster {
+			v.cluster, v.horizon, v.confirmedAt = cluster, nil, 0 // Another cluster has its own horizon.
+		}
 	}
 	for _, event := range it.events {
 		v.marks.take(event)
 	}
-	v.confirmedAt = max(v.confirmedAt, it.echoed)
+	v.horizon = cmp.Or(it.horizon, v.horizon)
+	if !it.incomplete {
+		v.confirmedAt = max(v.confirmedAt, it.echoed)
+		v.position = it.at.GetPosition()
+	}
 	if it.echoed-v.forgottenAt > forgetEvery {
 		v.forgottenAt = it.echoed
 		v.marks.forget(instant(it.at.GetAtUnixMs()))
 	}
-	v.position, v.failed, v.trouble = it.at.GetPosition(), nil, nil
+	v.failed, v.trouble = nil, nil
 }
 
 // change runs a function with the mutex, and wakes all callers that wait for the view.

@@ -60,10 +60,75 @@ func (f *fakeNode) feeds(messages ...*pb.WatchResponse) {
 				return err
 			}
 			if probe := request.GetProbe(); probe != nil {
-				_ = stream.Send(&pb.WatchResponse{Response: &pb.WatchResponse_Echo{Echo: &pb.WatchEcho{Nonce: probe.Nonce, At: at}}})
+				echo := &pb.WatchEcho{
+					Nonce: probe.Nonce, At: at, Incomplete: f.isSweeping.Load(),
+					HorizonUnixMs: 5000, HorizonPosition: 50, FormedUnixMs: 6000,
+				}
+				_ = stream.Send(&pb.WatchResponse{Response: &pb.WatchResponse_Echo{Echo: echo}})
 			}
 		}
 	}))
+}
+
+func TestAViewDoesNotAdmitATokenBehindTheHorizon(t *testing.T) {
+	node := newFakeNode(t)
+	ended := &pb.RevocationChange{Change: &pb.RevocationChange_SessionEnded{SessionEnded: "ended"}}
+	event := &pb.RevocationEvent{At: &pb.FeedPosition{Position: 1}, Changes: []*pb.RevocationChange{ended}}
+	node.feeds(&pb.WatchResponse{Response: &pb.WatchResponse_Event{Event: event}})
+	view := clientOf(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second}).View(ViewOptions{AllowStale: true})
+	defer view.Close()
+	if err := view.Fresh(t.Context(), 0); err != nil {
+		t.Fatal(err)
+	}
+	for claims, expected := range map[Claims]error{
+		{IssuedAt: time.UnixMilli(4999)}:               ErrStale,
+		{IssuedAt: time.UnixMilli(5000)}:               nil,
+		{IssuedAt: time.UnixMilli(5999), Position: 50}: ErrStale,
+		{IssuedAt: time.UnixMilli(6000), Position: 49}: nil,
+		{Position: 49}:                   ErrStale,
+		{Position: 50}:                   nil,
+		{Position: 49, Session: "ended"}: ErrRevoked,
+		{Subject: "alice"}:               nil,
+	} {
+		if err := view.Check(claims); !errors.Is(err, expected) {
+			t.Errorf("%+v: %v instead of %v", claims, err, expected)
+		}
+	}
+}
+
+func TestAnIncompleteEchoLoadsAViewButDoesNotMakeItFresh(t *testing.T) {
+	node := newFakeNode(t)
+	node.isSweeping.Store(true)
+	node.feeds()
+	view := clientOf(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second}).View(ViewOptions{AllowStale: true})
+	defer view.Close()
+	for deadline := time.Now().Add(30 * time.Second); view.Check(Claims{Subject: "alice"}) != nil; time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the view has not loaded")
+		}
+	}
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	if view.Fresh(expired, 0) == nil {
+		t.Error("the view is fresh during a sweep")
+	}
+	node.isSweeping.Store(false)
+	if err := view.Fresh(t.Context(), 0); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAViewAdmitsNothingBeforeItsFirstEcho(t *testing.T) {
+	view := &View{options: ViewOptions{AllowStale: true}}
+	view.take(feedUpdate{isSnapshot: true})
+	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
+		t.Errorf("the view decides without a horizon: %v", err)
+	}
+	view.take(feedUpdate{horizon: &horizon{}})
+	view.take(feedUpdate{isSnapshot: true, at: &pb.FeedPosition{ClusterId: []byte("another")}})
+	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
+		t.Errorf("the view decides with another cluster's horizon: %v", err)
+	}
 }
 
 func TestAViewIsStaleAfterWhatItDoesNotKnow(t *testing.T) {
@@ -114,7 +179,7 @@ func TestAViewForgetsByTheClustersClock(t *testing.T) {
 	if err := view.Check(Claims{Session: "s1"}); !errors.Is(err, ErrRevoked) {
 		t.Errorf("it has forgotten by its own clock: %v", err)
 	}
-	view.take(feedUpdate{echoed: 2 * time.Minute, at: &pb.FeedPosition{AtUnixMs: 2000}})
+	view.take(feedUpdate{echoed: 2 * time.Minute, at: &pb.FeedPosition{AtUnixMs: 2000}, horizon: &horizon{}})
 	if err := view.Check(Claims{Session: "s1"}); err != nil {
 		t.Errorf("it never forgets: %v", err)
 	}

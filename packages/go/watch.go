@@ -6,7 +6,9 @@ import (
 	"errors"
 	"io"
 	"iter"
+	"log/slog"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -28,11 +30,15 @@ const (
 type Place string
 
 const (
-	// FromNow begins with what happens from now on. It is the zero Place: if you have saved no place, pass FromSnapshot instead.
+	// FromLatest begins with what happens from now on.
+	FromLatest Place = "latest"
+	// FromNow is the zero Place. It means FromLatest, but logs a warning, because it may be a place that was never saved.
 	FromNow Place = ""
 	// FromSnapshot begins with everything that is in force.
 	FromSnapshot Place = "snapshot"
 )
+
+var warnedOfPlace sync.Once
 
 // Notice is what one command has revoked, suspended or resumed.
 type Notice struct {
@@ -62,9 +68,15 @@ type Change struct {
 // Watch iterates over revocations as they happen: each once, in order, whatever nodes fail. It ends with its context, and
 // with an [*Error] if there is no such tenant, or if the cluster rejects the client's certificate or API key.
 func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error] {
+	if from == FromNow {
+		from = FromLatest
+		warnedOfPlace.Do(func() {
+			slog.Warn("jeton: a watch from an empty place skips all earlier revocations: pass FromSnapshot or FromLatest")
+		})
+	}
 	return func(yield func(Notice, error) bool) {
 		w := &watcher{tenant: t, probeEvery: 500 * time.Millisecond, silenceMax: 2 * time.Second}
-		if w.needsSnapshot = from == FromSnapshot; !w.needsSnapshot && from != FromNow {
+		if w.needsSnapshot = from == FromSnapshot; !w.needsSnapshot && from != FromLatest {
 			bytes, err := base64.RawURLEncoding.DecodeString(string(from))
 			w.place = new(pb.FeedPosition)
 			if err != nil || proto.Unmarshal(bytes, w.place) != nil || len(w.place.ClusterId) != 16 {
@@ -142,6 +154,10 @@ type feedUpdate struct {
 	// echoed is when the probe was sent: everything that was acknowledged before has arrived.
 	echoed time.Duration
 	at     *pb.FeedPosition
+	// horizon is set in every echo.
+	horizon *horizon
+	// incomplete marks an echo that proves no freshness: a sweep has yet to write the events of a revocation.
+	incomplete bool
 }
 
 // watcher follows revocations on one node after the other, without gaps or repetitions.
@@ -256,7 +272,10 @@ func (w *watcher) runAt(n *node, receive func(feedUpdate) bool) error {
 		case *pb.WatchResponse_Echo:
 			for it.at == nil && len(probes) > 0 {
 				if <-probes == got.Echo.Nonce {
-					it = feedUpdate{echoed: time.Duration(got.Echo.Nonce), at: got.Echo.At}
+					it = feedUpdate{
+						echoed: time.Duration(got.Echo.Nonce), at: got.Echo.At, incomplete: got.Echo.Incomplete,
+						horizon: &horizon{instant(got.Echo.HorizonUnixMs), got.Echo.HorizonPosition, instant(got.Echo.FormedUnixMs)},
+					}
 				}
 			}
 		}

@@ -433,6 +433,9 @@ func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 	}
 	it.call(t, "/end_session", "web", url.Values{"id_token_hint": {ended["id_token"].(string)}})
 	it.call(t, "/revoke", "web", url.Values{"token": {revoked["access_token"].(string)}})
+	if status, _, _ := it.call(t, "/revoke", "api", url.Values{"token": {kept["access_token"].(string)}}); status == http.StatusOK {
+		t.Error("another client has revoked a suspended token")
+	}
 	if _, err := tenant.Resume(t.Context(), jeton.Subject("anna")); err != nil {
 		t.Fatal(err)
 	}

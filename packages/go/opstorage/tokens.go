@@ -273,8 +273,12 @@ func (s *Storage) RevokeToken(ctx context.Context, token, subject, client string
 
 // revokeAccess ends an access token, also for those that check it in memory.
 func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) error {
-	token, err := s.access(ctx, id)
-	// The provider names a subject if it could read the token. A suspension may hide its record, but only for a while.
+	var token access
+	record, err := s.tenant.IncludingSuspended().GetRecord(ctx, accessKind, jeton.Key(id))
+	if err == nil {
+		err = s.open(record, &token)
+	}
+	// The provider names a subject if it could read the token. Nodes before release 0.4.0 hide its record during a suspension.
 	if errors.Is(err, jeton.ErrNotFound) && subject != "" && len(id) == len(rand.Text()) {
 		token = access{}
 	} else if err != nil {

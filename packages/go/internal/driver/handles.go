@@ -85,7 +85,11 @@ func (q question) work(ctx context.Context, _ *jeton.Lease) ([]byte, error) {
 func ofViews(ctx context.Context, tenant *jeton.Tenant, asked question) (response, error) {
 	switch asked.Do {
 	case "view":
-		view := tenant.View(jeton.ViewOptions{})
+		view := tenant.View(jeton.ViewOptions{AllowStale: asked.AllowStale})
+		if asked.Unloaded {
+			handles.Store(asked.As, view)
+			return response{"outcome": "opened"}, nil
+		}
 		if err := view.Fresh(ctx, 0); err != nil {
 			view.Close()
 			return nil, err

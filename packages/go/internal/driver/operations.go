@@ -115,6 +115,10 @@ func ofRecords(ctx context.Context, tenant *jeton.Tenant, asked question) (respo
 		_, err := tenant.DeleteRecord(ctx, kind, key, jeton.RecordCondition{})
 		return response{"outcome": "deleted"}, err
 	case "get":
+		if asked.IncludeSuspended {
+			record, err := tenant.IncludingSuspended().GetRecord(ctx, kind, key)
+			return response{"outcome": "found", "value": string(record.Value)}, err
+		}
 		it, err := tenant.GetRecord(ctx, kind, key)
 		return response{"outcome": "found", "value": string(it.Value)}, err
 	case "look_up":
@@ -124,10 +128,17 @@ func ofRecords(ctx context.Context, tenant *jeton.Tenant, asked question) (respo
 		it, err := tenant.Consume(ctx, jeton.Consumption{Kind: kind, Key: key, Preconditions: shown})
 		return response{"outcome": "first", "value": string(it.Value)}, err
 	case "seen_once":
-		_, err := tenant.SeenOnce(ctx, jeton.Proof{Kind: kind, Issuer: asked.Issuer, ID: key, ExpiresAt: time.UnixMilli(asked.ExpiresAt)})
+		proof := jeton.Proof{Kind: kind, Issuer: asked.Issuer, ID: key, ExpiresAt: time.UnixMilli(asked.ExpiresAt)}
+		if asked.IssuedAt != nil {
+			proof.IssuedAt = time.UnixMilli(*asked.IssuedAt)
+		}
+		_, err := tenant.SeenOnce(ctx, proof)
 		return response{"outcome": "first"}, err
 	case "find":
 		found := tenant.FindRecords(ctx, kind, jeton.Key(asked.IndexKey))
+		if asked.IncludeSuspended {
+			found = tenant.IncludingSuspended().FindRecords(ctx, kind, jeton.Key(asked.IndexKey))
+		}
 		return listed("values", found, func(it jeton.Record) string { return string(it.Value) })
 	case "delete_all":
 		_, err := tenant.DeleteRecords(ctx, kind, jeton.Key(asked.IndexKey))
@@ -162,6 +173,9 @@ func ofRevocations(ctx context.Context, tenant *jeton.Tenant, asked question) (r
 	case "log_out":
 		it, err := tenant.LogOut(ctx, subject, "")
 		return revoked(it.Position, err)
+	case "log_out_all_users":
+		count, err := tenant.LogOutAllUsers(ctx, "")
+		return revoked(count.Position, err)
 	case "reauthenticate":
 		return revoked(tenant.RequireReauthentication(ctx, subject, ""))
 	case "revoke_where":

@@ -39,6 +39,11 @@ type question struct {
 	Puts            []record
 	Absent          *record
 
+	IssuedAt         *int64 `json:"issued_at_ms"`
+	IncludeSuspended bool   `json:"include_suspended"`
+	AllowStale       bool   `json:"allow_stale"`
+	Unloaded         bool
+
 	Endpoints, Reach           string
 	Lock, Secret, Result, Work string
 	TTL                        milliseconds `json:"ttl_ms"`

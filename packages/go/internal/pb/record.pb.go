@@ -821,9 +821,12 @@ type GetRecordRequest struct {
 	Consistency *Consistency `protobuf:"bytes,4,opt,name=consistency,proto3" json:"consistency,omitempty"`
 	// Instead of `key`, an index key (16 bytes): returns the newest record that has it. At most 1,000
 	// records may have it.
-	IndexKey      []byte `protobuf:"bytes,5,opt,name=index_key,json=indexKey,proto3" json:"index_key,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	IndexKey []byte `protobuf:"bytes,5,opt,name=index_key,json=indexKey,proto3" json:"index_key,omitempty"`
+	// Also returns what a suspension hides. Set it only to find what a logout must end, never to
+	// grant access. Such a read doesn't renew an idle lifetime.
+	IncludeSuspended bool `protobuf:"varint,6,opt,name=include_suspended,json=includeSuspended,proto3" json:"include_suspended,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GetRecordRequest) Reset() {
@@ -889,6 +892,13 @@ func (x *GetRecordRequest) GetIndexKey() []byte {
 		return x.IndexKey
 	}
 	return nil
+}
+
+func (x *GetRecordRequest) GetIncludeSuspended() bool {
+	if x != nil {
+		return x.IncludeSuspended
+	}
+	return false
 }
 
 // See RecordService.GetRecord.
@@ -999,9 +1009,12 @@ type FindRecordsRequest struct {
 	// `next_page_token` of the previous page. Empty: the first page.
 	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// How fresh the answer must be. Unset: linearizable.
-	Consistency   *Consistency `protobuf:"bytes,6,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Consistency *Consistency `protobuf:"bytes,6,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	// Also returns what a suspension hides. Set it only to find what a logout must end, never to
+	// grant access. Such a read doesn't renew an idle lifetime.
+	IncludeSuspended bool `protobuf:"varint,7,opt,name=include_suspended,json=includeSuspended,proto3" json:"include_suspended,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *FindRecordsRequest) Reset() {
@@ -1074,6 +1087,13 @@ func (x *FindRecordsRequest) GetConsistency() *Consistency {
 		return x.Consistency
 	}
 	return nil
+}
+
+func (x *FindRecordsRequest) GetIncludeSuspended() bool {
+	if x != nil {
+		return x.IncludeSuspended
+	}
+	return false
 }
 
 // A page of the records with an index key, in the order of their keys.
@@ -2145,8 +2165,11 @@ type SeenOnceRequest struct {
 	Key []byte `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
 	// When the proof expires (`exp`): at most 400 days from now.
 	ExpiresAtUnixMs uint64 `protobuf:"varint,6,opt,name=expires_at_unix_ms,json=expiresAtUnixMs,proto3" json:"expires_at_unix_ms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// When the proof was issued (`iat`). After a restore, this lets the cluster accept new proofs,
+	// although it doesn't know which older ones were used. Unset: unknown.
+	IssuedAtUnixMs *uint64 `protobuf:"varint,7,opt,name=issued_at_unix_ms,json=issuedAtUnixMs,proto3,oneof" json:"issued_at_unix_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SeenOnceRequest) Reset() {
@@ -2217,6 +2240,13 @@ func (x *SeenOnceRequest) GetKey() []byte {
 func (x *SeenOnceRequest) GetExpiresAtUnixMs() uint64 {
 	if x != nil {
 		return x.ExpiresAtUnixMs
+	}
+	return 0
+}
+
+func (x *SeenOnceRequest) GetIssuedAtUnixMs() uint64 {
+	if x != nil && x.IssuedAtUnixMs != nil {
+		return *x.IssuedAtUnixMs
 	}
 	return 0
 }
@@ -2366,18 +2396,19 @@ const file_jeton_v1_record_proto_rawDesc = "" +
 	"\x13_expires_at_unix_msB\x16\n" +
 	"\x14_consumed_at_unix_msB\n" +
 	"\n" +
-	"\b_idle_ms\"\xa6\x01\n" +
+	"\b_idle_ms\"\xd3\x01\n" +
 	"\x10GetRecordRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x127\n" +
 	"\vconsistency\x18\x04 \x01(\v2\x15.jeton.v1.ConsistencyR\vconsistency\x12\x1b\n" +
-	"\tindex_key\x18\x05 \x01(\fR\bindexKey\"\xa1\x01\n" +
+	"\tindex_key\x18\x05 \x01(\fR\bindexKey\x12+\n" +
+	"\x11include_suspended\x18\x06 \x01(\bR\x10includeSuspended\"\xa1\x01\n" +
 	"\x11GetRecordResponse\x12&\n" +
 	"\x04read\x18\x01 \x01(\v2\x12.jeton.v1.ReadMarkR\x04read\x12*\n" +
 	"\x06record\x18\x02 \x01(\v2\x10.jeton.v1.RecordH\x00R\x06record\x12-\n" +
 	"\arefusal\x18\x03 \x01(\v2\x11.jeton.v1.RefusalH\x00R\arefusalB\t\n" +
-	"\aoutcome\"\xd2\x01\n" +
+	"\aoutcome\"\xff\x01\n" +
 	"\x12FindRecordsRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1b\n" +
@@ -2385,7 +2416,8 @@ const file_jeton_v1_record_proto_rawDesc = "" +
 	"\tpage_size\x18\x04 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\x127\n" +
-	"\vconsistency\x18\x06 \x01(\v2\x15.jeton.v1.ConsistencyR\vconsistency\"`\n" +
+	"\vconsistency\x18\x06 \x01(\v2\x15.jeton.v1.ConsistencyR\vconsistency\x12+\n" +
+	"\x11include_suspended\x18\a \x01(\bR\x10includeSuspended\"`\n" +
 	"\n" +
 	"RecordPage\x12*\n" +
 	"\arecords\x18\x01 \x03(\v2\x10.jeton.v1.RecordR\arecords\x12&\n" +
@@ -2459,14 +2491,16 @@ const file_jeton_v1_record_proto_rawDesc = "" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x120\n" +
 	"\x05first\x18\x02 \x01(\v2\x18.jeton.v1.ConsumedRecordH\x00R\x05first\x12-\n" +
 	"\arefusal\x18\x03 \x01(\v2\x11.jeton.v1.RefusalH\x00R\arefusalB\t\n" +
-	"\aoutcome\"\xc5\x01\n" +
+	"\aoutcome\"\x8b\x02\n" +
 	"\x0fSeenOnceRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12/\n" +
 	"\arequest\x18\x02 \x01(\v2\x15.jeton.v1.RequestNameR\arequest\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06issuer\x18\x04 \x01(\tR\x06issuer\x12\x10\n" +
 	"\x03key\x18\x05 \x01(\fR\x03key\x12+\n" +
-	"\x12expires_at_unix_ms\x18\x06 \x01(\x04R\x0fexpiresAtUnixMs\"[\n" +
+	"\x12expires_at_unix_ms\x18\x06 \x01(\x04R\x0fexpiresAtUnixMs\x12.\n" +
+	"\x11issued_at_unix_ms\x18\a \x01(\x04H\x00R\x0eissuedAtUnixMs\x88\x01\x01B\x14\n" +
+	"\x12_issued_at_unix_ms\"[\n" +
 	"\x10SeenOnceResponse\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x12+\n" +
 	"\arefusal\x18\x02 \x01(\v2\x11.jeton.v1.RefusalR\arefusal2\xfe\x05\n" +
@@ -2625,6 +2659,7 @@ func file_jeton_v1_record_proto_init() {
 		(*ConsumeResponse_First)(nil),
 		(*ConsumeResponse_Refusal)(nil),
 	}
+	file_jeton_v1_record_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

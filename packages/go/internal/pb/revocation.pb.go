@@ -397,7 +397,11 @@ type RevokeWhereRequest struct {
 	DryRun bool `protobuf:"varint,76,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// Revokes the records and families that belong to this grant, and what is made later from these
 	// records: 1 to 256 bytes. Can't be combined with other criteria. Empty: any.
-	Grant         string `protobuf:"bytes,77,opt,name=grant,proto3" json:"grant,omitempty"`
+	Grant string `protobuf:"bytes,77,opt,name=grant,proto3" json:"grant,omitempty"`
+	// Ends every login of the tenant. Unlike `whole_tenant`, it keeps the records that are no logins,
+	// such as registered clients, consents, lockouts and used proofs. Can't be combined with criteria
+	// or with `whole_tenant`.
+	AllUsers      bool `protobuf:"varint,78,opt,name=all_users,json=allUsers,proto3" json:"all_users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -542,6 +546,13 @@ func (x *RevokeWhereRequest) GetGrant() string {
 		return x.Grant
 	}
 	return ""
+}
+
+func (x *RevokeWhereRequest) GetAllUsers() bool {
+	if x != nil {
+		return x.AllUsers
+	}
+	return false
 }
 
 // How much a revocation matches. What ends only because its session or family ends is not counted.
@@ -1915,7 +1926,7 @@ const file_jeton_v1_revocation_proto_rawDesc = "" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x124\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x1a.jeton.v1.RevocationResultH\x00R\x06result\x12-\n" +
 	"\arefusal\x18\x03 \x01(\v2\x11.jeton.v1.RefusalH\x00R\arefusalB\t\n" +
-	"\aoutcome\"\x8a\x05\n" +
+	"\aoutcome\"\xa7\x05\n" +
 	"\x12RevokeWhereRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12/\n" +
 	"\arequest\x18\x02 \x01(\v2\x15.jeton.v1.RequestNameR\arequest\x12\x18\n" +
@@ -1934,7 +1945,8 @@ const file_jeton_v1_revocation_proto_rawDesc = "" +
 	"\x11except_family_ids\x18J \x03(\fR\x0fexceptFamilyIds\x12'\n" +
 	"\x0fexcept_sessions\x18K \x03(\tR\x0eexceptSessions\x12\x17\n" +
 	"\adry_run\x18L \x01(\bR\x06dryRun\x12\x14\n" +
-	"\x05grant\x18M \x01(\tR\x05grant\x1a=\n" +
+	"\x05grant\x18M \x01(\tR\x05grant\x12\x1b\n" +
+	"\tall_users\x18N \x01(\bR\ballUsers\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x19\n" +

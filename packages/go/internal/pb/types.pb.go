@@ -76,7 +76,7 @@ const (
 	Refusal_CODE_ALREADY Refusal_Code = 41
 	// Too many look-ups have found nothing: see `retry_after_ms`.
 	Refusal_CODE_ATTEMPTS_EXCEEDED Refusal_Code = 42
-	// The proof was presented before.
+	// The proof was presented before, or may be older than a restore of the cluster.
 	Refusal_CODE_REPLAY Refusal_Code = 43
 	// The code to make the family from doesn't exist.
 	Refusal_CODE_CODE_NOT_FOUND Refusal_Code = 44

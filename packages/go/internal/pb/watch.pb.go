@@ -380,7 +380,19 @@ type WatchEcho struct {
 	// That of the probe.
 	Nonce uint64 `protobuf:"varint,1,opt,name=nonce,proto3" json:"nonce,omitempty"`
 	// The position to resume from.
-	At            *FeedPosition `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
+	At *FeedPosition `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
+	// The feed can't decide about a token whose `iat` is before this time, because its revocation may
+	// have left the feed. Send such a token to CheckAccess. 0: no limit.
+	HorizonUnixMs uint64 `protobuf:"varint,3,opt,name=horizon_unix_ms,json=horizonUnixMs,proto3" json:"horizon_unix_ms,omitempty"`
+	// The feed can't decide about a token without `iat` whose `jpos` is below this position. Send
+	// such a token to CheckAccess. 0: no limit.
+	HorizonPosition uint64 `protobuf:"varint,4,opt,name=horizon_position,json=horizonPosition,proto3" json:"horizon_position,omitempty"`
+	// Whether a revocation is in force whose events a sweep has yet to write. Such an echo shows that
+	// the stream works, but it doesn't make a view fresh.
+	Incomplete bool `protobuf:"varint,5,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	// A token with a `jpos`, and an `iat` before this time, is older than the cluster. Send such a
+	// token to CheckAccess. 0: no limit.
+	FormedUnixMs  uint64 `protobuf:"varint,6,opt,name=formed_unix_ms,json=formedUnixMs,proto3" json:"formed_unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -427,6 +439,34 @@ func (x *WatchEcho) GetAt() *FeedPosition {
 		return x.At
 	}
 	return nil
+}
+
+func (x *WatchEcho) GetHorizonUnixMs() uint64 {
+	if x != nil {
+		return x.HorizonUnixMs
+	}
+	return 0
+}
+
+func (x *WatchEcho) GetHorizonPosition() uint64 {
+	if x != nil {
+		return x.HorizonPosition
+	}
+	return 0
+}
+
+func (x *WatchEcho) GetIncomplete() bool {
+	if x != nil {
+		return x.Incomplete
+	}
+	return false
+}
+
+func (x *WatchEcho) GetFormedUnixMs() uint64 {
+	if x != nil {
+		return x.FormedUnixMs
+	}
+	return 0
 }
 
 // What one command revoked, suspended or resumed.
@@ -1112,10 +1152,16 @@ const file_jeton_v1_watch_proto_rawDesc = "" +
 	"\x05event\x18\x02 \x01(\v2\x19.jeton.v1.RevocationEventH\x00R\x05event\x12)\n" +
 	"\x04echo\x18\x03 \x01(\v2\x13.jeton.v1.WatchEchoH\x00R\x04echoB\n" +
 	"\n" +
-	"\bresponse\"I\n" +
+	"\bresponse\"\xe2\x01\n" +
 	"\tWatchEcho\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12&\n" +
-	"\x02at\x18\x02 \x01(\v2\x16.jeton.v1.FeedPositionR\x02at\"\xaa\x01\n" +
+	"\x02at\x18\x02 \x01(\v2\x16.jeton.v1.FeedPositionR\x02at\x12&\n" +
+	"\x0fhorizon_unix_ms\x18\x03 \x01(\x04R\rhorizonUnixMs\x12)\n" +
+	"\x10horizon_position\x18\x04 \x01(\x04R\x0fhorizonPosition\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x05 \x01(\bR\n" +
+	"incomplete\x12$\n" +
+	"\x0eformed_unix_ms\x18\x06 \x01(\x04R\fformedUnixMs\"\xaa\x01\n" +
 	"\x0fRevocationEvent\x12&\n" +
 	"\x02at\x18\x01 \x01(\v2\x16.jeton.v1.FeedPositionR\x02at\x12'\n" +
 	"\runtil_unix_ms\x18\x02 \x01(\x04H\x00R\vuntilUnixMs\x88\x01\x01\x124\n" +
