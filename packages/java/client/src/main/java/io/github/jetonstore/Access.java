@@ -25,9 +25,10 @@ public sealed interface Access {
   record Denied(Basis basis, RevocationCause cause, long position, Instant at) implements Access {}
 
   /**
-   * Only from a {@link RevocationView}: it is too old to decide. Empty: it never had data.
+   * Only from a {@link RevocationView}: it is too old to decide, or the token is older than the
+   * revocations that it has.
    *
-   * @param age of the view
+   * @param age of the view. Empty: it never had data
    */
   record Stale(Optional<Duration> age) implements Access {}
 

@@ -77,6 +77,12 @@ public class JetonException extends RuntimeException {
     return Optional.of(Duration.ofMillis(retryAfterMs)).filter(wait -> !wait.isZero());
   }
 
+  /** Whether a node of an older release has rejected the request because it has this field. */
+  boolean isAboutUnknownField(String name) {
+    return reason.equals("UNDECODABLE_MESSAGE")
+        && getMessage().contains("unrecognized field name '" + name + "'");
+  }
+
   /** Which fields were wrong. */
   public List<Violation> violations() {
     List<JsonObject> fields = problem == null ? List.of() : problem.objects("violations");

@@ -5,6 +5,7 @@ import io.github.jetonstore.sealing.Envelope;
 import java.time.Instant;
 import java.util.Arrays;
 import java.util.Optional;
+import java.util.function.Function;
 import java.util.stream.Stream;
 
 /**
@@ -13,9 +14,37 @@ import java.util.stream.Stream;
  */
 public final class Records {
   private final Scope scope;
+  private final boolean includesSuspended;
 
   Records(Scope scope) {
+    this(scope, false);
+  }
+
+  private Records(Scope scope, boolean includesSuspended) {
     this.scope = scope;
+    this.includesSuspended = includesSuspended;
+  }
+
+  /**
+   * Makes {@link #get}, {@link #newest}, {@link #find} and {@link #page} also return what a
+   * suspension hides. Use it only to find what a logout must end, never to grant access. Such reads
+   * renew no idle lifetime. Nodes before release 0.4.0 still hide these records.
+   */
+  public Records includingSuspended() {
+    return new Records(scope, true);
+  }
+
+  private <T> Answer<T> read(String method, JsonObject request, Function<JsonObject, T> value) {
+    if (includesSuspended) {
+      try {
+        return scope.read(method, request.copy().put("includeSuspended", true), value);
+      } catch (JetonException e) {
+        if (!e.isAboutUnknownField("includeSuspended")) {
+          throw e;
+        }
+      }
+    }
+    return scope.read(method, request, value);
   }
 
   /** Creates or replaces a record. Returns its version. */
@@ -39,7 +68,7 @@ public final class Records {
   }
 
   private Answer<StoredRecord> get(JsonObject request) {
-    return scope.read("RecordService/GetRecord", request, Records::found);
+    return read("RecordService/GetRecord", request, Records::found);
   }
 
   private static StoredRecord found(JsonObject response) {
@@ -58,7 +87,7 @@ public final class Records {
   /** One page of {@link #find}. {@code next}: from the page before, empty for the first one. */
   public Answer<Page<StoredRecord>> page(RecordKey indexKey, String next) {
     JsonObject request = indexKey.json("indexKey").put("pageToken", next);
-    return scope.read("RecordService/FindRecords", request, Page.of("records", StoredRecord::of));
+    return read("RecordService/FindRecords", request, Page.of("records", StoredRecord::of));
   }
 
   /** A record of a kind that counts misses. {@code guesser}: a session or an address. */
@@ -98,7 +127,8 @@ public final class Records {
    */
   public Answer<StoredRecord> take(RecordKey key) {
     while (true) {
-      Answer<StoredRecord> read = get(key);
+      // Taking a record grants access, so it never includes a suspended one.
+      Answer<StoredRecord> read = new Records(scope).get(key);
       if (!(read instanceof Answer.Accepted<StoredRecord> found)) {
         return read;
       }
@@ -140,6 +170,21 @@ public final class Records {
    */
   public Answer<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt) {
     return scope.perform(Step.seenOnce(id, issuer, expiresAt));
+  }
+
+  /**
+   * Accepts a proof once, as {@link #seenOnce(RecordKey, String, Instant)} does. Prefer this form:
+   * with the time of issue ({@code iat}), a restored cluster can tell new proofs from old ones.
+   */
+  public Answer<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt, Instant issuedAt) {
+    try {
+      return scope.perform(Step.seenOnce(id, issuer, expiresAt, issuedAt));
+    } catch (JetonException e) {
+      if (!e.isAboutUnknownField("issuedAtUnixMs")) {
+        throw e;
+      }
+      return seenOnce(id, issuer, expiresAt);
+    }
   }
 
   /** Seals a value for the record with this key, so that the store can't read it. */

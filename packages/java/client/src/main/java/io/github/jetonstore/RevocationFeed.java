@@ -49,8 +49,29 @@ final class RevocationFeed implements AutoCloseable {
    * @param at the time of that position, by the cluster's clock. That of a revocation may be too
    *     late, if the clock has jumped
    * @param isSnapshot whether these notices replace all earlier ones
+   * @param echo what the node reports about the feed. Null unless there are no notices
    */
-  record Update(List<RevocationNotice> notices, long position, Instant at, boolean isSnapshot) {}
+  record Update(
+      List<RevocationNotice> notices, long position, Instant at, boolean isSnapshot, Echo echo) {}
+
+  /**
+   * What the feed can't decide.
+   *
+   * @param horizonUnixMs the feed may lack the revocations of tokens that were issued earlier
+   * @param horizonPosition that limit for tokens without a time of issue
+   * @param formedUnixMs a token with a position that was issued earlier may be a lost cluster's
+   * @param isIncomplete whether a sweep has yet to write the events of a revocation
+   */
+  record Echo(long horizonUnixMs, long horizonPosition, long formedUnixMs, boolean isIncomplete) {
+    boolean isBehindHorizon(AccessClaims claims) {
+      if (claims.issuedAt().isPresent()) {
+        long limitMs = Math.max(horizonUnixMs, claims.position().isPresent() ? formedUnixMs : 0);
+        return limitMs > 0 && claims.issuedAt().get().isBefore(Instant.ofEpochMilli(limitMs));
+      }
+      return claims.position().isPresent()
+          && Long.compareUnsigned(claims.position().getAsLong(), horizonPosition) < 0;
+    }
+  }
 
   /**
    * Waits for the next news; null once the feed or the client is closed.
@@ -95,7 +116,7 @@ final class RevocationFeed implements AutoCloseable {
       case "revocation" -> {
         if (snapshot == null) {
           RevocationNotice notice = RevocationNotice.of(data, Snapshot.NONE, place);
-          return new Update(List.of(notice), notice.position(), notice.at(), false);
+          return new Update(List.of(notice), notice.position(), notice.at(), false, null);
         }
         snapshot.add(data);
       }
@@ -103,7 +124,13 @@ final class RevocationFeed implements AutoCloseable {
         return complete(data.number("position"));
       }
       case "fresh" -> {
-        return new Update(List.of(), data.number("position"), time(), false);
+        Echo echo =
+            new Echo(
+                data.number("horizonUnixMs"),
+                data.number("horizonPosition"),
+                data.number("formedUnixMs"),
+                data.flag("incomplete"));
+        return new Update(List.of(), data.number("position"), time(), false, echo);
       }
       case "problem" -> {
         // A full node is left for another one. Rejected callers may have a new key by now.
@@ -142,7 +169,7 @@ final class RevocationFeed implements AutoCloseable {
       whole.add(RevocationNotice.of(event, whole.isEmpty() ? Snapshot.FIRST : Snapshot.MORE, next));
     }
     snapshot = null;
-    return new Update(whole, position, time(), true);
+    return new Update(whole, position, time(), true, null);
   }
 
   /** A place consists of the cluster's id, a position and its time. */

@@ -28,7 +28,13 @@ public final class RevocationView implements AutoCloseable {
   private volatile RevocationFeed feed;
   private long confirmedAt = -1;
   private long position;
-  private long receivedAt = Long.MIN_VALUE;
+
+  /** The latest echo. Null: there was none, so the view is not fresh. */
+  private volatile RevocationFeed.Echo echo;
+
+  // Only a complete echo shows that nothing is missing: a notice may be the first of a sweep.
+  private long completePosition;
+  private long completeAt = Long.MIN_VALUE;
   private JetonException failure;
   private volatile boolean closed;
 
@@ -44,8 +50,8 @@ public final class RevocationView implements AutoCloseable {
 
   /**
    * Whether a token is accepted, from memory. Check its signature and expiry first. Known
-   * revocations are always {@link Access.Denied}; if the view is too old, other tokens are {@link
-   * Access.Stale}, and must not be accepted.
+   * revocations are always {@link Access.Denied}; other tokens are {@link Access.Stale} if the view
+   * is too old, or if they are older than the revocations that it has. Don't accept those.
    *
    * @throws IllegalArgumentException if the claims have an id, but not the client that it is
    *     revoked for
@@ -58,11 +64,25 @@ public final class RevocationView implements AutoCloseable {
     Optional<Duration> age = staleness();
     Marks judged = marks;
     Access access = judged.judge(claims);
-    return access.isActive() && !isFresh(judged, age) ? new Access.Stale(staleness()) : access;
+    if (!access.isActive()) {
+      return access;
+    }
+    if (!isFresh(judged, age)) {
+      return new Access.Stale(staleness());
+    }
+    // Read after the marks, so that the horizon covers all that they have forgotten.
+    if (echo.isBehindHorizon(claims)) {
+      Log.warnOnce(
+          "horizon",
+          "only the cluster can check an access token that is older than the view's revocations:"
+              + " set the tenant's access_ttl_max to the lifetime of your access tokens");
+      return new Access.Stale(age);
+    }
+    return access;
   }
 
   /**
-   * The same, but it asks the cluster if the view is too old.
+   * Checks a token in memory, and asks the cluster if the view can't decide.
    *
    * @throws JetonException if that fails: then the token must not be accepted
    */
@@ -169,12 +189,23 @@ public final class RevocationView implements AutoCloseable {
     if (update.isSnapshot()) {
       // They may have asked another cluster, whose positions this one never reaches.
       probes.clear();
+      // Only the next echo has this snapshot's horizon.
+      completeAt = Long.MIN_VALUE;
+      confirmedAt = -1;
     }
     Marks taken = update.isSnapshot() ? new Marks() : marks;
     update.notices().forEach(notice -> notice.changes().forEach(it -> taken.take(notice, it)));
     marks = taken;
-    position = update.position();
-    receivedAt = MonotonicClock.now();
+    if (update.echo() == null) {
+      position = update.position();
+    } else {
+      echo = update.echo();
+      if (!echo.isIncomplete()) {
+        position = update.position();
+        completePosition = position;
+        completeAt = MonotonicClock.now();
+      }
+    }
     failure = null;
     confirm();
   }
@@ -185,10 +216,10 @@ public final class RevocationView implements AutoCloseable {
    * view whose limit is too short to wait for that accepts a slightly earlier report.
    */
   private synchronized void confirm() {
-    long sentBy = receivedAt + Math.max(0, IDLE_AGE_MS - maxStaleness.toMillis());
+    long sentBy = completeAt + Math.max(0, IDLE_AGE_MS - maxStaleness.toMillis());
     while (!probes.isEmpty()
         && probes.peek().sentAt() <= sentBy
-        && Long.compareUnsigned(probes.peek().position(), position) <= 0) {
+        && Long.compareUnsigned(probes.peek().position(), completePosition) <= 0) {
       confirmedAt = Math.max(confirmedAt, probes.remove().sentAt());
     }
     notifyAll();

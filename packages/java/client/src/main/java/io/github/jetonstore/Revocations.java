@@ -13,7 +13,10 @@ public final class Revocations {
     this.scope = scope;
   }
 
-  /** Everything of the tenant. It is here so that it can't end a chain of criteria by mistake. */
+  /**
+   * Everything of the tenant, also the records that {@link Tenant#logOutAllUsers} keeps. It is here
+   * so that it can't end a chain of criteria by mistake.
+   */
   public static RevokeWhere wholeTenant() {
     return new RevokeWhere().with("wholeTenant", true);
   }

@@ -18,8 +18,11 @@ public record Roots(
   /** Nothing: name some with the other methods. */
   public static final Roots NONE = new Roots("", "", "", "", "", "");
 
-  /** With this user. */
+  /** With this user. An empty subject names no user, and logs a warning. */
   public Roots withSubject(String subject) {
+    if ("".equals(subject)) {
+      Log.warnOnce("roots", "a root's subject is empty, so no user's logout ends this record");
+    }
     return new Roots(subject, client, session, device, familyId, grant);
   }
 

@@ -160,6 +160,17 @@ public final class Step<T> {
     return simple("RecordService/SeenOnce", request, json -> Done.DONE);
   }
 
+  /**
+   * Checks that a proof with a time of issue is presented for the first time. All nodes must run
+   * release 0.4.0 or later.
+   */
+  public static Step<Done> seenOnce(
+      RecordKey id, String issuer, Instant expiresAt, Instant issuedAt) {
+    JsonObject request = id.json("key").put("issuer", issuer).put("expiresAtUnixMs", expiresAt);
+    request.put("issuedAtUnixMs", issuedAt);
+    return simple("RecordService/SeenOnce", request, json -> Done.DONE);
+  }
+
   /** Starts a session, as {@link Sessions#create}. */
   public static Step<SessionEnds> createSession(NewSession session) {
     return simple("SessionService/CreateSession", session.json(), SessionEnds::of);

@@ -51,6 +51,21 @@ public final class Tenant {
     return answer.position();
   }
 
+  /**
+   * Ends every login of the tenant. It keeps the records that are no logins, such as registered
+   * clients, consents, lockouts and used proofs. All nodes must run release 0.4.0 or later.
+   *
+   * @param reason what later refusals contain. It may be empty
+   * @return the position of the revocation
+   * @throws JetonException unless the logout is in force
+   */
+  public long logOutAllUsers(String reason) {
+    RevokeWhere allUsers = new RevokeWhere().with("allUsers", true).reason(reason);
+    Answer<?> answer = strict().revocations().revoke(allUsers);
+    answer.orElseThrow();
+    return answer.position();
+  }
+
   /** Calls may take so long, with all retries: at most 10 minutes. */
   public Tenant withTimeout(Duration timeout) {
     return new Tenant(scope.withTimeout(Caller.checked("timeout", timeout)));

@@ -147,8 +147,9 @@ final class Driver {
   }
 
   private String ofRecords(String verb) throws Exception {
-    Records records = tenant.records();
     JsonObject json = asked.json();
+    Records records =
+        json.flag("include_suspended") ? tenant.records().includingSuspended() : tenant.records();
     return switch (verb) {
       case "put" -> done("put", records.put(record(asked)));
       case "update" -> {
@@ -168,6 +169,11 @@ final class Driver {
       }
       case "seen_once" -> {
         Instant end = json.instant("expires_at_ms");
+        if (json.has("issued_at_ms")) {
+          Instant issued = json.instant("issued_at_ms");
+          yield done(
+              "first", records.seenOnce(asked.key("key"), asked.text("issuer"), end, issued));
+        }
         yield done("first", records.seenOnce(asked.key("key"), asked.text("issuer"), end));
       }
       case "find" -> found("values", records.find(asked.key("index_key")).map(Driver::value));
@@ -195,6 +201,7 @@ final class Driver {
     Instant soon = Instant.now().plusSeconds(300);
     return switch (verb) {
       case "log_out" -> with("revoked", "position", tenant.logOut(subject));
+      case "log_out_all_users" -> with("revoked", "position", tenant.logOutAllUsers(""));
       case "revoke" -> done("revoked", tenant.families().revoke(asked.text("family")));
       case "revoke_token" -> done("revoked", tenant.tokens().revoke(asked.text("token"), client));
       case "revoke_access" -> {
@@ -299,7 +306,12 @@ final class Driver {
         yield "cancelled";
       }
       case "view" -> {
-        keep(tenant.view()).awaitFresh(PATIENCE);
+        boolean allowsStale = asked.json().flag("allow_stale");
+        RevocationView view = keep(allowsStale ? tenant.view(Duration.ofDays(365)) : tenant.view());
+        if (asked.json().flag("unloaded")) {
+          yield "opened";
+        }
+        view.awaitFresh(PATIENCE);
         yield "fresh";
       }
       case "view_check" -> verdict(handle(RevocationView.class).check(asked.claims()));

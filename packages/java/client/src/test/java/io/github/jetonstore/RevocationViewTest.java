@@ -9,6 +9,7 @@ import io.github.jetonstore.FakeNode.Reply;
 import java.io.IOException;
 import java.lang.reflect.Field;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -116,8 +117,48 @@ class RevocationViewTest {
 
   @Test
   void aViewWithAShortLimitDoesNotWaitForTheFeedsNextReport() {
+    start = snapshot(1) + fresh(1);
     repeated = ": silence\n\n";
     try (RevocationView view = client.tenant("acme").view(Duration.ofSeconds(1))) {
+      view.awaitFresh(PATIENCE);
+    }
+  }
+
+  @Test
+  void aTokenBehindTheHorizonIsStale() {
+    start = snapshot(1) + logout("bob", 2, 0);
+    String limits =
+        """
+        ,"horizonUnixMs":"4000","horizonPosition":"50","formedUnixMs":"5000"}""";
+    repeated = fresh(2).replace("}", limits);
+    try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
+      view.awaitFresh(PATIENCE);
+      AccessClaims before = ALICE.withPosition(49);
+      AccessClaims after = ALICE.withPosition(50);
+      Instant horizon = Instant.ofEpochMilli(5_000);
+      assertInstanceOf(Access.Stale.class, view.check(before));
+      assertInstanceOf(Access.Stale.class, view.check(after.withIssuedAt(horizon.minusMillis(1))));
+      assertInstanceOf(Access.Active.class, view.check(after));
+      assertInstanceOf(Access.Active.class, view.check(before.withIssuedAt(horizon)));
+      assertInstanceOf(Access.Active.class, view.check(ALICE));
+      assertInstanceOf(
+          Access.Active.class, view.check(ALICE.withIssuedAt(Instant.ofEpochMilli(4_000))));
+      assertInstanceOf(
+          Access.Stale.class, view.check(ALICE.withIssuedAt(Instant.ofEpochMilli(3_999))));
+      assertInstanceOf(
+          Access.Denied.class, view.check(AccessClaims.of("bob", "web").withPosition(1)));
+    }
+  }
+
+  @Test
+  void aViewDoesNotBecomeFreshDuringASweep() throws Exception {
+    repeated = logout("bob", 2, 0) + fresh(2).replace("}", ",\"incomplete\":true}");
+    try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
+      await(() -> isDenied(view, "bob"));
+      int before = probes.get();
+      await(() -> probes.get() > before + 1);
+      assertInstanceOf(Access.Stale.class, view.check(ALICE));
+      repeated = fresh(2);
       view.awaitFresh(PATIENCE);
     }
   }

@@ -14,6 +14,7 @@ import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.OpaqueToken;
 import io.github.jetonstore.Pepper;
 import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.Records;
 import io.github.jetonstore.RefreshContext;
 import io.github.jetonstore.Refusal;
 import io.github.jetonstore.Refusal.Code;
@@ -324,7 +325,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     ReadMark read = ReadMark.of(authorization);
     if (read != null && read.by == By.LOGOUT_HINT) {
       // Its login may still be active, with tokens that the hint doesn't have.
-      Optional.ofNullable(read(tenant.records().get(key), By.ID, null)).ifPresent(this::remove);
+      Answer<StoredRecord> login = tenant.records().includingSuspended().get(key);
+      Optional.ofNullable(read(login, By.ID, null)).ifPresent(this::remove);
     }
     Transaction steps = new Transaction();
     if (authorization.getToken(OidcIdToken.class) != null) {
@@ -390,7 +392,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   private Optional<OAuth2Authorization> findHint(String idToken) {
-    return found(tenant.records().newest(RecordKey.of(LogoutHint.KIND, idToken)))
+    // A hint grants nothing, and a suspended user must be able to log out.
+    RecordKey key = RecordKey.of(LogoutHint.KIND, idToken);
+    return found(tenant.records().includingSuspended().newest(key))
         .flatMap(record -> LogoutHint.open(tenant.records(), record, idToken))
         .map(hint -> hint.toAuthorization(client(hint.client()), idToken));
   }
@@ -457,14 +461,36 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
    * Ends a token that the revocation endpoint didn't find: a suspension hides it only for a while.
    */
   private OAuth2Authorization endIfRevoking(String token) {
-    if (isRevoking()) {
-      keys(ACCESS_KIND, token, null).forEach(key -> tenant.records().delete(key).orElseThrow());
-      // The cluster refuses that for the token of another OAuth client.
-      tenant
-          .tokens()
-          .revoke(token, SecurityContextHolder.getContext().getAuthentication().getName());
+    if (!isRevoking()) {
+      return null;
     }
+    String caller = SecurityContextHolder.getContext().getAuthentication().getName();
+    Records records = tenant.records().includingSuspended();
+    OAuth2Authorization byAccessToken =
+        first(
+            keys(ACCESS_KIND, token, null)
+                .map(key -> read(records.get(key), By.ACCESS_TOKEN, null)));
+    if (byAccessToken != null) {
+      requireOwner(byAccessToken, caller);
+      deny(byAccessToken.getAccessToken(), caller);
+    }
+    OAuth2Authorization byCode =
+        first(keys(KIND, token, null).map(key -> read(records.newest(key), By.ID, null)));
+    if (byCode != null && byCode.getAccessToken() == null) {
+      requireOwner(byCode, caller);
+      remove(byCode);
+    }
+    // Nodes before release 0.4.0 don't return a suspended record, but they delete it.
+    keys(ACCESS_KIND, token, null).forEach(key -> records.delete(key).orElseThrow());
+    // The cluster refuses that for the token of another OAuth client.
+    tenant.tokens().revoke(token, caller);
     return null;
+  }
+
+  private void requireOwner(OAuth2Authorization authorization, String caller) {
+    if (!client(authorization.getRegisteredClientId()).getClientId().equals(caller)) {
+      throw new OAuth2AuthenticationException(OAuth2ErrorCodes.INVALID_CLIENT);
+    }
   }
 
   /** Spring looks a token up in the same way for an introspection and for a revocation. */

@@ -5,6 +5,7 @@ import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
 import io.github.jetonstore.Tenant;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.Objects;
 import java.util.concurrent.Callable;
 import org.springframework.cache.Cache;
@@ -34,13 +35,23 @@ public final class JetonReplayCache implements Cache {
   public ValueWrapper putIfAbsent(Object key, Object value) {
     CacheValue proof = (CacheValue) value;
     RecordKey id = RecordKey.of(KIND, (String) key);
+    Instant end = proof.getExpiresAt().plus(CLOCKS);
     Answer<?> answer =
-        tenant.records().seenOnce(id, proof.getJwkThumbprint(), proof.getExpiresAt().plus(CLOCKS));
+        tenant.records().seenOnce(id, proof.getJwkThumbprint(), end, issuedAt(proof));
     if (answer.isRefusedWith(Refusal.Code.REPLAY, Refusal.Code.EXPIRED)) {
       return new SimpleValueWrapper(value);
     }
     answer.orElseThrow();
     return null;
+  }
+
+  /**
+   * The cluster expects that no proof is used more than a minute before its time of issue. If the
+   * validator tolerates more, the proof counts as that much older.
+   */
+  private static Instant issuedAt(CacheValue proof) {
+    Duration excess = Duration.between(proof.getIssuedAt(), proof.getExpiresAt()).minus(CLOCKS);
+    return excess.isNegative() ? proof.getIssuedAt() : proof.getIssuedAt().minus(excess);
   }
 
   @Override

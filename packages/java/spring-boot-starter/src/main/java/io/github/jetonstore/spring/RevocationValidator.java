@@ -20,8 +20,8 @@ import org.springframework.security.oauth2.jwt.JwtDecoder;
 import org.springframework.security.oauth2.jwt.JwtValidationException;
 
 /**
- * Rejects revoked access tokens at a resource server, from memory. If the view is too old, it asks
- * the cluster; if that fails, too, the request fails.
+ * Rejects revoked access tokens at a resource server, from memory. If the view can't decide, it
+ * asks the cluster; if that fails, too, the request fails.
  */
 public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
   /** A token that claims a later issue would escape all revocations until then. */

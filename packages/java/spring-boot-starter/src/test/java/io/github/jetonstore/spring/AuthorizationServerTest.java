@@ -102,6 +102,30 @@ class AuthorizationServerTest {
   }
 
   @Test
+  void whatEndsDuringASuspensionStaysEnded() throws Exception {
+    Login login = new Login(server, "heidi", "web");
+    Login.Answer revoked = login.tokens();
+    Login.Answer kept = login.tokens();
+    Login.Answer code = login.authorize();
+    Jwt jwt = server.getBean(JwtDecoder.class).decode(revoked.text("access_token"));
+    jeton("suspend", "--subject", "heidi");
+    assertEquals("false", login.introspect(kept, "access_token").text("active"));
+    assertEquals(200, login.revoke(revoked, "access_token").status());
+    assertEquals(200, login.revoke(code, "code").status());
+    Login otherClient = new Login(server, "dave", "reference");
+    assertEquals("invalid_client", otherClient.revoke(kept, "access_token").text("error"));
+    assertEquals("302, logged out", login.logOut(kept));
+    jeton("resume", "--subject", "heidi");
+
+    assertThat(login.authorize().location()).doesNotContain("code=");
+    AccessClaims claims = AccessClaims.of("heidi", "web").withId(jwt.getId());
+    assertFalse(tenant.access().check(claims).orElseThrow().isActive());
+    assertEquals("false", login.introspect(revoked, "access_token").text("active"));
+    assertEquals("invalid_grant", login.exchange(code).text("error"));
+    assertEquals("true", login.introspect(kept, "access_token").text("active"));
+  }
+
+  @Test
   void aDoubleClickOnTheConsentPageGivesOneLogin() throws Exception {
     Login login = new Login(server, "grace", "asking");
     String[] form = {

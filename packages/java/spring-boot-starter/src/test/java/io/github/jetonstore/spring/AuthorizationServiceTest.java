@@ -125,6 +125,24 @@ class AuthorizationServiceTest {
 
   @Test
   @Tag("slow")
+  void aLostRefreshCanBeRepeatedAfterAnOutageThatOutlastsTheGrace() throws Exception {
+    var clients = new InMemoryRegisteredClientRepository(CLIENT);
+    var brief =
+        new JetonOAuth2AuthorizationService(tenant, clients, SECRET, Duration.ofSeconds(10));
+    String first = random();
+    String repeated = random();
+    brief.save(authorization().token(new OAuth2RefreshToken(first, now, later)).build());
+    var lost = OAuth2Authorization.from(brief.findByToken(first, OAuth2TokenType.REFRESH_TOKEN));
+    var retry = OAuth2Authorization.from(brief.findByToken(first, OAuth2TokenType.REFRESH_TOKEN));
+    brief.save(lost.token(new OAuth2RefreshToken(random(), now, later)).build());
+    node.freeze(15);
+    tenant.withTimeout(Duration.ofMinutes(1)).position();
+    brief.save(retry.token(new OAuth2RefreshToken(repeated, now, later)).build());
+    assertNotNull(brief.findByToken(repeated, OAuth2TokenType.REFRESH_TOKEN));
+  }
+
+  @Test
+  @Tag("slow")
   void aRefreshOutlastsAnOutageThatBeginsBeforeItsWrite() throws Exception {
     String first = random();
     String second = random();
