@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from actors.app import OFFLINE
 from actors.realm import Realm
 from actors.response import OK, REFUSED
-from actors.timing import next_second
+from actors.timing import eventually, next_second
 
 from runner.story import expect, story
 
@@ -38,6 +38,41 @@ def revoke_a_subject(site):
     yield expect("another user", shop.refresh(ben).outcome, OK)
     yield expect("new login", shop.refresh(shop.log_in(browser)).outcome, OK)
     yield expect("counts of a second revocation", revoke(site, ada), (1, 1))
+
+
+@story(quick=True, disrupts=True)
+def revoke_all_users(site):
+    realm = Realm(site, bruteForceProtected=True, failureFactor=1, waitIncrementSeconds=900)
+    browser, shop = realm.browser(), realm.shop
+    logins = [shop.log_in(browser), shop.log_in(scope=OFFLINE)]
+    redirect = shop.authorize()
+    ciba = shop.post("ext/ciba/auth", scope="openid", login_hint="ada")
+    bearer = site.deployment.stage.back_channel.received["/ciba"][-1].authorization.split()[1]
+    callback = shop.endpoint("ext/ciba/auth/callback")
+    site.send("POST", callback, document={"status": "SUCCEED"}, bearer=bearer).succeeded()
+    shop.log_in_directly("ben", "a guess")
+    lockout = f"attack-detection/brute-force/users/{realm.user_id('ben')}"
+    yield expect("locked out", eventually(lambda: realm.get(lockout)["disabled"]), True)
+
+    revoke(site, "--all-users")
+    yield expect("refreshes", [shop.refresh(it).outcome for it in logins], [REFUSED] * 2)
+    yield expect("earlier code", shop.redeem(redirect).outcome, REFUSED)
+    approved = shop.grant("urn:openid:params:grant-type:ciba", auth_req_id=ciba["auth_req_id"])
+    yield expect("earlier approval", approved.outcome, REFUSED)
+    yield expect("signed in", shop.recognizes(browser), False)
+    yield expect("notified", eventually(lambda: logins[0].sid in shop.logged_out_sids()), True)
+    yield expect("still locked out", realm.get(lockout)["disabled"], True)
+    yield expect("new login", shop.refresh(shop.log_in(browser)).outcome, OK)
+
+
+@story(disrupts=True)
+def spared_session_remembers_its_spent_tokens(site):
+    shop = Realm(site, revokeRefreshToken=True).shop
+    spent = shop.log_in()
+    newest = shop.refresh(shop.refresh(spent))
+    revoke(site, "--all-users", f"--except-session={spent.sid}")
+    yield expect("the newest token is active", shop.is_active(newest, "refresh_token"), True)
+    yield expect("spent token", shop.refresh(spent).outcome, REFUSED)
 
 
 @story()

@@ -2,6 +2,7 @@
 
 from actors.app import OFFLINE
 from actors.realm import Realm
+from actors.response import claims
 from actors.timing import eventually
 
 from runner.story import expect, story
@@ -55,4 +56,7 @@ def watchers_see_logouts(site):
         )
         realm.wiki.revoke(offline, "refresh_token")
         yield expect("a revoked offline token", reports(family["family"], family["session"]), True)
+        realm.shop.revoke(staying, "access_token")
+        jti = claims(staying["access_token"])["jti"]
+        yield expect("a revoked access token", reports(jti), True)
         yield expect("a session that continues", staying.sid in watcher.log(), False)

@@ -2,6 +2,7 @@ package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.Records;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
 import java.util.ArrayList;
@@ -181,12 +182,12 @@ final class Document<T extends Entity> {
   }
 
   /** Reads it again after a conflict, and makes all changes again. */
-  void refresh(Step<?> refused) {
+  void refresh(Records reader, Step<?> refused) {
     if (companion != null) {
       companion.refused(refused);
     }
     if (!isRemoved && !isUnique) {
-      begin(records.get(key).orElse(null));
+      begin(SealedRecords.found(reader.get(key)).orElse(null));
     }
   }
 

@@ -4,6 +4,7 @@ import io.github.jetonstore.Answer;
 import io.github.jetonstore.JetonException;
 import io.github.jetonstore.Page;
 import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.Records;
 import io.github.jetonstore.Refusal;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
@@ -19,6 +20,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.locks.Lock;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.stream.Stream;
 import org.keycloak.models.AbstractKeycloakTransaction;
@@ -41,6 +43,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
           Refusal.Code.VERSION_MISMATCH, Refusal.Code.ALREADY_EXISTS, Refusal.Code.NOT_FOUND);
 
   private final SealedRecords records;
+  private final BooleanSupplier seesSuspended;
   private final Map<RecordKey, Document<?>> documents = new LinkedHashMap<>();
 
   private final List<Function<Tenant, Answer<?>>> removals = new ArrayList<>();
@@ -51,7 +54,21 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   private long approval;
 
   JetonStore(SealedRecords records) {
+    this(records, () -> false);
+  }
+
+  JetonStore(SealedRecords records, BooleanSupplier seesSuspended) {
     this.records = records;
+    this.seesSuspended = seesSuspended;
+  }
+
+  /** Whether the request also finds suspended logins, because it can only end them. */
+  boolean seesSuspended() {
+    return seesSuspended.getAsBoolean();
+  }
+
+  private Records reader(Tenant tenant) {
+    return seesSuspended() ? tenant.records().includingSuspended() : tenant.records();
   }
 
   /** What is stored at once, without waiting for the request's end. */
@@ -109,7 +126,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
       Tenant tenant, Kind<T> kind, RealmModel realm, String id) {
     RecordKey key = records.key(kind.name(), id);
     if (!documents.containsKey(key)) {
-      SealedRecords.found(noted(tenant.records().get(key)))
+      SealedRecords.found(noted(reader(tenant).get(key)))
           .map(stored -> new Document<>(records, key, kind, realm, stored))
           .filter(document -> belongs(document, realm))
           .ifPresent(document -> documents.put(key, document));
@@ -137,7 +154,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   <T extends Entity> Stream<Document<T>> stream(Kind<T> kind, RealmModel realm, String index) {
     RecordKey key = records.key(kind.name(), index);
     Function<String, Page<StoredRecord>> read =
-        next -> noted(records.all().page(key, next)).orElseThrow();
+        next -> noted(reader(records.tenant()).page(key, next)).orElseThrow();
     return Stream.iterate(
             read.apply(""),
             Objects::nonNull,
@@ -216,7 +233,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
           throw new ModelException("other servers change the same sessions all the time");
         }
         for (Document<?> document : conflict.documents()) {
-          document.refresh(conflict.refused());
+          document.refresh(reader(records.tenant()), conflict.refused());
         }
         conflict = storeSome(changed);
       }

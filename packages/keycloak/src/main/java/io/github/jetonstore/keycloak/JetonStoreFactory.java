@@ -174,7 +174,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
   public JetonStore create(KeycloakSession session) {
     // An import that replaces a realm removes its sessions before the server starts.
     checkOnce(session.getKeycloakSessionFactory());
-    JetonStore store = new JetonStore(records);
+    JetonStore store = new JetonStore(records, new Route(session)::onlyEndsLogins);
     session.getTransactionManager().enlistPrepare(store);
     return store;
   }

@@ -32,6 +32,9 @@ final class Login {
   /** By Keycloak's ids. Suspended and removed OAuth clients are not among them. */
   private final Map<String, ClientModel> clients = new HashMap<>();
 
+  /** The OAuth clients whose parts are suspended, if the request may find them to end them. */
+  private final Map<String, ClientModel> suspendedClients = new HashMap<>();
+
   Login(JetonStore store, RealmModel realm, Document<UserSessionData> document) {
     this.store = store;
     this.realm = realm;
@@ -55,7 +58,8 @@ final class Login {
 
   /** An OAuth client that takes part in it, or null. */
   ClientModel client(String id) {
-    return document.last().clients.containsKey(id) ? clients.get(id) : null;
+    ClientModel client = clients.getOrDefault(id, suspendedClients.get(id));
+    return document.last().clients.containsKey(id) ? client : null;
   }
 
   /** Adds an OAuth client's part. If another request was first, both change the same one. */
@@ -104,8 +108,12 @@ final class Login {
     named.forEach(client -> claims.add(claims(data, client)));
     Iterator<Access> answers = check(store.following(), claims).iterator();
     if (answers.next() instanceof Access.Denied denial) {
-      document.removeIf(it -> denial.cause() != RevocationCause.SUSPENSION);
-      return false;
+      boolean isSuspended = denial.cause() == RevocationCause.SUSPENSION;
+      if (!isSuspended || !store.seesSuspended()) {
+        document.removeIf(it -> !isSuspended);
+        return false;
+      }
+      mirrors.noteSuspension();
     }
     clients.clear();
     for (ClientModel client : named) {
@@ -137,6 +145,9 @@ final class Login {
 
   private boolean removeIfEnded(UserSessionData data, ClientModel client, Access access) {
     if (access instanceof Access.Denied no && no.cause() == RevocationCause.SUSPENSION) {
+      if (store.seesSuspended()) {
+        suspendedClients.put(client.getId(), client);
+      }
       return false;
     }
     String id = client.getId();

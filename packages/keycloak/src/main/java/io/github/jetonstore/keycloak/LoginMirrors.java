@@ -17,6 +17,7 @@ import java.util.function.Supplier;
 import org.keycloak.common.util.SecretGenerator;
 import org.keycloak.models.ClientModel;
 import org.keycloak.models.RealmModel;
+import org.keycloak.models.UserSessionModel.State;
 
 /**
  * Keeps the mirrors of one login in step with its record, in the record's own transaction.
@@ -54,6 +55,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   private boolean endsSid;
   private Step<?> creation;
   private boolean isSidTaken;
+  private boolean isSuspended;
 
   /** {@code clients}: the OAuth clients that the request can see, by Keycloak's ids. */
   LoginMirrors(JetonStore store, RealmModel realm, Map<String, ClientModel> clients) {
@@ -73,6 +75,11 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     reasons.put(client, reason);
   }
 
+  /** Notes that the login's record can be deleted, but not changed. */
+  void noteSuspension() {
+    isSuspended = true;
+  }
+
   @Override
   public void refused(Step<?> step) {
     isSidTaken |= step == creation;
@@ -81,6 +88,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   @Override
   public List<Step<?>> steps(
       UserSessionData before, UserSessionData after, Supplier<List<Step<?>>> record) {
+    if (isSuspended && before != null && after != null) {
+      return stepsWhileSuspended(before, after);
+    }
     List<Step<?>> steps = new ArrayList<>();
     List<Step<?>> later = new ArrayList<>();
     if (after != null) {
@@ -95,6 +105,27 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     steps.addAll(record.get());
     steps.addAll(later);
     if (before != null) {
+      endUnused(before, after, steps);
+    }
+    return steps;
+  }
+
+  /**
+   * Stores only what has ended. A revoked family ends its OAuth client's part at the next read. If
+   * only the record could show the end, the whole login ends.
+   */
+  private List<Step<?>> stepsWhileSuspended(UserSessionData before, UserSessionData after) {
+    boolean lacksFamily =
+        before.clients.entrySet().stream()
+            .anyMatch(
+                part ->
+                    part.getValue().mirror == null && !after.clients.containsKey(part.getKey()));
+    List<Step<?>> steps = new ArrayList<>();
+    if (lacksFamily || after.state == State.LOGGING_OUT || after.state == State.LOGGED_OUT) {
+      String kind = Logins.kind(before.offline).name();
+      steps.add(Step.deleteRecord(store.records().key(kind, before.id)));
+      endUnused(before, null, steps);
+    } else {
       endUnused(before, after, steps);
     }
     return steps;

@@ -1,5 +1,7 @@
 package io.github.jetonstore.keycloak;
 
+import io.github.jetonstore.JetonException;
+import java.time.Instant;
 import org.keycloak.connections.jpa.JpaConnectionProvider;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.RevokedTokenProvider;
@@ -34,11 +36,28 @@ public final class RevokedTokens implements RevokedTokenProvider {
   @Override
   public boolean put(String id, long lifespanSeconds) {
     long seconds = SingleUseObjects.checked(lifespanSeconds);
+    if (new Route(session).revokesToken()) {
+      denyForWatchers(id, Instant.now().plusSeconds(seconds));
+    }
     if (isInDatabase(id) || !SingleUseObjects.create(records, records.key(KIND, id), seconds)) {
       return false;
     }
     session.getProvider(RevokedTokenPersisterProvider.class).revokeToken(id, seconds);
     return true;
+  }
+
+  /** Keycloak has checked that the token was issued to the OAuth client that revokes it. */
+  private void denyForWatchers(String id, Instant expiresAt) {
+    String client = ClientNames.of(session.getContext().getClient());
+    try {
+      records.write(tenant -> tenant.access().revoke(id, client, expiresAt)).orElseThrow();
+    } catch (JetonException e) {
+      if (!e.reason().equals("INVALID_REQUEST")) {
+        throw e;
+      }
+      // It outlasts the tenant's access_ttl_max, so it is denied for that long.
+      records.write(tenant -> tenant.access().revoke(id, client, Instant.EPOCH)).orElseThrow();
+    }
   }
 
   @Override

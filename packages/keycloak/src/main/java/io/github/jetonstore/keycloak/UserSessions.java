@@ -15,6 +15,7 @@ import org.keycloak.cluster.ClusterProvider;
 import org.keycloak.common.util.SecretGenerator;
 import org.keycloak.models.AuthenticatedClientSessionModel;
 import org.keycloak.models.ClientModel;
+import org.keycloak.models.FederatedIdentityModel;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.RealmModel;
@@ -262,13 +263,25 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public Stream<UserSessionModel> getUserSessionByBrokerUserIdStream(
       RealmModel realm, String brokerUserId) {
-    return findAll(realm, UserSessionData.ofBrokerUser(realm.getId(), brokerUserId), false);
+    return ofBrokerUser(realm, brokerUserId, false);
   }
 
   @Override
   public Stream<UserSessionModel> getOfflineUserSessionByBrokerUserIdStream(
       RealmModel realm, String brokerUserId) {
-    return findAll(realm, UserSessionData.ofBrokerUser(realm.getId(), brokerUserId), true);
+    return ofBrokerUser(realm, brokerUserId, true);
+  }
+
+  /** {@code id}: the provider's alias, a dot, and the user's id there. Both may contain dots. */
+  private Stream<UserSessionModel> ofBrokerUser(RealmModel realm, String id, boolean offline) {
+    for (int dot = id.indexOf('.'); dot >= 0; dot = id.indexOf('.', dot + 1)) {
+      var link = new FederatedIdentityModel(id.substring(0, dot), id.substring(dot + 1), null);
+      UserModel user = session.users().getUserByFederatedIdentity(realm, link);
+      if (user != null) {
+        migration.move(session, rows -> rows.loadUserSessionsStream(realm, user, offline, 0, null));
+      }
+    }
+    return findAll(realm, UserSessionData.ofBrokerUser(realm.getId(), id), offline);
   }
 
   @Override

@@ -44,6 +44,7 @@ class KeycloakTest {
         "aChangeUndoesNoRevocation",
         "anOfflineSessionUndoesNoRevocation",
         "aMoveFromTheDatabaseUndoesNoRevocation",
+        "aProvidersLogoutFindsASessionThatHasNotMoved",
       })
   void itIsAsKeycloakExpects(String name) throws Exception {
     assertEquals("passed", keycloak.run(name));

@@ -22,6 +22,7 @@ import java.util.stream.Stream;
 import org.keycloak.common.util.Time;
 import org.keycloak.models.AuthenticatedClientSessionModel;
 import org.keycloak.models.ClientModel;
+import org.keycloak.models.FederatedIdentityModel;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.RealmModel;
@@ -437,6 +438,31 @@ final class ProviderCases {
               return login.getId();
             });
     staysRevoked(factory, id, (session, read) -> {});
+  }
+
+  void aProvidersLogoutFindsASessionThatHasNotMoved(KeycloakSessionFactory factory) {
+    String name = "user-" + UUID.randomUUID();
+    String id =
+        request(
+            factory,
+            session -> {
+              UserSessionModel login = find(session, login(session, name));
+              var link = new FederatedIdentityModel("idp.user", name, name);
+              session.users().addFederatedIdentity(shop(session), login.getUser(), link);
+              session.sessions().removeUserSession(shop(session), login);
+              Migration.database(session).createUserSession(login, false);
+              return login.getId();
+            });
+    List<String> found =
+        request(
+            factory,
+            session ->
+                session
+                    .sessions()
+                    .getUserSessionByBrokerUserIdStream(shop(session), "idp.user." + name)
+                    .map(UserSessionModel::getId)
+                    .toList());
+    equal(List.of(id), found);
   }
 
   /** Revokes the user of a session that a slow request has read, and lets that request continue. */

@@ -1,0 +1,50 @@
+package io.github.jetonstore.keycloak;
+
+import java.util.regex.Pattern;
+import org.keycloak.http.HttpRequest;
+import org.keycloak.models.KeycloakSession;
+
+/**
+ * What a request is for. Keycloak reads a session in the same way to use it and to end it, so only
+ * the method and the path show the difference. No route that can grant anything may be listed here.
+ */
+final class Route {
+  private static final String OIDC = "(GET|POST) /realms/[^/]+/protocol/openid-connect/";
+  private static final Pattern REVOCATION = Pattern.compile(OIDC + "revoke/?");
+  private static final Pattern LOGOUT =
+      Pattern.compile(OIDC + "logout(/logout-confirm|/backchannel-logout)?/?");
+  private static final Pattern ADMIN_DELETION =
+      Pattern.compile("DELETE /admin/realms/[^/]+/(sessions/[^/]+|users/[^/]+/consents/.+)");
+
+  private final KeycloakSession session;
+  private String methodAndPath;
+
+  Route(KeycloakSession session) {
+    this.session = session;
+  }
+
+  /** Whether an OAuth client revokes one of its tokens (RFC 7009). */
+  boolean revokesToken() {
+    return matches(REVOCATION);
+  }
+
+  /** Whether the rest of the request does nothing with a login but end it. */
+  boolean onlyEndsLogins() {
+    // Until Keycloak has accepted an administrator's token, it reads that administrator's login.
+    return revokesToken()
+        || matches(LOGOUT)
+        || matches(ADMIN_DELETION) && session.getContext().getBearerToken() != null;
+  }
+
+  private boolean matches(Pattern route) {
+    if (methodAndPath == null) {
+      try {
+        HttpRequest request = session.getContext().getHttpRequest();
+        methodAndPath = request.getHttpMethod() + " " + request.getUri().getPath();
+      } catch (RuntimeException backgroundJobHasNoRequest) {
+        methodAndPath = "";
+      }
+    }
+    return route.matcher(methodAndPath).matches();
+  }
+}
