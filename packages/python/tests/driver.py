@@ -151,7 +151,8 @@ async def of_records(tenant: jeton.Tenant, asked: Question) -> Json | None:
             ok(await tenant.update_record(*place, value=value))
             return {"outcome": "updated"}
         case "get":
-            return {"outcome": "found", "value": ok(await tenant.get_record(*place)).value.decode()}
+            record = ok(await tenant.get_record(*place, **pick("include_suspended")))
+            return {"outcome": "found", "value": record.value.decode()}
         case "look_up":
             record = ok(await tenant.look_up_record(**pick("kind", "guesser", "key")))
             return {"outcome": "found", "value": record.value.decode()}
@@ -159,10 +160,11 @@ async def of_records(tenant: jeton.Tenant, asked: Question) -> Json | None:
             consumed = ok(await tenant.consume(*place, **pick(shown="preconditions")))
             return {"outcome": "first", "value": consumed.value.decode()}
         case "seen_once":
-            ok(await tenant.seen_once(**pick("kind", "issuer", "expires_at", id="key")))
+            proof = pick("kind", "issuer", "expires_at", "issued_at", id="key")
+            ok(await tenant.seen_once(**proof))
             return {"outcome": "first"}
         case "find":
-            found = tenant.find_records(asked["kind"], asked["index_key"])
+            found = tenant.find_records(**pick("kind", "index_key", "include_suspended"))
             return {"outcome": "found", "values": [it.value.decode() async for it in found]}
         case "delete":
             ok(await tenant.delete_record(*place))
@@ -197,6 +199,8 @@ async def of_revocations(tenant: Any, asked: Question) -> Json | None:
             did = await tenant.revoke_where(**criteria)
         case "log_out":
             did = await tenant.log_out(**pick("subject"))
+        case "log_out_all_users":
+            did = await tenant.log_out_all_users(**pick())
         case "reauthenticate":
             did = await tenant.require_reauthentication(**pick("subject"))
         case "suspend" | "resume" as verb:
@@ -257,7 +261,10 @@ async def of_handles(tenant: Any, asked: Question) -> Json | None:
             landed = await tenant.single_flight(asked["lock"], secret, partial(work, asked))
             return {"outcome": "landed", "result": landed.result.decode(), "shared": landed.shared}
         case "view":
-            handles[name] = tenant.view()
+            options = {"on_stale": "allow"} if asked.get("allow_stale") else {}
+            handles[name] = tenant.view(**options)
+            if asked.get("unloaded"):
+                return {"outcome": "opened"}
             await handles[name].fresh()
             return {"outcome": "fresh"}
         case "view_check":

@@ -75,6 +75,8 @@ class FakeNode:
         self.statuses = 0
         self.news: list[bytes] = []
         """What every watch sends before its first echo."""
+        self.echo: dict[str, Any] = {}
+        """Further fields of every echo."""
         self.now_ms = 1
         self.refuses: tuple[grpc.StatusCode, str] | None = None
         """Turns every stream away."""
@@ -123,7 +125,7 @@ class FakeNode:
                 yield v1("WatchResponse")(started=self._place()).SerializeToString()
                 yield from self.news
             else:
-                echo = v1("WatchEcho")(nonce=request.probe.nonce, at=self._place())
+                echo = v1("WatchEcho")(nonce=request.probe.nonce, at=self._place(), **self.echo)
                 yield v1("WatchResponse")(echo=echo).SerializeToString()
 
     def snapshot(self, _: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:

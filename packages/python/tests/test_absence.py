@@ -148,6 +148,58 @@ def test_a_view_forgets_by_the_clusters_clock(face: Face, monkeypatch: pytest.Mo
         face.run(story())
 
 
+def test_an_incomplete_echo_loads_a_view_but_does_not_make_it_fresh(face: Face) -> None:
+    token = jeton.Claims("alice", "web", position=1)
+
+    async def story() -> None:
+        async with face.client(node.endpoint) as client:
+            view = client.tenant("acme").view(on_stale="allow")
+            await until(face, lambda: view.check(token).active)
+            assert view.staleness is None
+            with pytest.raises(jeton.DeadlineExceeded, match="still writing"):
+                await view.fresh(timeout=0.01)
+            node.echo = {}
+            await view.fresh()
+
+    with FakeNode() as node:
+        node.echo = {"incomplete": True}
+        face.run(story())
+
+
+def test_a_view_admits_no_token_behind_the_horizon(face: Face) -> None:
+    async def story() -> None:
+        async with face.client(node.endpoint) as client:
+            view = client.tenant("acme").view(on_stale="allow")
+            await view.fresh()
+            assert view.check(jeton.Claims(issued_at=9, position=7)).stale
+            assert view.check(jeton.Claims(issued_at=10, position=6)).active
+            assert view.check(jeton.Claims(position=6)).stale
+            assert view.check(jeton.Claims(position=7)).active
+            assert view.check(jeton.Claims(session="s", issued_at=9)).basis is jeton.Basis.SESSION
+
+    with FakeNode() as node:
+        node.echo = {"horizon_unix_ms": 10_000, "horizon_position": 7}
+        node.news = [event(session_ended="s")]
+        face.run(story())
+
+
+def test_a_watch_from_the_place_none_warns_once(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("jeton._operations.asker._warned", set())
+
+    async def story() -> None:
+        async with jeton.Client(node.endpoint) as client:
+            acme = client.tenant("acme").strict()
+            assert acme.watch().place is acme.watch(None, snapshot=True).place is None
+            assert "skips all earlier" not in caplog.text
+            assert acme.watch(None).place is acme.watch(None).place is None
+            assert caplog.text.count("skips all earlier") == 1
+
+    with FakeNode() as node:
+        asyncio.run(story())
+
+
 def test_a_snapshot_arrives_though_its_node_ends_the_watch(face: Face) -> None:
     async def story() -> None:
         async with face.client(node.endpoint) as client:

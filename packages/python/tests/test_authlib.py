@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
+from fake_node import FakeNode, v1
 from nodes import Cluster, free_port
 from web import script
 
@@ -25,7 +26,7 @@ from authlib.oauth2.rfc6749 import InvalidGrantError
 from joserfc import jwt
 from joserfc.jwk import OctKey
 
-from jeton.authlib import Store
+from jeton.authlib import ClientAssertion, Store
 
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 
@@ -210,6 +211,15 @@ def test_one_of_many_shows_an_assertion_first(server: Server) -> None:
     answers = server.together(64, lambda: server.post("/token", ("web", ""), **form))
     assert [code for code, _ in answers].count(200) == 1
     assert {body["error"] for code, body in answers if code != 200} == {"invalid_client"}
+
+
+@pytest.mark.parametrize(("iat", "sent"), [(1_000, 1_000_000), (None, 0), ("1000", 0), (-1, 0)])
+def test_an_assertion_is_checked_with_its_time_of_issue(iat: object, sent: int) -> None:
+    fresh = {"seen_once": v1("SeenOnceResponse")(position=1)}
+    with FakeNode(lambda _: fresh) as node, jeton.sync.Client(node.endpoint) as client:
+        method: Any = SimpleNamespace(store=Store(client.tenant("acme"), load_user=str), leeway=60)
+        assert ClientAssertion.validate_jti(method, {"sub": "web", "iat": iat, "exp": 2_000}, "id")
+        assert node.operations[0].seen_once.issued_at_unix_ms == sent
 
 
 def test_a_device_waits_for_its_user(server: Server) -> None:

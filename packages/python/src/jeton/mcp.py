@@ -368,7 +368,7 @@ class JetonProvider(
         if isinstance(family, Refusal):
             # The revocation endpoint asks this, too, for an access token that a suspension hides.
             if await self._read(_ACCESS, refresh_token) is None:
-                unwrap(await self._tenant.delete_record(_ACCESS, refresh_token))
+                await self._revoke_hidden(client, refresh_token)
             return None
         if documents.has_ended(family) or family.client != client.client_id:
             return None
@@ -408,6 +408,15 @@ class JetonProvider(
         if isinstance(token, AccessToken):
             unwrap(await self._tenant.delete_record(_ACCESS, token.token))
 
+    async def _revoke_hidden(self, client: OAuthClientInformationFull, token: str) -> None:
+        """Ends the login of an access token that a suspension hides, if it is this client's."""
+        value = await self._read(_ACCESS, token, include_suspended=True)
+        if value is None:
+            # Nodes of release 0.3.0 never return a hidden record, but they delete it.
+            unwrap(await self._tenant.delete_record(_ACCESS, token))
+        elif value["client_id"] == client.client_id:
+            await self.revoke_token(AccessToken.model_validate({**value, "token": token}))
+
     async def _issue(
         self,
         issued: Issued,
@@ -445,8 +454,11 @@ class JetonProvider(
 
     # Records.
 
-    async def _read(self, kind: str, key: str) -> dict[str, Any] | None:
-        record = documents.found(await self._tenant.get_record(kind, key))
+    async def _read(
+        self, kind: str, key: str, *, include_suspended: bool = False
+    ) -> dict[str, Any] | None:
+        read = await self._tenant.get_record(kind, key, include_suspended=include_suspended)
+        record = documents.found(read)
         if record is None or record.consumed_at is not None:
             return None
         return documents.opened(self._tenant, kind, key, record, Secret(key))

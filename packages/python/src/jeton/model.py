@@ -592,7 +592,7 @@ class Access:
     """Of the revocation."""
     at: datetime | None = None
     stale: bool = False
-    """A local view is too old to call it active."""
+    """A local view can't decide, because the view or the token is too old: ask the cluster."""
 
     def __bool__(self) -> bool:
         return self.active

@@ -276,6 +276,7 @@ class Tenant(_Face[tenant.Tenant]):
     get_lock = _blocking(LockStates.get_lock)
 
     log_out = _blocking(tenant.Tenant.log_out)
+    log_out_all_users = _blocking(tenant.Tenant.log_out_all_users)
     wait_for_all = _blocking(tenant.Tenant.wait_for_all)
 
     @_like(tenant.Tenant.acquire)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from jeton import _documents as documents
 from jeton import _sealing as sealing
 from jeton import flight, locks, transactions
+from jeton._operations.asker import warn_once
 from jeton._operations.families import Families, Refreshed
 from jeton._operations.locks import LockStates
 from jeton._operations.records import Records
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 _WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll"
 _OWN_TROUBLE = ("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST")
 """Refusals that are about the calling server, and not about its user."""
+_FROM_NOW = Place(b"", 0, 0)
+"""The place of a watch that names none. `None` may be a saved place that was not found."""
 TIMEOUT_MAX = 600.0
 """The longest that a call may take: beyond it, its name is no longer remembered."""
 
@@ -140,11 +143,28 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         return replace(answer, replayed=True)
 
     async def log_out(
-        self, subject: str, *, reason: str = "", timeout: Seconds | None = None
+        self,
+        subject: str,
+        *,
+        reason: str = "",
+        timeout: Seconds | None = None,
+        request_id: bytes | None = None,
     ) -> Cutoff:
         """Revokes all logins, sessions and records of a subject. Raises an `Error` if it didn't."""
-        revoked = await self.strict().revoke_where(subject=subject, reason=reason, timeout=timeout)
+        revoked = await self.strict().revoke_where(
+            subject=subject, reason=reason, timeout=timeout, request_id=request_id
+        )
         return unwrap(revoked)
+
+    async def log_out_all_users(
+        self, *, reason: str = "", timeout: Seconds | None = None, request_id: bytes | None = None
+    ) -> Cutoff:
+        """Ends every login of the tenant. Registered clients, consents and used proofs stay.
+
+        Raises an `Error` if it didn't, as in a cluster with a node of release 0.3.0 or older.
+        """
+        request = m.RevokeWhereRequest(all_users=True, reason=reason)
+        return unwrap(await self.strict()._revoke(request, timeout, request_id))
 
     async def wait_for_all(
         self, position: int, *, wait: Seconds = 10.0, timeout: Seconds | None = None
@@ -272,7 +292,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
 
     def watch(
         self,
-        begin: Place | None = None,
+        begin: Place | None = _FROM_NOW,
         *,
         snapshot: bool = False,
         probe_every: Seconds = 0.2,
@@ -285,6 +305,13 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         without a message, the client changes to another node. It raises an `Error` if the tenant is
         unknown, or if the cluster rejects this client.
         """
+        if begin is _FROM_NOW:
+            begin = None
+        elif begin is None and not snapshot:
+            warn_once(
+                "a watch got the place None, so it skips all earlier revocations. If you have no "
+                "saved place, pass snapshot=True. To watch from now on, leave the place out"
+            )
         watcher = Watcher(self, begin, snapshot, ms(probe_every) / 1000, ms(silence_max) / 1000)
         self._core.state.watchers.add(watcher)
         return watcher

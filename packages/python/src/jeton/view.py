@@ -3,7 +3,8 @@
 It is kept by a `Watcher`: a snapshot, then every event. It is as fresh as its newest echoed probe
 is old, by a monotonic clock that also counts while the machine is suspended, where there is one:
 beyond `max_staleness` it reports no token as active, unless `on_stale` allows it. What is known to
-be revoked is denied however old it is.
+be revoked is denied however old it is. The view never admits a token before it has loaded, nor one
+that is behind the feed's horizon.
 """
 
 from __future__ import annotations
@@ -12,19 +13,24 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Literal, NamedTuple, get_args
 
 from jeton._clock import uptime
+from jeton._operations.asker import warn_once
 from jeton._transport.runtime import Signal
 from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
 from jeton.model import Access, Basis, Claims, Seconds, instant, unix_ms, unwrap
-from jeton.watching import Change, Event, Fresh, Notice, Snapshot, Watcher
+from jeton.watching import Change, Event, Snapshot, Watcher, _Echo
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 OnStale = Literal["deny", "ask", "allow"]
 """What a view does when it is too old. With `deny` and `ask`, `check` reports no token as active,
-and `check_or_ask` asks the cluster. With `allow` it uses old data, and may accept revoked ones:
-until it has loaded, it accepts every token."""
+and `check_or_ask` asks the cluster. With `allow` it uses old data, and may accept revoked ones.
+A view that has never loaded accepts no token."""
 
+_BEHIND_HORIZON = (
+    "a view can't judge an access token that is older than the tenant's access_ttl_max, or than "
+    "the cluster. If your tokens last longer, raise access_ttl_max"
+)
 _FOREIGN = "this view was made before this process was forked: make one of its own here"
 _FORGET_EVERY = 60.0
 _SKEW_MS = 5_000
@@ -140,6 +146,8 @@ class RevocationView:
         self._on_stale = on_stale
         self._marks = Marks()
         self._confirmed: float | None = None
+        self._echo: _Echo | None = None
+        """The newest echo. None: the view has never loaded."""
         self._forget_at = uptime() + _FORGET_EVERY
         self._position = 0
         self._error: Error | None = None
@@ -165,7 +173,7 @@ class RevocationView:
     async def _keep(self) -> None:
         while True:
             try:
-                if (notice := await self._watcher.next()) is None:
+                if (notice := await self._watcher._receive()) is None:
                     return
                 self._take(notice)
             except Error as error:
@@ -174,17 +182,24 @@ class RevocationView:
             for signal in list(self._waiting):
                 signal.set()
 
-    def _take(self, notice: Notice) -> None:
+    def _take(self, notice: Snapshot | Event | _Echo) -> None:
         if isinstance(notice, Snapshot):
             marks = Marks()
             for event in notice.events:
                 marks.take(event)
+            if self._echo is not None and self._echo.place.cluster != notice.place.cluster:
+                # Another cluster has its own horizon.
+                self._echo = self._confirmed = None
             self._marks = marks
-        elif isinstance(notice, Fresh):
-            self._confirmed = notice.sent
+        elif isinstance(notice, _Echo):
+            self._echo = notice
+            if not notice.is_incomplete:
+                self._confirmed = notice.sent
             if uptime() >= self._forget_at:
                 self._forget_at = uptime() + _FORGET_EVERY
                 self._marks.forget(instant(notice.place.unix_ms))
+            if notice.is_incomplete:
+                return
         else:
             self._marks.take(notice)
         self._position = notice.place.position
@@ -198,18 +213,24 @@ class RevocationView:
         # Read before the marks, and compared with a clock that is read after them: a process that
         # is stopped in between treats its view as stale, though it may have caught up by then.
         confirmed = self._confirmed
+        is_loaded = self._echo is not None
         denied = self._marks.judge(claims)
         if denied is not None:
             return denied
         if claims.jti and not claims.client:
             raise invalid("client", "is empty: name the client that the jti was issued to")
         is_stale = confirmed is None or uptime() - confirmed > self._max_staleness
-        if is_stale and self._on_stale != "allow":
+        # Read after the marks, because another thread forgets marks as the horizon moves.
+        echo = self._echo if is_loaded else None
+        if echo is None or (is_stale and self._on_stale != "allow"):
+            return Access(active=False, stale=True)
+        if not echo.covers(claims):
+            warn_once(_BEHIND_HORIZON)
             return Access(active=False, stale=True)
         return Access(active=True)
 
     async def check_or_ask(self, claims: Claims, *, timeout: Seconds | None = None) -> Access:
-        """The same, but asks the cluster where the view is stale.
+        """Like `check`, but asks the cluster if the view is stale or the token is too old for it.
 
         Raises what `check_access` raises: the token must not be used then.
         """
@@ -253,10 +274,12 @@ class RevocationView:
                 age = self.staleness
                 if age is not None and age <= self._max_staleness and self._position >= position:
                     return
-                if age is None and self._error is not None and self._error is not earlier:
+                if self._echo is None and self._error is not None and self._error is not earlier:
                     raise self._error
                 if not await signal.wait(deadline - uptime()):
                     why = self._watcher.why_left
+                    if self._echo is not None and self._echo.is_incomplete:
+                        why = "the cluster is still writing the events of a revocation"
                     words = f"the view did not become fresh{': ' if why else ''}{why}"
                     raise DeadlineExceeded(words)
         finally:

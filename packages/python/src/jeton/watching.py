@@ -27,7 +27,7 @@ from jeton._transport.settings import Address
 from jeton._wire import messages as m
 from jeton._wire.codec import WireError
 from jeton.errors import mistyped
-from jeton.model import Cause, instant, maybe_instant
+from jeton.model import Cause, Claims, instant, maybe_instant, unix_ms
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -126,6 +126,30 @@ class Fresh:
 
 
 Notice = Snapshot | Event | Fresh
+
+
+@dataclass(frozen=True, slots=True)
+class _Echo:
+    """A node's response to a probe, with the limits of what its feed can decide."""
+
+    place: Place
+    sent: float
+    """When the probe left, by `uptime`."""
+    message: m.WatchEcho
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether a revocation is in force whose events a sweep has yet to write."""
+        return self.message.incomplete
+
+    def covers(self, claims: Claims) -> bool:
+        """Whether an access token is young enough for the feed to have all its revocations."""
+        echo = self.message
+        if claims.issued_at is None:
+            return claims.position is None or claims.position >= echo.horizon_position
+        # A position from before the forming belongs to another cluster.
+        formed_unix_ms = 0 if claims.position is None else echo.formed_unix_ms
+        return unix_ms(claims.issued_at) >= max(echo.horizon_unix_ms, formed_unix_ms)
 
 
 def _change(it: m.RevocationChange) -> Change:
@@ -251,6 +275,13 @@ class Watcher:
         below a bound that doubles, and no shorter than a node has asked for. Raises an `Error` if
         the tenant is unknown or this client is rejected; the next call tries again.
         """
+        while isinstance(notice := await self._receive(), _Echo):
+            if not notice.is_incomplete:
+                return Fresh(notice.place, notice.sent)
+        return notice
+
+    async def _receive(self) -> Snapshot | Event | _Echo | None:
+        """Like `next`, but returns every echo as it came, for views."""
         self._tenant._core.notice_fork()
         while not self._is_closed:
             try:
@@ -291,7 +322,7 @@ class Watcher:
         self._left += 1
         self._pause_until = monotonic() + at_least + random.uniform(0, bound)
 
-    async def _reopen(self) -> Notice | None:
+    async def _reopen(self) -> Snapshot | None:
         """Tries the next endpoint or member, after the pause. Gives a snapshot, if one is due."""
         core = self._tenant._core
         self._pausing = core.runtime.signal()
@@ -350,7 +381,7 @@ class Watcher:
         self.place = Place.of(response.started)
         return _Open(link, call)
 
-    async def _listen(self, open: _Open) -> Notice | None:
+    async def _listen(self, open: _Open) -> Event | _Echo | None:
         """Waits for the stream, and keeps probes leaving."""
         if monotonic() >= open.probe_at:
             open.probe(self._probe_every)
@@ -367,14 +398,14 @@ class Watcher:
             raise NotSent("it ended the stream")
         response = m.WatchResponse.decode(data)
         open.received_at = monotonic()
-        notice: Notice | None
+        notice: Event | _Echo | None = None
         if response.event is not None:
             notice = _event(response.event)
             self.place = notice.place
-        elif response.echo is not None:
-            self.place = Place.of(response.echo.at)
-            sent = open.echoed(response.echo.nonce)
-            notice = None if sent is None else Fresh(self.place, sent)
+        elif (echo := response.echo) is not None:
+            self.place = Place.of(echo.at)
+            if (sent := open.echoed(echo.nonce)) is not None:
+                notice = _Echo(self.place, sent, echo)
         else:
             raise WireError("the node sent a message that this client doesn't know: upgrade it")
         self._left = 0

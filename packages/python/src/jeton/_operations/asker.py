@@ -83,6 +83,13 @@ class Asker(ABC):
                 self._raise_if_strict(error, "it counts as left out, which may affect other users")
 
 
+def warn_once(message: str) -> None:
+    """Logs a warning, unless this process has logged it before."""
+    if message not in _warned:
+        _warned.add(message)
+        logging.getLogger("jeton").warning(message)
+
+
 def with_criteria(method: F) -> F:
     """Checks the criteria that a caller names, even by their default: without one, more matches."""
     # These have always counted as left out, as `None` has.

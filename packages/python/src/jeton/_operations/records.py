@@ -142,17 +142,23 @@ class Records(Asker):
         key: Key | None = None,
         *,
         index_key: Key | None = None,
+        include_suspended: bool = False,
         at_least: int | None = None,
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Record | Refusal:
-        """Shows a record: by its key, or the newest that has an index key."""
+        """Shows a record: by its key, or the newest that has an index key.
+
+        `include_suspended` also returns a record that a suspension hides. Set it only to find what
+        a logout must end, never to grant access.
+        """
         _one_of(key, index_key)
         request = m.GetRecordRequest(
             kind=kind,
             key=b"" if key is None else key_digest(key),
             index_key=b"" if index_key is None else key_digest(index_key),
             consistency=consistency(at_least, max_age),
+            include_suspended=include_suspended,
         )
         answer = await self._ask(m.GET_RECORD, request, timeout)
         return decided(answer, answer.record, lambda it: Record.of(it, ReadMark.of(answer.read)))
@@ -162,15 +168,21 @@ class Records(Asker):
         kind: str,
         index_key: Key,
         *,
+        include_suspended: bool = False,
         page_size: int = 0,
         at_least: int | None = None,
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Listing[Record]:
-        """The records that have an index key. `timeout` is for each page."""
+        """The records that have an index key. `timeout` is for each page.
+
+        `include_suspended` also lists records that a suspension hides. Set it only to find what a
+        logout must end, never to grant access.
+        """
         request = m.FindRecordsRequest(
             kind=kind,
             index_key=key_digest(index_key),
+            include_suspended=include_suspended,
             page_size=page_size,
             consistency=consistency(at_least, max_age),
         )
@@ -292,15 +304,21 @@ class Records(Asker):
         id: Key,
         expires_at: datetime | float,
         *,
+        issued_at: datetime | float | None = None,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
         """Checks that a proof is presented for the first time: a client assertion, a DPoP proof.
 
-        A replay is refused with `REPLAY`.
+        A replay is refused with `REPLAY`. Pass the proof's `iat` as `issued_at`: without it, a
+        restored cluster can't tell a new proof from one that was used before the restore.
         """
         request = m.SeenOnceRequest(
-            kind=kind, issuer=issuer, key=key_digest(id), expires_at_unix_ms=unix_ms(expires_at)
+            kind=kind,
+            issuer=issuer,
+            key=key_digest(id),
+            expires_at_unix_ms=unix_ms(expires_at),
+            issued_at_unix_ms=None if issued_at is None else unix_ms(issued_at, "issued_at"),
         )
         answer = await self._ask(m.SEEN_ONCE, request, timeout, request_id)
         return unless_refused(answer, lambda: Done(answer.position))

@@ -123,6 +123,8 @@ class Revocations(Asker):
 
         `grant` stands alone: it ends all that belongs to it, and what is made later from such
         records. With `dry_run` nothing is revoked, and only `matched` is answered.
+
+        `whole_tenant` also destroys registered clients. `log_out_all_users` ends only the logins.
         """
         before = self._zoned_unix_ms(created_before, "created_before")
         if before is not None and before < _UNIX_MS_MIN:
@@ -144,6 +146,11 @@ class Revocations(Asker):
             reason=reason,
             dry_run=dry_run,
         )
+        return await self._revoke(request, timeout, request_id)
+
+    async def _revoke(
+        self, request: m.RevokeWhereRequest, timeout: Seconds | None, request_id: bytes | None
+    ) -> Cutoff | Refusal:
         answer = await self._ask(m.REVOKE_WHERE, request, timeout, request_id)
         if answer.refusal is not None:
             return Refusal.of(answer.refusal)

@@ -62,7 +62,7 @@ class RefusalCode(WireEnum):
     ATTEMPTS_EXCEEDED = 42
     """Too many look-ups have found nothing: see `retry_after_ms`."""
     REPLAY = 43
-    """The proof was presented before."""
+    """The proof was presented before, or may be older than a restore of the cluster."""
     CODE_NOT_FOUND = 44
     """The code to make the family from doesn't exist."""
     CODE_PRECONDITION_FAILED = 45
@@ -2872,7 +2872,7 @@ class RevokeFamilyResponse(Message):
 class RevokeWhereRequest(Message):
     """See RevocationService.RevokeWhere. All given criteria must match.  Subject, client, device and session are exact keys. If only these are given, the call revokes everything that was made before the answer's position, and what is made later from that. With any other criterion, it revokes the families and sessions that match at that position, and what is bound to those sessions."""
 
-    __slots__ = ('tenant', 'request', 'subject', 'client', 'device', 'whole_tenant', 'reason', 'session', 'region', 'ip', 'attributes', 'created_before_unix_ms', 'except_family_ids', 'except_sessions', 'dry_run', 'grant', )
+    __slots__ = ('tenant', 'request', 'subject', 'client', 'device', 'whole_tenant', 'reason', 'session', 'region', 'ip', 'attributes', 'created_before_unix_ms', 'except_family_ids', 'except_sessions', 'dry_run', 'grant', 'all_users', )
 
     def __init__(
         self,
@@ -2893,6 +2893,7 @@ class RevokeWhereRequest(Message):
         except_sessions: list[str] | None = None,
         dry_run: bool = False,
         grant: str = "",
+        all_users: bool = False,
     ) -> None:
         self.tenant = tenant
         self.request = request
@@ -2910,6 +2911,7 @@ class RevokeWhereRequest(Message):
         self.except_sessions = except_sessions if except_sessions is not None else []
         self.dry_run = dry_run
         self.grant = grant
+        self.all_users = all_users
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -2945,6 +2947,8 @@ class RevokeWhereRequest(Message):
             put_number(out, b"\xe0\x04", self.dry_run, 'dry_run')
         if self.grant not in ("", None):
             put_text(out, b"\xea\x04", self.grant, 'grant')
+        if self.all_users:
+            put_number(out, b"\xf0\x04", self.all_users, 'all_users')
         return bytes(out)
 
     @classmethod
@@ -2983,6 +2987,8 @@ class RevokeWhereRequest(Message):
                 self.dry_run = value != 0
             elif key == 618:
                 self.grant = text(value)
+            elif key == 624:
+                self.all_users = value != 0
         return self
 
 
@@ -5137,7 +5143,7 @@ class Record(Message):
 class GetRecordRequest(Message):
     """See RecordService.GetRecord."""
 
-    __slots__ = ('tenant', 'kind', 'key', 'consistency', 'index_key', )
+    __slots__ = ('tenant', 'kind', 'key', 'consistency', 'index_key', 'include_suspended', )
 
     def __init__(
         self,
@@ -5147,12 +5153,14 @@ class GetRecordRequest(Message):
         key: bytes = b"",
         consistency: Consistency | None = None,
         index_key: bytes = b"",
+        include_suspended: bool = False,
     ) -> None:
         self.tenant = tenant
         self.kind = kind
         self.key = key
         self.consistency = consistency
         self.index_key = index_key
+        self.include_suspended = include_suspended
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -5166,6 +5174,8 @@ class GetRecordRequest(Message):
             put_bytes(out, b"\x22", self.consistency.encode())
         if self.index_key:
             put_bytes(out, b"\x2a", self.index_key, 'index_key')
+        if self.include_suspended:
+            put_number(out, b"\x30", self.include_suspended, 'include_suspended')
         return bytes(out)
 
     @classmethod
@@ -5182,6 +5192,8 @@ class GetRecordRequest(Message):
                 self.consistency = Consistency.decode(value)
             elif key == 42:
                 self.index_key = value
+            elif key == 48:
+                self.include_suspended = value != 0
         return self
 
 
@@ -5227,7 +5239,7 @@ class GetRecordResponse(Message):
 class FindRecordsRequest(Message):
     """See RecordService.FindRecords."""
 
-    __slots__ = ('tenant', 'kind', 'index_key', 'page_size', 'page_token', 'consistency', )
+    __slots__ = ('tenant', 'kind', 'index_key', 'page_size', 'page_token', 'consistency', 'include_suspended', )
 
     def __init__(
         self,
@@ -5238,6 +5250,7 @@ class FindRecordsRequest(Message):
         page_size: int = 0,
         page_token: str = "",
         consistency: Consistency | None = None,
+        include_suspended: bool = False,
     ) -> None:
         self.tenant = tenant
         self.kind = kind
@@ -5245,6 +5258,7 @@ class FindRecordsRequest(Message):
         self.page_size = page_size
         self.page_token = page_token
         self.consistency = consistency
+        self.include_suspended = include_suspended
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -5260,6 +5274,8 @@ class FindRecordsRequest(Message):
             put_text(out, b"\x2a", self.page_token, 'page_token')
         if self.consistency is not None:
             put_bytes(out, b"\x32", self.consistency.encode())
+        if self.include_suspended:
+            put_number(out, b"\x38", self.include_suspended, 'include_suspended')
         return bytes(out)
 
     @classmethod
@@ -5278,6 +5294,8 @@ class FindRecordsRequest(Message):
                 self.page_token = text(value)
             elif key == 50:
                 self.consistency = Consistency.decode(value)
+            elif key == 56:
+                self.include_suspended = value != 0
         return self
 
 
@@ -5857,7 +5875,7 @@ class ConsumeResponse(Message):
 class SeenOnceRequest(Message):
     """See RecordService.SeenOnce."""
 
-    __slots__ = ('tenant', 'request', 'kind', 'issuer', 'key', 'expires_at_unix_ms', )
+    __slots__ = ('tenant', 'request', 'kind', 'issuer', 'key', 'expires_at_unix_ms', 'issued_at_unix_ms', )
 
     def __init__(
         self,
@@ -5868,6 +5886,7 @@ class SeenOnceRequest(Message):
         issuer: str = "",
         key: bytes = b"",
         expires_at_unix_ms: int = 0,
+        issued_at_unix_ms: int | None = None,
     ) -> None:
         self.tenant = tenant
         self.request = request
@@ -5875,6 +5894,7 @@ class SeenOnceRequest(Message):
         self.issuer = issuer
         self.key = key
         self.expires_at_unix_ms = expires_at_unix_ms
+        self.issued_at_unix_ms = issued_at_unix_ms
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -5890,6 +5910,8 @@ class SeenOnceRequest(Message):
             put_bytes(out, b"\x2a", self.key, 'key')
         if self.expires_at_unix_ms:
             put_number(out, b"\x30", self.expires_at_unix_ms, 'expires_at_unix_ms')
+        if self.issued_at_unix_ms is not None:
+            put_number(out, b"\x38", self.issued_at_unix_ms, 'issued_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -5908,6 +5930,8 @@ class SeenOnceRequest(Message):
                 self.key = value
             elif key == 48:
                 self.expires_at_unix_ms = value
+            elif key == 56:
+                self.issued_at_unix_ms = value
         return self
 
 
@@ -7404,16 +7428,24 @@ class WatchResponse(Message):
 class WatchEcho(Message):
     """The answer to a probe. The watcher has received every event up to `at`, which includes everything that was acknowledged before it sent the probe."""
 
-    __slots__ = ('nonce', 'at', )
+    __slots__ = ('nonce', 'at', 'horizon_unix_ms', 'horizon_position', 'incomplete', 'formed_unix_ms', )
 
     def __init__(
         self,
         *,
         nonce: int = 0,
         at: FeedPosition | None = None,
+        horizon_unix_ms: int = 0,
+        horizon_position: int = 0,
+        incomplete: bool = False,
+        formed_unix_ms: int = 0,
     ) -> None:
         self.nonce = nonce
         self.at = at
+        self.horizon_unix_ms = horizon_unix_ms
+        self.horizon_position = horizon_position
+        self.incomplete = incomplete
+        self.formed_unix_ms = formed_unix_ms
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -7421,6 +7453,14 @@ class WatchEcho(Message):
             put_number(out, b"\x08", self.nonce, 'nonce')
         if self.at is not None:
             put_bytes(out, b"\x12", self.at.encode())
+        if self.horizon_unix_ms:
+            put_number(out, b"\x18", self.horizon_unix_ms, 'horizon_unix_ms')
+        if self.horizon_position:
+            put_number(out, b"\x20", self.horizon_position, 'horizon_position')
+        if self.incomplete:
+            put_number(out, b"\x28", self.incomplete, 'incomplete')
+        if self.formed_unix_ms:
+            put_number(out, b"\x30", self.formed_unix_ms, 'formed_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -7431,6 +7471,14 @@ class WatchEcho(Message):
                 self.nonce = value
             elif key == 18:
                 self.at = FeedPosition.decode(value)
+            elif key == 24:
+                self.horizon_unix_ms = value
+            elif key == 32:
+                self.horizon_position = value
+            elif key == 40:
+                self.incomplete = value != 0
+            elif key == 48:
+                self.formed_unix_ms = value
         return self
 
 

@@ -9,6 +9,9 @@ from authlib.oauth2 import rfc6750, rfc7009, rfc7523, rfc7662, rfc8628
 from jeton.authlib.kept import Token
 from jeton.authlib.store import Store
 
+_CLUSTER_LEEWAY = 60
+"""How many seconds the cluster expects a proof's `iat` to be ahead, at most."""
+
 
 class RevocationEndpoint(rfc7009.RevocationEndpoint):
     """Ends tokens (RFC 7009): when it answers, no node takes them any more."""
@@ -71,7 +74,12 @@ class ClientAssertion(rfc7523.JWTBearerClientAssertion):
     def validate_jti(self, claims: dict[str, Any], jti: Any) -> bool:
         """Whether it is presented for the first time: `True` in one of all processes."""
         ends = claims["exp"] + self.leeway
-        return self.store.is_first(claims["sub"], str(jti), ends)
+        # RFC 7523 makes `iat` optional, and an unusable one counts as missing.
+        iat = claims.get("iat")
+        issued_at = None
+        if isinstance(iat, int | float) and self.leeway < iat < ends:
+            issued_at = iat - max(0, self.leeway - _CLUSTER_LEEWAY)
+        return self.store.is_first(claims["sub"], str(jti), ends, issued_at)
 
 
 class BearerTokenValidator(rfc6750.BearerTokenValidator):

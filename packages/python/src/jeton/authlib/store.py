@@ -196,8 +196,9 @@ class Store:
     def access_token(self, text: str) -> Token | None:
         """An access token. None: it is revoked, or never was."""
         record = self._get(_ACCESS, text)
-        if record is None:
-            return None
+        return None if record is None else self._of_record(text, record)
+
+    def _of_record(self, text: str, record: Record) -> Token:
         value = self._open(_ACCESS, text, record)
         return Token(
             text=text,
@@ -249,10 +250,15 @@ class Store:
             unwrap(self._tenant.delete_record(_ACCESS, token.text))
 
     def _to_revoke(self, text: str, hint: str | None) -> Token | None:
-        """Finds a token, or ends it at once: a suspension hides access tokens only for a while."""
-        if not (found := self.query_token(text, hint) or self.presented(text)):
-            unwrap(self._tenant.delete_record(_ACCESS, text))
-        return found
+        """Finds a token for the revocation endpoint, even if a suspension hides it."""
+        if found := self.query_token(text, hint) or self.presented(text):
+            return found
+        hidden = documents.found(self._tenant.get_record(_ACCESS, text, include_suspended=True))
+        if hidden is not None:
+            return self._of_record(text, hidden)
+        # Nodes of release 0.3.0 never return a hidden record, but they delete it.
+        unwrap(self._tenant.delete_record(_ACCESS, text))
+        return None
 
     # Codes.
 
@@ -310,9 +316,10 @@ class Store:
             is_replayed=is_replayed(record, self._replay_grace),
         )
 
-    def is_first(self, client: str, jti: str, ends: float) -> bool:
+    def is_first(self, client: str, jti: str, ends: float, issued_at: float | None = None) -> bool:
         """Whether a client shows this assertion for the first time. It is known until it ends."""
-        return accepted(self._tenant.seen_once(_ASSERTION, client, jti, ends)) is not None
+        seen = self._tenant.seen_once(_ASSERTION, client, jti, ends, issued_at=issued_at)
+        return accepted(seen) is not None
 
     # Devices.
 
@@ -355,8 +362,10 @@ class Store:
 
     def asks_too_often(self, device: DeviceCredential) -> bool:
         """Whether a device has asked again before its interval was over."""
-        ends = time() + device.interval
-        return accepted(self._tenant.seen_once(_POLL, device.client_id, device.text, ends)) is None
+        now = time()
+        ends = now + device.interval
+        seen = self._tenant.seen_once(_POLL, device.client_id, device.text, ends, issued_at=now)
+        return accepted(seen) is None
 
     def device_request(self, user_code: str) -> dict[str, Any] | None:
         """A device's `client` and `scope`. None: no device waits with this code."""
