@@ -37,6 +37,7 @@ export type {
   Proof,
   Put,
   RecordChange,
+  RecordReadOptions,
   Records,
   Roots,
   StoredRecord,

@@ -84,6 +84,15 @@ export class Tenant {
     return accepted(await this.strict().revocations.revoke({ where: { subject } }, options));
   }
 
+  /**
+   * Ends every login of the tenant. Registered clients, consents and used proofs stay.
+   *
+   * @throws JetonError if the users were not logged out, as in a cluster with a node of release 0.3.0 or older.
+   */
+  async logOutAllUsers(options: ReasonOptions = {}): Promise<RevokedWhere> {
+    return accepted(await this.strict().revocations.revokeAllUsers(options));
+  }
+
   /** Where the cluster is: read it before you check a password, and pass it as `authenticatedAt`. */
   async position(options?: ReadOptions): Promise<bigint> {
     return accepted(await this.access.check([{}], options)).position;

@@ -37,6 +37,8 @@ interface Question extends Record<Text, string> {
   readonly work?: string;
   readonly work_ms?: number;
   readonly refused?: boolean;
+  readonly allow_stale?: boolean;
+  readonly unloaded?: boolean;
   readonly secrets: string[];
   readonly claims: object;
   readonly absent?: { kind: string; key: string };
@@ -194,7 +196,8 @@ const OF_RECORDS: Record<string, Verb> = {
     return { outcome: "first", value: text(first.value) };
   },
   seen_once({ records }, asked, call) {
-    const proof = pick({ ...asked, id: asked.key }, "kind", "issuer", "id", "expires_at_ms");
+    const names = ["kind", "issuer", "id", "expires_at_ms", "issued_at_ms"];
+    const proof = pick({ ...asked, id: asked.key }, ...names);
     return done(records.seenOnce(proof, call), "first");
   },
   async find({ records }, { kind, index_key }, call) {
@@ -215,6 +218,7 @@ const OF_RECORDS: Record<string, Verb> = {
 
 const OF_REVOCATIONS: Record<string, Verb> = {
   log_out: (tenant, { subject }, call) => done(tenant.logOut(subject, call)),
+  log_out_all_users: (tenant, _, call) => done(tenant.logOutAllUsers(call)),
   reauthenticate: ({ revocations }, { subject }, call) =>
     done(revocations.requireReauthentication(subject, call), "revoked"),
   revoke_where({ revocations }, asked, call) {
@@ -319,8 +323,11 @@ const OF_HANDLES: Record<string, Verb> = {
     return { outcome: "landed", result: text(result), shared };
   },
   async view(tenant, asked) {
-    const view = tenant.view();
+    const view = tenant.view(asked.allow_stale === true ? { onStale: "allow" } : {});
     handles.set(asked.as, view);
+    if (asked.unloaded === true) {
+      return { outcome: "opened" };
+    }
     await view.fresh(0n, { timeoutMs: 30_000 });
     return { outcome: "fresh" };
   },
@@ -370,7 +377,8 @@ const VERBS = { ...OF_TOKENS, ...OF_RECORDS, ...OF_REVOCATIONS, ...OF_HANDLES };
 async function responseTo(asked: Question, signal: AbortSignal): Promise<Response> {
   try {
     const tenant = (handles.get(asked.via ?? "default") as Client).tenant(asked.tenant);
-    const options: object = pick({ ...asked, misspelt: {} }, "timeout_ms", "request_id");
+    const names = ["timeout_ms", "request_id", "include_suspended"];
+    const options: object = pick({ ...asked, misspelt: {} }, ...names);
     const call = { signal, ...options };
     const verb = VERBS[asked.do];
     return (

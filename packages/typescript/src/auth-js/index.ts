@@ -46,14 +46,19 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
   const tokens = new SealedRecords(tenant, `${prefix}verification`, secrets);
 
   /** Stores a session, unless it was ended. */
-  const store = async (session: AdapterSession, since?: bigint): Promise<boolean> => {
+  const store = async (
+    session: AdapterSession,
+    since?: bigint,
+    created?: bigint,
+  ): Promise<boolean> => {
     const put = await sessions.put(session.sessionToken, JSON.stringify(session), {
       lifetimeMs: leftOf(session),
       // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-conversion -- Some databases have numbers.
       ...(namesSubjects && { roots: { subject: String(session.userId) } }),
       authenticatedAt: since,
+      created,
     });
-    return acceptedOr(put, "ALREADY", "REVOKED") !== undefined;
+    return acceptedOr(put, "ALREADY", "NOT_FOUND", "REVOKED") !== undefined;
   };
   /** Stores a session of the database here, where it can be revoked. */
   const move = async (change: Change): Promise<AdapterSession | null> => {
@@ -105,10 +110,11 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
         return null;
       }
       const session = { ...dated(JSON.parse(found.text) as AdapterSession), ...change };
-      return (await store(session, found.record.originPosition)) ? session : null;
+      const { originPosition, createdPosition } = found.record;
+      return (await store(session, originPosition, createdPosition)) ? session : null;
     },
     deleteSession: async (sessionToken) => {
-      const found = await sessions.find(sessionToken);
+      const found = await sessions.findToEnd(sessionToken);
       const old = found === undefined ? await users.getSessionAndUser?.(sessionToken) : undefined;
       await sessions.end(sessionToken);
       if (old) {

@@ -7,9 +7,9 @@
  */
 
 import type { NewRecord } from "../operations/records.js";
-import { accepted, acceptedOr } from "../refusal.js";
+import { accepted, acceptedOr, RefusedError } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
-import { ReadSessions, type PreviousStorage } from "../storage/read-sessions.js";
+import { ReadSessions, type Current, type PreviousStorage } from "../storage/read-sessions.js";
 import { SealedRecords, type Found } from "../storage/sealed-records.js";
 import { OVERTAKEN, type StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
@@ -27,6 +27,8 @@ interface Batch {
 
 /** A session's token. `better-auth` puts a prefix before all other keys. */
 const SESSION = /^[A-Za-z0-9]{32}$/u;
+/** Before it deletes a user's listed sessions, `better-auth` stores the time here, to deny unlisted ones. */
+const REVOKED_BEFORE = "revoked-sessions-before-";
 
 /** The `secondaryStorage` of `better-auth`, which keeps its sessions, one-time values and counters in a cluster. */
 export class JetonStorage {
@@ -52,7 +54,9 @@ export class JetonStorage {
   /** The value of a key; `null` if there is none. */
   readonly get = async (key: string): Promise<string | null> => {
     const reading = isSessionList(key) ? beginReading(key) : undefined;
-    const { text } = await this.#sessions.read(key, SESSION.test(key));
+    const { text } = await (reading
+      ? this.#readList(key)
+      : this.#sessions.read(key, SESSION.test(key)));
     if (reading !== undefined) {
       reading.text = text;
     }
@@ -67,6 +71,9 @@ export class JetonStorage {
       await this.#merge(key, value);
     } else if (SESSION.test(key)) {
       await this.#sessions.save(key, value, living(ttl));
+    } else if (key.startsWith(REVOKED_BEFORE) && this.#previous === undefined) {
+      // The logout must go on in a suspended tenant. Only a previous storage can have unlisted sessions.
+      acceptedOr(await this.#records.put(key, value, living(ttl)), "SUSPENDED");
     } else {
       accepted(await this.#records.put(key, value, living(ttl)));
       await this.#previous?.delete(key);
@@ -82,8 +89,11 @@ export class JetonStorage {
     await this.#previous?.delete(key);
     if (SESSION.test(key)) {
       await this.#records.end(key);
-    } else {
-      accepted(await this.#records.put(key, undefined, { lifetimeMs: DELETED_MS }));
+      return;
+    }
+    const emptied = await this.#records.put(key, undefined, { lifetimeMs: DELETED_MS });
+    if (acceptedOr(emptied, "SUSPENDED") === undefined) {
+      await this.#records.delete(key);
     }
   };
 
@@ -144,14 +154,30 @@ export class JetonStorage {
     }
   }
 
+  /** Reads the list of a user's sessions, also during a suspension: a logout needs it, and it grants no access. */
+  async #readList(key: string): Promise<Current> {
+    return await this.#sessions.read(key, false, { includeSuspended: true });
+  }
+
   /** Changes the list of a user's sessions, even if other requests do so at the same time. */
   async #merge(key: string, value: string | undefined): Promise<void> {
     for (;;) {
+      // Not `#readList`: no comparison sees a suspended record, so replacing it could be retried for ever.
       const current = await this.#sessions.read(key, false);
       const list = merged(key, value, current.text);
-      if (await this.#replace(key, list?.text, current.found, living(list?.ttl))) {
-        await this.#previous?.delete(key);
-        return;
+      try {
+        if (await this.#replace(key, list?.text, current.found, living(list?.ttl))) {
+          await this.#previous?.delete(key);
+          return;
+        }
+      } catch (error) {
+        // A logout must not fail in a suspended tenant. better-auth skips the entries of ended sessions.
+        // The stored list is hidden then, so `list` has only what this request adds.
+        const isSuspended = error instanceof RefusedError && error.refusal.code === "SUSPENDED";
+        if (isSuspended && list === undefined) {
+          return;
+        }
+        throw error;
       }
     }
   }

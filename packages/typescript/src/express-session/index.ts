@@ -6,6 +6,7 @@
  * ```
  *
  * A session that was ended stays so: its id is used up, and a request that began before can't store it again.
+ * A session that a suspension hides reads as empty. It keeps its id, so that a logout still ends it.
  */
 
 import { promisify } from "node:util";
@@ -35,6 +36,8 @@ type Callback = (error?: unknown) => void;
 const DAY_MS = 86_400_000;
 /** The shortest idle lifetime that the cluster accepts. */
 const IDLE_MS_MIN = 1_000;
+/** Marks the empty stand-in for a suspended session. Frameworks copy the field, and JSON leaves a symbol out. */
+const SUSPENDED = { jetonSuspended: Symbol("a suspension hides this session") };
 
 /** A store for `express-session` and `@fastify/session`, which keeps their sessions sealed in a cluster. */
 export class JetonStore extends Store {
@@ -65,12 +68,16 @@ export class JetonStore extends Store {
 
   /** Stores a session, unless it was ended. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
+    if (isStandIn(session)) {
+      callback(null);
+      return;
+    }
     report(this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)), callback);
   }
 
   /** Reading a session has already extended it, unless it is only in the store from before. */
   override touch(id: string, session: SessionData, callback: Callback = ignore): void {
-    if (this.#previous === undefined) {
+    if (this.#previous === undefined || isStandIn(session)) {
       callback(null);
       return;
     }
@@ -84,8 +91,12 @@ export class JetonStore extends Store {
     report(ending, callback);
   }
 
-  async #find(id: string): Promise<SessionData | null> {
+  async #find(id: string): Promise<Partial<SessionData> | null> {
     const { text, found } = await this.#sessions.read(id);
+    const hidden = (text ?? found) ? undefined : await this.#records.findToEnd(id);
+    if (hidden?.text !== undefined) {
+      return { cookie: (JSON.parse(hidden.text) as SessionData).cookie, ...SUSPENDED };
+    }
     const session = JSON.parse(text ?? "null") as SessionData | null;
     if (session !== null && found !== undefined) {
       await this.#records.renew(id, found, this.#lifetimeOf(session));
@@ -99,6 +110,11 @@ export class JetonStore extends Store {
     const wanted = typeof originalMaxAge === "number" ? originalMaxAge : this.#idleMs;
     return { idleMs: Math.min(Math.max(IDLE_MS_MIN, wanted), LIFETIME_MAX_MS) };
   }
+}
+
+/** Whether a session stands in for a suspended one, and the application has put nothing into it. */
+function isStandIn(session: SessionData): boolean {
+  return "jetonSuspended" in session && JSON.stringify({ ...session, cookie: undefined }) === "{}";
 }
 
 /** Gives a store with callbacks the form that the other adapters' storages have. */

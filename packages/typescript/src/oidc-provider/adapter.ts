@@ -6,10 +6,10 @@
  * consumed and consuming it, has one winner all the same: {@link JetonAdapter.consume} refuses the others.
  */
 
-import type { NewRecord } from "../operations/records.js";
+import type { NewRecord, RecordReadOptions } from "../operations/records.js";
 import { step, when } from "../operations/transactions.js";
 import { acceptedOr, RefusedError, type Refusal, type Refused } from "../refusal.js";
-import { LIFETIME_MAX_MS } from "../settings.js";
+import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
 import { SealedRecords, type Found, type Storing } from "../storage/sealed-records.js";
 import type { StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
@@ -31,6 +31,7 @@ interface Known {
   readonly accountId?: string | number;
   readonly clientId?: string;
   readonly exp?: number;
+  readonly authorizations?: Record<string, { grantId?: string; persistsLogout?: boolean }>;
 }
 
 /** The storage that a provider had before. */
@@ -64,6 +65,12 @@ const SOURCES = new Set([
 ]);
 /** Models that the revocation endpoint ends. */
 const TOKENS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
+/** The routes of a user's logout. */
+const LOGOUTS = new Set<unknown>(["end_session", "end_session_confirm"]);
+/** How long a successor that no response has carried waits for its client's retry. */
+const UNDELIVERED_MS = 86_400_000;
+/** The version of a successor's record until its grace starts. */
+const UNDELIVERED_VERSION = 1n;
 /** Models that stay when a grant is revoked, though they may name it. */
 const OUTLIVE = new Set(["Grant", "Interaction", "Session"]);
 /** Refusals that mean that a record doesn't exist, or has ended. */
@@ -140,13 +147,15 @@ export class JetonAdapter {
     }
     await requests.getStore()?.earlyWrites.get(model);
     const reading = SOURCES.has(model) ? grants.readAhead(id) : undefined;
-    const read = (): Promise<Found | Refused> => this.#records.get(id);
+    const read = (): Promise<Found | Refused> => this.#records.get(id, readOptions());
     const [stored] = await Promise.all([read(), reading]);
     const exchange = model === "RefreshToken" ? exchangeOf(id) : undefined;
     const { found, payload } = await this.#orMoved(stored, read, (it) => it.find(id), id);
     if (found === undefined || payload === undefined) {
-      // A suspension hides a token only for a while.
-      if (TOKENS.has(model) && requests.getStore()?.context.oidc?.route === "revocation") {
+      if (model === "Session" && LOGOUTS.has(currentRoute())) {
+        await this.#endHiddenSession(id);
+      } else if (TOKENS.has(model) && currentRoute() === "revocation") {
+        // Nodes of release 0.3.0 never return a token that a suspension hides, but they delete it.
         await this.#records.delete(id);
       }
       return payload;
@@ -159,7 +168,7 @@ export class JetonAdapter {
     }
     if (exchange !== undefined) {
       exchange.presented = found;
-      exchange.successor = found.record.consumedAt && (await this.#successorOf(id));
+      exchange.successor = found.record.consumedAt && (await this.#successorOf(exchange, id));
     }
     return exchange?.successor === undefined ? payload : payloadOf(found, true);
   }
@@ -220,8 +229,25 @@ export class JetonAdapter {
     await this.#parts.grants.end(grantId);
   }
 
+  /**
+   * Ends a session that a suspension hides, with the grants that end at a logout. The provider can't do that: it would
+   * first have to store its confirmation in the session.
+   */
+  async #endHiddenSession(id: string): Promise<void> {
+    const session: Known | undefined = payloadOf(await this.#records.findToEnd(id));
+    if (session === undefined) {
+      return;
+    }
+    for (const { grantId, persistsLogout } of Object.values(session.authorizations ?? {})) {
+      if (grantId !== undefined && persistsLogout !== true) {
+        await this.#parts.grants.end(grantId);
+      }
+    }
+    await this.#records.end(id);
+  }
+
   async #newest(other: string, ask: Ask): Promise<Payload | undefined> {
-    const read = (): Promise<Found | Refused> => this.#records.newest(other);
+    const read = (): Promise<Found | Refused> => this.#records.newest(other, readOptions());
     return (await this.#orMoved(await read(), read, ask)).payload;
   }
 
@@ -239,17 +265,21 @@ export class JetonAdapter {
     const old = String(context.oidc?.params?.["refresh_token"]);
     const { kind, key, version } = presented.record;
     const { roots = {}, madeFrom } = successor;
-    const grace = { lifetimeMs: graceMs, roots, madeFrom };
+    // A grace of 0 is stored as 1 ms, and allows no retry.
+    const lifetimeMs = graceMs > 1 ? UNDELIVERED_MS : graceMs;
+    const note = this.#successors.record(old, id, { lifetimeMs, roots, madeFrom });
     const done = await this.#tenant.transact({
       when: [when.recordVersion(kind, key, version)],
       steps: [
         step.consume({ kind, key, keepValue: true }),
         step.putRecord(successor),
-        step.putRecord(this.#successors.record(old, id, grace)),
+        step.putRecord(note),
       ],
     });
-    if (done.outcome === "otherwise") {
-      exchange.successor = await this.#successorOf(old);
+    if (done.outcome === "done") {
+      this.#startGraceWithResponse(exchange, note);
+    } else if (done.outcome === "otherwise") {
+      exchange.successor = await this.#successorOf(exchange, old);
       if (exchange.successor === undefined) {
         throw new ProtocolError("invalid_grant", "the refresh token has ended");
       }
@@ -258,8 +288,34 @@ export class JetonAdapter {
     return answer.outcome === "refused" ? answer : undefined;
   }
 
-  async #successorOf(id: string): Promise<string | undefined> {
-    return acceptedOr(await this.#successors.get(id), ...GONE)?.text;
+  /** Returns the successor of a spent refresh token, unless the token's grace is over. */
+  async #successorOf(exchange: ProviderRequest, id: string): Promise<string | undefined> {
+    // A suspension that begins after the token was read must not look like the end of its grace.
+    const note = acceptedOr(await this.#successors.get(id, { includeSuspended: true }), ...GONE);
+    if (note?.text === undefined || note.record.version !== UNDELIVERED_VERSION) {
+      return note?.text;
+    }
+    // The start of the grace may have been lost. A successor that was used has reached its client.
+    const isLate = Date.now() > note.record.createdAt.getTime() + exchange.graceMs;
+    if (isLate && (await this.#records.findToEnd(note.text))?.record.consumedAt !== undefined) {
+      return undefined;
+    }
+    this.#startGraceWithResponse(exchange, note.record);
+    return note.text;
+  }
+
+  /** Lets the response shorten a successor's record to the grace. Only the first response does, and it doesn't wait. */
+  #startGraceWithResponse(
+    exchange: ProviderRequest,
+    { kind, key }: Pick<NewRecord, "kind" | "key">,
+  ): void {
+    const change = { version: UNDELIVERED_VERSION, lifetimeMs: exchange.graceMs };
+    exchange.startGrace = () => {
+      // If this fails, the next response with this successor starts the grace.
+      this.#tenant.records
+        .update(kind, key, change, { timeoutMs: TIMEOUT_MS_MAX })
+        .catch(() => undefined);
+    };
   }
 
   /** What was read here, or else what the previous storage has. Unless that was consumed, it moves here. */
@@ -357,6 +413,16 @@ export class JetonAdapter {
           : cause;
     }
   }
+}
+
+/** The provider's name for the endpoint of this request. Only the middleware `refreshGrace` knows it. */
+function currentRoute(): string | undefined {
+  return requests.getStore()?.context.oidc?.route;
+}
+
+/** The revocation endpoint grants nothing, and must find what a suspension hides. */
+function readOptions(): RecordReadOptions {
+  return { includeSuspended: currentRoute() === "revocation" };
 }
 
 /** A payload, as the provider wants it. A session that has ended has a record, but no payload. */

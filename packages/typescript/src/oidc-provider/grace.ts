@@ -7,12 +7,13 @@
  * ```text
  * find(old)      exchanged within its grace: the provider sees a fresh token, and its successor is remembered
  * consume(old)   waits for the successor
- * upsert(new)    in one step: old is consumed, new stored, and `new` sealed under `old` for the grace
+ * upsert(new)    in one step: old is consumed, new stored, and `new` sealed under `old`
  *                another request was faster: its successor counts, and this one is dropped
- * the answer     names the successor
+ * the answer     names the successor, and the first such answer starts the grace
  * ```
  *
- * If the process ends before that step, nothing has changed; if it ends later, a retry gets the successor.
+ * If the process ends before that step, nothing has changed; if it ends later, a retry gets the successor. So the
+ * grace doesn't run during an outage or a suspension that keeps the successor from its client.
  */
 
 import { checkResultMs } from "../values.js";
@@ -57,6 +58,7 @@ export function refreshGrace({ graceMs: given }: { readonly graceMs?: number | u
     } else if ("refresh_token" in body) {
       context.body = { ...body, refresh_token: request.successor };
     }
+    request.startGrace?.();
   };
 }
 

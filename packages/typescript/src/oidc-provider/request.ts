@@ -33,6 +33,8 @@ export interface ProviderRequest {
   presented?: Found;
   /** What all who present it get, if another request was first. */
   successor?: string | undefined;
+  /** Starts the grace of the presented token. Set while no response has carried its successor. */
+  startGrace?: () => void;
   /** Consumes the token: set until its successor is stored, which does it, too. */
   consume?: (() => Promise<void>) | undefined;
 }

@@ -3,7 +3,7 @@
  * consents. Keys reach the cluster as digests only: see {@link Key}.
  */
 
-import { fieldsOf, usable } from "../arguments.js";
+import { fieldsOf, isMissing, usable } from "../arguments.js";
 import type { Record as WireRecord, RecordRoots } from "../generated/jeton/v1/record.js";
 import { refused, type Refused } from "../refusal.js";
 import { recordContext, sealValue, valueOpener, type OpenValue } from "../sealing/envelope.js";
@@ -101,6 +101,12 @@ export interface StoredRecord {
   readonly idleMs: number | undefined;
 }
 
+/** How records are read. */
+export interface RecordReadOptions extends ReadOptions {
+  /** Also returns what a suspension hides. Set it only to find what a logout must end, never to grant access. */
+  readonly includeSuspended?: boolean | undefined;
+}
+
 /** The answer to a read of one record. */
 export type RecordRead = ({ outcome: "found"; record: StoredRecord } & ReadAt) | Refused;
 
@@ -124,6 +130,8 @@ export interface Proof {
   readonly id: Key;
   /** When it ends by itself (`exp`): at most 400 days from now. */
   readonly expiresAt: Date;
+  /** When it was issued (`iat`). Without it, a restored cluster can't tell a new proof from a used one. */
+  readonly issuedAt?: Date | undefined;
 }
 
 /** A record that was put. */
@@ -245,9 +253,10 @@ export function consume(
 
 /** Says whether a proof is shown for the first time: else it is refused as `REPLAY`. */
 export function seenOnce(proof: Proof): Step<Done<"fresh">, "seenOnce"> {
-  const { kind, issuer, id, expiresAt } = usable(proof, "proof");
+  const { kind, issuer, id, expiresAt, issuedAt } = usable(proof, "proof");
   const expiresAtUnixMs = unixMs(expiresAt, "expiresAt") ?? 0n;
-  const request = { kind, issuer, key: digestOf(id), expiresAtUnixMs };
+  const issuedAtUnixMs = unixMs(issuedAt, "issuedAt");
+  const request = { kind, issuer, key: digestOf(id), expiresAtUnixMs, issuedAtUnixMs };
   return stepOf("seenOnce", request, ({ position }) => ({ outcome: "fresh", position }));
 }
 
@@ -269,17 +278,22 @@ export class Records extends Operations {
   }
 
   /** Shows a record. `NOT_FOUND`: there is none, or it is gone. */
-  async get(kind: string, key: Key, options: ReadOptions = {}): Promise<RecordRead> {
+  async get(kind: string, key: Key, options: RecordReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: digestOf(key), indexKey: NO_BYTES }, options);
   }
 
   /** Shows the newest record that has an index key now, among at most 1,000. */
-  async newest(kind: string, indexKey: Key, options: ReadOptions = {}): Promise<RecordRead> {
+  async newest(kind: string, indexKey: Key, options: RecordReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: NO_BYTES, indexKey: digestOf(indexKey) }, options);
   }
 
-  async #get(which: Asked<"getRecord">, options: ReadOptions): Promise<RecordRead> {
-    return await this.scope.find("getRecord", which, options, (record) => {
+  async #get(
+    which: Omit<Asked<"getRecord">, "includeSuspended">,
+    options: RecordReadOptions,
+  ): Promise<RecordRead> {
+    // The options are checked later, so they may still be `null`.
+    const includeSuspended = !isMissing(options) && options.includeSuspended === true;
+    return await this.scope.find("getRecord", { ...which, includeSuspended }, options, (record) => {
       return { outcome: "found", record: recordOf(record) };
     });
   }
@@ -292,7 +306,7 @@ export class Records extends Operations {
   find(
     kind: string,
     indexKey: Key,
-    options: ReadOptions = {},
+    options: RecordReadOptions = {},
   ): AsyncGenerator<StoredRecord, void, undefined> {
     return pages(
       async (pageToken) => await this.page(kind, indexKey, { ...fieldsOf(options), pageToken }),
@@ -303,9 +317,10 @@ export class Records extends Operations {
   async page(
     kind: string,
     indexKey: Key,
-    options: ReadOptions & PageOptions = {},
+    options: RecordReadOptions & PageOptions = {},
   ): Promise<Page<StoredRecord> | Refused> {
-    const request = { kind, indexKey: digestOf(indexKey) };
+    const includeSuspended = options.includeSuspended === true;
+    const request = { kind, indexKey: digestOf(indexKey), includeSuspended };
     return await this.scope.page("findRecords", request, options, (it) => it.records.map(recordOf));
   }
 

@@ -59,7 +59,7 @@ export interface Criteria {
 
 /** What is revoked, and what is left alone. */
 export interface RevokeWhere {
-  /** What to revoke. `"whole tenant"` revokes everything. */
+  /** What to revoke. `"whole tenant"` also destroys registered clients: `logOutAllUsers` ends only the logins. */
   readonly where: Criteria | "whole tenant";
   /** Active families that stay active. Together with sessions at most 16. */
   readonly exceptFamilyIds?: readonly string[] | undefined;
@@ -100,6 +100,8 @@ export interface Revocation {
   readonly at: Date;
   readonly reason: string | undefined;
   readonly where: Criteria | "whole tenant";
+  /** `true` for a logout of all users, whose `where` has no criteria. */
+  readonly allUsers?: boolean;
   readonly keptFamilyIds: readonly string[];
   readonly keptSessions: readonly string[];
   /** How far its sweep is. Missing: it needs none. */
@@ -127,7 +129,19 @@ export type Suspendable =
 export class Revocations extends Operations {
   /** Revokes all that matches, in one step. A reason in `what` has precedence over one in `options`. */
   async revoke(what: RevokeWhere, options?: ReasonOptions): Promise<RevokedWhere | Refused> {
-    const request = this.#request(what, false, options?.reason);
+    return await this.#revoke(this.#request(what, false, options?.reason), options);
+  }
+
+  /** @internal Sends the request of `Tenant.logOutAllUsers`. */
+  async revokeAllUsers(options?: ReasonOptions): Promise<RevokedWhere | Refused> {
+    const request = this.#request({ where: {} }, false, options?.reason);
+    return await this.#revoke({ ...request, allUsers: true }, options);
+  }
+
+  async #revoke(
+    request: Asked<"revokeWhere">,
+    options?: ReasonOptions,
+  ): Promise<RevokedWhere | Refused> {
     const answer = await this.scope.send("revokeWhere", request, options);
     return decided(answer, ({ position, matched, predicate, keptFamilyIds, keptSessions }) => ({
       outcome: "revoked",
@@ -264,6 +278,7 @@ export class Revocations extends Operations {
       exceptSessions: [...(what.exceptSessions ?? [])],
       dryRun,
       grant: criteria.grant ?? "",
+      allUsers: false,
     };
   }
 }
@@ -274,6 +289,7 @@ function revocationOf(progress: WireRevocation): Revocation {
     at: new Date(Number(progress.atUnixMs)),
     reason: progress.reason || undefined,
     where: criteriaOf(progress.criteria),
+    ...(progress.criteria?.allUsers === true && { allUsers: true }),
     keptFamilyIds: progress.keptFamilyIds.map(hex),
     keptSessions: progress.keptSessions,
     sweep: progress.sweep && {

@@ -7,7 +7,14 @@
  */
 
 import { JetonError } from "../error.js";
-import type { Consumed, NewRecord, Put, RecordRead, StoredRecord } from "../operations/records.js";
+import type {
+  Consumed,
+  NewRecord,
+  Put,
+  RecordRead,
+  RecordReadOptions,
+  StoredRecord,
+} from "../operations/records.js";
 import { step, when as holds, type Condition } from "../operations/transactions.js";
 import { accepted, acceptedOr, type Refused } from "../refusal.js";
 import type { OpenValue } from "../sealing/envelope.js";
@@ -58,10 +65,10 @@ export class SealedRecords {
   }
 
   /** What is stored under a key. */
-  async get(key: string): Promise<Found | Refused> {
+  async get(key: string, options?: RecordReadOptions): Promise<Found | Refused> {
     return await this.#everywhere(key, async (pepper) => {
       const place = pepper.digest(key);
-      const reading = this.#tenant.records.get(this.kind, place);
+      const reading = this.#tenant.records.get(this.kind, place, options);
       // The request leaves first. While the nodes work, the key of the value is derived.
       const opening = new Promise<OpenValue>((resolve) => {
         setImmediate(() => {
@@ -78,21 +85,33 @@ export class SealedRecords {
     return acceptedOr(await this.get(key), "NOT_FOUND");
   }
 
+  /** Finds a value that a logout must end, even if a suspension hides it. It must never grant access. */
+  async findToEnd(key: string): Promise<Found | undefined> {
+    return acceptedOr(await this.get(key, { includeSuspended: true }), "NOT_FOUND");
+  }
+
   /** What was stored last under another key. */
-  async newest(other: string): Promise<Found | Refused> {
+  async newest(other: string, options?: RecordReadOptions): Promise<Found | Refused> {
     const { records } = this.#tenant;
     return await this.#inTurn(async (pepper) =>
-      this.#found(await records.newest(this.kind, pepper.digest(other)), other, pepper),
+      this.#found(await records.newest(this.kind, pepper.digest(other), options), other, pepper),
     );
   }
 
-  /** Stores a value; without one, that there is none. */
+  /** Stores a value; without one, that there is none. With `created`, only in place of a value that still exists. */
   async put(key: string, text: string | undefined, storing?: Storing): Promise<Put | Refused> {
     await this.#secrets.check();
     const put = this.record(key, text, storing);
     const [, ...older] = this.#secrets.peppers.map((pepper) => pepper.digest(key));
     if (older.length === 0) {
       return await this.#tenant.records.put(put);
+    }
+    if (storing?.created !== undefined) {
+      // Each move to another secret creates the record anew, so only a read shows whether it still exists.
+      const current = await this.get(key, { includeSuspended: true });
+      return current.outcome === "refused"
+        ? current
+        : await this.#move({ ...put, created: undefined }, older);
     }
     return storing?.when === "absent"
       ? await this.#move(put, [], ...older.map((place) => holds.recordAbsent(this.kind, place)))
@@ -171,7 +190,7 @@ export class SealedRecords {
           step.putRecord({ ...record, lifetimeMs: ENDED_MS }),
           step.consume(record),
         ];
-        // While the whole tenant is suspended, nothing can be put, but it can still be deleted.
+        // In release 0.3.0, a suspended tenant accepts only the deletion.
         if ((await this.#tenant.transact({ steps })).outcome !== "done") {
           await this.delete(key);
         }

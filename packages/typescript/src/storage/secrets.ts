@@ -70,7 +70,9 @@ export class StorageSecrets {
     const opens = (value: Uint8Array, openers: readonly Opener[]): boolean =>
       openers.some((opener) => records.open(kind, key, value, opener) !== undefined);
     for (;;) {
-      const known = acceptedOr(await records.get(kind, key), "NOT_FOUND")?.record;
+      // A process that starts while the tenant is suspended must be able to log users out.
+      const read = await records.get(kind, key, { includeSuspended: true });
+      const known = acceptedOr(read, "NOT_FOUND")?.record;
       if (known !== undefined && opens(known.value, openers.slice(0, 1))) {
         return;
       }

@@ -4,12 +4,14 @@
  *
  * The view is as old as its newest echoed probe, by this process' monotonic clock. Beyond `maxStalenessMs` it
  * reports no token as active, unless `onStale` allows it. The same applies after a revocation of a kind that this
- * release doesn't know, until that has ended.
+ * release doesn't know, until that has ended. The view never admits a token before it has loaded, nor one that is
+ * behind the feed's horizon.
  */
 
-import { usable } from "../arguments.js";
+import { isMissing, usable } from "../arguments.js";
 import { now, sleep, within } from "../clock.js";
 import { JetonError } from "../error.js";
+import type { WatchEcho } from "../generated/jeton/v1/watch.js";
 import type { Access, AccessClaims, AccessTokens } from "../operations/access.js";
 import type { ReadOptions } from "../operations/step.js";
 import { accepted } from "../refusal.js";
@@ -25,13 +27,17 @@ const ANEW_EVERY_MS = 60_000;
 /** Shortest and longest pause after the cluster has rejected the tenant or the key. */
 const [MISSING_MIN_MS, MISSING_MAX_MS] = [1_000, 5_000];
 
+const BEHIND_HORIZON =
+  "a view can't judge an access token that is older than the tenant's access_ttl_max, or than the cluster. " +
+  "If your tokens last longer, raise access_ttl_max";
+
 /** How a view is kept. */
 export interface ViewOptions {
   /** How old it may be. Default 3 s. */
   readonly maxStalenessMs?: number | undefined;
   /**
    * What happens beyond that. `"deny"` (default): no token is active. `"allow"`: the view uses its old data, and
-   * accepts tokens that were revoked since. Until it has loaded, it accepts every token.
+   * accepts tokens that were revoked since. A view that has never loaded accepts no token.
    */
   readonly onStale?: "deny" | "allow" | undefined;
   /** How often the view sends a probe. Default 200 ms. */
@@ -41,8 +47,8 @@ export interface ViewOptions {
 }
 
 /**
- * Whether a token may be used. `stale`: the view can't decide, because it is too old, or received a revocation that
- * this release doesn't know: ask the cluster. `ageMs` is missing before the first snapshot.
+ * Whether a token may be used. `stale`: the view can't decide, because the view or the token is too old, or because of a
+ * revocation that this release doesn't know: ask the cluster. `ageMs` is missing until the view is first fresh.
  */
 export type Verdict = Access | { readonly verdict: "stale"; readonly ageMs: number | undefined };
 
@@ -50,12 +56,16 @@ export type Verdict = Access | { readonly verdict: "stale"; readonly ageMs: numb
 export class RevocationView implements Disposable {
   readonly #options: Required<{ [Name in keyof ViewOptions]: NonNullable<ViewOptions[Name]> }>;
   readonly #access: AccessTokens;
+  readonly #router: Router;
   readonly #closed = new AbortController();
   /** Callers of `fresh`, until the next message or failure of a node. */
   readonly #waiting: (() => void)[] = [];
   #marks = new Marks([]);
   /** When the newest echoed probe was sent: the marks contain everything that was acknowledged before. */
   #confirmedAt: number | undefined;
+  /** The newest echo. Missing: the view has never loaded. */
+  #echo: WatchEcho | undefined;
+  #hasWarnedOfHorizon = false;
   #position = 0n;
   #failure: Error | undefined;
   /** Why the last node was left, until another one answers. */
@@ -65,6 +75,7 @@ export class RevocationView implements Disposable {
   constructor(router: Router, tenant: string, access: AccessTokens, options: ViewOptions) {
     usable(options, "view");
     this.#access = access;
+    this.#router = router;
     router.closed.addEventListener("abort", this.close.bind(this), { signal: this.#closed.signal });
     this.#options = {
       maxStalenessMs: options.maxStalenessMs ?? 3_000,
@@ -85,14 +96,15 @@ export class RevocationView implements Disposable {
    */
   check(claims: AccessClaims): Verdict {
     const access = this.#marks.judge(claims);
-    if (access.verdict === "denied" || this.#options.onStale === "allow") {
+    if (access.verdict === "denied") {
       return access;
     }
-    return this.#isFresh ? access : { verdict: "stale", ageMs: this.stalenessMs };
+    const canDecide = this.#covers(claims) && (this.#options.onStale === "allow" || this.#isFresh);
+    return canDecide ? access : { verdict: "stale", ageMs: this.stalenessMs };
   }
 
   /**
-   * Like `check`, but asks the cluster if the view is stale.
+   * Like `check`, but asks the cluster if the view is stale or the token is too old for it.
    *
    * @throws JetonError if that fails: the token must not be used then.
    */
@@ -129,8 +141,10 @@ export class RevocationView implements Disposable {
       }
       const changed = new Promise<void>((resolve) => this.#waiting.push(resolve));
       if ((await within(changed, endsAt - now())) === undefined) {
+        const sweep = "the cluster is still writing the events of a revocation";
+        const why = this.#why ?? (this.#echo?.incomplete === true ? sweep : undefined);
         const message = this.#marks.isWhole
-          ? `the view did not become fresh in time${this.#why === undefined ? "" : `: ${this.#why}`}`
+          ? `the view did not become fresh in time${why === undefined ? "" : `: ${why}`}`
           : "the view has received a revocation of a kind that this release doesn't know";
         throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
       }
@@ -153,6 +167,24 @@ export class RevocationView implements Disposable {
   get #isFresh(): boolean {
     const ageMs = this.stalenessMs;
     return this.#marks.isWhole && ageMs !== undefined && ageMs <= this.#options.maxStalenessMs;
+  }
+
+  /** Whether the view has loaded, and a token is young enough for the feed to have all its revocations. */
+  #covers({ issuedAt, position }: AccessClaims): boolean {
+    if (this.#echo === undefined) {
+      return false;
+    }
+    const { horizonUnixMs, horizonPosition, formedUnixMs } = this.#echo;
+    const hasPosition = !isMissing(position);
+    // A position from before the forming belongs to another cluster.
+    const isBehind = isMissing(issuedAt)
+      ? hasPosition && position < horizonPosition
+      : issuedAt.getTime() < horizonUnixMs || (hasPosition && issuedAt.getTime() < formedUnixMs);
+    if (isBehind && !this.#hasWarnedOfHorizon) {
+      this.#hasWarnedOfHorizon = true;
+      this.#router.log(BEHIND_HORIZON);
+    }
+    return !isBehind;
   }
 
   async #keep(router: Router, tenant: string): Promise<void> {
@@ -193,17 +225,25 @@ export class RevocationView implements Disposable {
       this.#why = undefined;
       if (update.kind === "snapshot") {
         this.#marks = new Marks(update.events);
+        if (this.#echo?.at && Buffer.compare(this.#echo.at.clusterId, update.at.clusterId) !== 0) {
+          // Another cluster has its own horizon.
+          this.#echo = this.#confirmedAt = undefined;
+        }
       } else if (update.kind === "event") {
         this.#marks.take(update.event);
-      } else if (this.#marks.isWhole) {
-        this.#confirmedAt = Math.max(this.#confirmedAt ?? 0, update.sentAt);
+      } else {
+        this.#echo = update.echo;
+        if (this.#marks.isWhole && !update.echo.incomplete) {
+          this.#confirmedAt = Math.max(this.#confirmedAt ?? 0, update.sentAt);
+        }
         if (now() > forgottenAt + FORGET_EVERY_MS) {
           forgottenAt = now();
           this.#marks.forget(Number(update.at.atUnixMs));
         }
       }
       if (this.#marks.isWhole) {
-        this.#position = update.at.position;
+        const isIncomplete = update.kind === "echo" && update.echo.incomplete;
+        this.#position = isIncomplete ? this.#position : update.at.position;
       } else if (now() > beganAt + ANEW_EVERY_MS) {
         return;
       }

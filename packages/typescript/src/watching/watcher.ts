@@ -22,6 +22,7 @@ import {
   WatchResponse,
   type FeedPosition,
   type RevocationEvent,
+  type WatchEcho,
 } from "../generated/jeton/v1/watch.js";
 import { failureIn, StreamEnd, wordsOf, type Connection } from "../transport/connection.js";
 import { framed } from "../transport/frames.js";
@@ -51,8 +52,13 @@ export type WatchUpdate =
     }
   /** What one command changed. */
   | { readonly kind: "event"; readonly event: RevocationEvent; readonly at: FeedPosition }
-  /** Everything was received that was committed when a probe was sent, at `sentAt` by the monotonic clock. */
-  | { readonly kind: "echo"; readonly sentAt: number; readonly at: FeedPosition };
+  /** Every event was received that was committed when a probe was sent, at `sentAt` by the monotonic clock. */
+  | {
+      readonly kind: "echo";
+      readonly echo: WatchEcho;
+      readonly sentAt: number;
+      readonly at: FeedPosition;
+    };
 
 /** How to watch. */
 export interface WatcherOptions {
@@ -173,7 +179,7 @@ async function* updatesOf(
       const sentAt = probes.get(echoed);
       if (sentAt !== undefined) {
         probes.forEach((_, earlier) => earlier <= echoed && probes.delete(earlier));
-        enqueue({ kind: "echo", sentAt, at });
+        enqueue({ kind: "echo", echo: response.value, sentAt, at });
       }
     } else {
       // It may revoke something, so no later echo may count.

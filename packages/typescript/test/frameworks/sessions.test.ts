@@ -28,10 +28,12 @@ import {
   type Payload,
   type PreviousAdapter,
 } from "../../src/oidc-provider/index.js";
+import { ReadSessions } from "../../src/storage/read-sessions.js";
 import { SealedRecords } from "../../src/storage/sealed-records.js";
 import { StorageSecrets } from "../../src/storage/secrets.js";
 import { Cluster } from "../support/nodes.js";
 import { rounds } from "../support/rounds.js";
+import { until } from "../support/until.js";
 
 declare module "express-session" {
   interface SessionData {
@@ -172,29 +174,114 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
       }
     }
   });
+
+  test(`${name}: a logout during a suspension ends the session, and a visit doesn't`, async (t) => {
+    const store = new JetonStore(tenant(0), { secret: SECRET, kind: name });
+    const { server, url } = await served(await make(store));
+    t.after(() => {
+      server.close();
+      server.closeAllConnections();
+    });
+    const logIn = async (): Promise<string> => {
+      const response = await fetch(`${url}/in`);
+      await response.text();
+      return response.headers.getSetCookie()[0]?.split(";")[0] ?? "";
+    };
+    const visit = async (path: string, cookie: string): Promise<string> =>
+      await (await fetch(url + path, { headers: { cookie } })).text();
+    const ended = await logIn();
+    const kept = await logIn();
+    await tenant(1).revocations.suspend("whole tenant");
+    const during = [await visit("/out", ended), await visit("/me", kept)];
+    await tenant(1).revocations.resume("whole tenant");
+    assert.deepEqual(during, ["out", "nobody"]);
+    assert.deepEqual([await visit("/me", ended), await visit("/me", kept)], ["nobody", "alice"]);
+  });
 }
 
-test("a revocation of the tenant during a slow request stays in force", async () => {
-  const own = (await cluster.client(PATIENT)).tenant(await cluster.tenant("revoked"));
-  const store = new JetonStore(own, { secret: SECRET });
-  const [load, save] = [promisify(store.get.bind(store)), promisify(store.set.bind(store))];
-  const storage = jetonStorage(own, { secret: SECRET });
-  const id = randomBytes(16).toString("hex");
-  const write = async (name: string): Promise<void> => {
-    await save(name, { cookie: new session.Cookie(), user: "alice", seen: 0 });
-    await storage.set(name, "alice", 60);
-  };
-  const read = async (name: string): Promise<boolean[]> =>
-    [await load(name), await storage.get(name)].map((found) => found !== null);
-  await write(id);
-  assert.deepEqual(await read(id), [true, true]);
-  await own.revocations.revoke({ where: "whole tenant" });
-  assert.deepEqual(await read(id), [false, false]);
-  await write(id);
-  assert.deepEqual(await read(id), [false, false]);
-  const later = randomBytes(16).toString("hex");
-  await write(later);
-  assert.deepEqual(await read(later), [true, true]);
+test("a slow request doesn't renew a session that has expired", async () => {
+  for (const secret of [[SECRET], [SECRET, randomBytes(32)]]) {
+    const storage = jetonStorage(tenant(0), { secret, kind: "expiring" });
+    const id = randomBytes(16).toString("hex");
+    await storage.set(id, "alice", 600);
+    assert.equal(await storage.get(id), "alice");
+    await storage.set(id, "alice", 0.001);
+    await until("it has expired", async () => (await storage.get(id)) === null);
+    await storage.set(id, "alice", 600);
+    assert.equal(await storage.get(id), null);
+  }
+});
+
+test("a slow request is remembered however many sessions its process reads", async (t) => {
+  const record = { originPosition: 3n, createdPosition: 4n };
+  const put = t.mock.fn<(...call: unknown[]) => object>(() => ({ outcome: "put" }));
+  const records = { get: () => ({ outcome: "found", record }), put };
+  const sessions = new ReadSessions(records as never, undefined);
+  for (let id = 0; id <= 100_000; id++) {
+    await sessions.read(String(id));
+  }
+  await sessions.save("0", "alice", {});
+  assert.deepEqual(put.mock.calls[0]?.arguments[2], { authenticatedAt: 3n, created: 4n });
+});
+
+const TENANT_ENDS: Readonly<Record<string, (tenant: Tenant) => Promise<unknown>>> = {
+  "whole-tenant": (tenant) => tenant.revocations.revoke({ where: "whole tenant" }),
+  "all-users": (tenant) => tenant.logOutAllUsers(),
+};
+
+for (const [name, end] of Object.entries(TENANT_ENDS)) {
+  test(`${name}: a revocation during a slow request stays in force`, async () => {
+    const own = (await cluster.client(PATIENT)).tenant(await cluster.tenant(name));
+    const store = new JetonStore(own, { secret: SECRET });
+    const [load, save] = [promisify(store.get.bind(store)), promisify(store.set.bind(store))];
+    const storage = jetonStorage(own, { secret: SECRET });
+    const id = randomBytes(16).toString("hex");
+    const write = async (name: string): Promise<void> => {
+      await save(name, { cookie: new session.Cookie(), user: "alice", seen: 0 });
+      await storage.set(name, "alice", 60);
+    };
+    const read = async (name: string): Promise<boolean[]> =>
+      [await load(name), await storage.get(name)].map((found) => found !== null);
+    await write(id);
+    assert.deepEqual(await read(id), [true, true]);
+    await end(own);
+    assert.deepEqual(await read(id), [false, false]);
+    await write(id);
+    assert.deepEqual(await read(id), [false, false]);
+    const later = randomBytes(16).toString("hex");
+    await write(later);
+    assert.deepEqual(await read(later), [true, true]);
+  });
+}
+
+test("better-auth: a new process logs users out during a suspension", async () => {
+  const database = memoryAdapter({ user: [], account: [], session: [], verification: [] });
+  const [first, second] = await Promise.all(
+    tenants.map(async (tenant) => {
+      const secondaryStorage = jetonStorage(tenant, { secret: SECRET });
+      const options = {
+        baseURL: "http://127.0.0.1:3000",
+        secret: SECRET,
+        database,
+        secondaryStorage,
+      };
+      return (await betterAuth(options).$context).internalAdapter;
+    }),
+  );
+  assert(first !== undefined && second !== undefined);
+  const storage = jetonStorage(tenant(0), { secret: SECRET });
+  const one = await first.createSession("alice");
+  const kept = await first.createSession("alice");
+  const all = await first.createSession("bob");
+  await tenant(1).revocations.suspend("whole tenant");
+  try {
+    await second.deleteSession(one.token);
+    await second.deleteUserSessions("bob");
+  } finally {
+    await tenant(1).revocations.resume("whole tenant");
+  }
+  const left = await Promise.all([one, kept, all].map(({ token }) => storage.get(token)));
+  assert.deepEqual(left.map(Boolean), [false, true, false]);
 });
 
 test("Auth.js: a logout during a slow request stays a logout", async () => {
@@ -451,8 +538,11 @@ test("a logout during a suspension ends the session", async () => {
     const sessionToken = JSON.stringify(what);
     await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
     await tenant(1).revocations.suspend(what);
-    await adapter.deleteSession?.(sessionToken);
+    const ended = await adapter.deleteSession?.(sessionToken);
     await tenant(1).revocations.resume(what);
+    assert.equal(ended?.userId, alice.id, "for the event signOut");
+    // A slow request stores the session again.
+    await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
     assert.equal(await adapter.getSessionAndUser?.(sessionToken), null, sessionToken);
   }
   assert.equal((await adapter.getSessionAndUser?.("stays"))?.user, alice);

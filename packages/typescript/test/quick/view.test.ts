@@ -82,6 +82,34 @@ test("a view that has never loaded is stale, even if it may be of any age", asyn
   });
 });
 
+test("an incomplete echo loads a view, but doesn't make it fresh", async () => {
+  await watching(async (feed, view) => {
+    feed.echo.incomplete = true;
+    const strict = view();
+    const trusting = view({ onStale: "allow" });
+    assert.equal(trusting.check(ALICE).verdict, "stale");
+    await until("it has loaded", () => trusting.check(ALICE).verdict === "active");
+    await untilReported(strict, "still writing");
+    assert.equal(strict.check(ALICE).verdict, "stale");
+    feed.echo.incomplete = false;
+    await strict.fresh();
+  });
+});
+
+test("a view admits no token behind the horizon", async () => {
+  await watching(async (feed, view) => {
+    Object.assign(feed.echo, { horizonUnixMs: 10_000n, horizonPosition: 7n });
+    feed.inForce = [ENDED];
+    const open = view({ onStale: "allow" });
+    await open.fresh();
+    assert.equal(open.check({ issuedAt: new Date(9_999), position: 7n }).verdict, "stale");
+    assert.equal(open.check({ issuedAt: new Date(10_000), position: 6n }).verdict, "active");
+    assert.equal(open.check({ position: 6n }).verdict, "stale");
+    assert.equal(open.check({ position: 7n }).verdict, "active");
+    assert.equal(open.check(ALICE).verdict, "denied");
+  });
+});
+
 test("claims that are getters or inherited are checked like others", async () => {
   await watching(async (_, view, acme) => {
     const open = view();

@@ -27,6 +27,8 @@ export class FakeFeed {
   afterStart: WatchResponse | undefined;
   /** Said instead of all answers: the reason of a failure, with a gRPC code. */
   failure: { code: number; reason: string; retryAfterMs?: number } | undefined;
+  /** What each echo reports. */
+  readonly echo = { horizonUnixMs: 0n, horizonPosition: 0n, formedUnixMs: 0n, incomplete: false };
   /** When snapshots were asked for. */
   readonly snapshots: number[] = [];
   readonly #watchers = new Set<Reply>();
@@ -63,7 +65,7 @@ export class FakeFeed {
     const { request } = WatchRequest.decode(message);
     const response: WatchResponse["response"] =
       request?.$case === "probe"
-        ? { $case: "echo", value: { nonce: request.value.nonce, at: this.#at() } }
+        ? { $case: "echo", value: { nonce: request.value.nonce, at: this.#at(), ...this.echo } }
         : { $case: "started", value: this.#at() };
     this.#watchers.add(reply);
     reply.say(WatchResponse.encode({ response }).finish());

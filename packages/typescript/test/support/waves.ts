@@ -44,7 +44,11 @@ export class Waves {
   #wrap(owner: object, names: readonly string[]): void {
     for (const name of names) {
       const call = (Reflect.get(owner, name) as Call).bind(owner);
-      Reflect.set(owner, name, (...args: unknown[]) => this.#hold(() => call(...args)));
+      Reflect.set(owner, name, (...args: unknown[]) => {
+        // The start of a grace follows the response, which doesn't wait for it: see oidc-outages.test.ts.
+        const startsGrace = name === "update" && args[0] === "oidc:Successor";
+        return startsGrace ? call(...args) : this.#hold(() => call(...args));
+      });
     }
   }
 

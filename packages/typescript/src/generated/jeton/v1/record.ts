@@ -227,6 +227,11 @@ export interface GetRecordRequest {
    * records may have it.
    */
   indexKey: Uint8Array;
+  /**
+   * Also returns what a suspension hides. Set it only to find what a logout must end, never to
+   * grant access. Such a read doesn't renew an idle lifetime.
+   */
+  includeSuspended: boolean;
 }
 
 /** See RecordService.GetRecord. */
@@ -256,7 +261,14 @@ export interface FindRecordsRequest {
   /** `next_page_token` of the previous page. Empty: the first page. */
   pageToken: string;
   /** How fresh the answer must be. Unset: linearizable. */
-  consistency: Consistency | undefined;
+  consistency:
+    | Consistency
+    | undefined;
+  /**
+   * Also returns what a suspension hides. Set it only to find what a logout must end, never to
+   * grant access. Such a read doesn't renew an idle lifetime.
+   */
+  includeSuspended: boolean;
 }
 
 /** A page of the records with an index key, in the order of their keys. */
@@ -466,6 +478,11 @@ export interface SeenOnceRequest {
   key: Uint8Array;
   /** When the proof expires (`exp`): at most 400 days from now. */
   expiresAtUnixMs: bigint;
+  /**
+   * When the proof was issued (`iat`). After a restore, this lets the cluster accept new proofs,
+   * although it doesn't know which older ones were used. Unset: unknown.
+   */
+  issuedAtUnixMs?: bigint | undefined;
 }
 
 /** See RecordService.SeenOnce. */
@@ -1424,7 +1441,14 @@ export const Record: MessageFns<Record> = {
 };
 
 function createBaseGetRecordRequest(): GetRecordRequest {
-  return { tenant: "", kind: "", key: new Uint8Array(0), consistency: undefined, indexKey: new Uint8Array(0) };
+  return {
+    tenant: "",
+    kind: "",
+    key: new Uint8Array(0),
+    consistency: undefined,
+    indexKey: new Uint8Array(0),
+    includeSuspended: false,
+  };
 }
 
 export const GetRecordRequest: MessageFns<GetRecordRequest> = {
@@ -1443,6 +1467,9 @@ export const GetRecordRequest: MessageFns<GetRecordRequest> = {
     }
     if (message.indexKey.length !== 0) {
       writer.uint32(42).bytes(message.indexKey);
+    }
+    if (message.includeSuspended !== false) {
+      writer.uint32(48).bool(message.includeSuspended);
     }
     return writer;
   },
@@ -1498,6 +1525,14 @@ export const GetRecordRequest: MessageFns<GetRecordRequest> = {
             }
 
             message.indexKey = reader.bytes();
+            continue;
+          }
+          case 6: {
+            if (tag !== 48) {
+              break;
+            }
+
+            message.includeSuspended = reader.bool();
             continue;
           }
         }
@@ -1584,7 +1619,15 @@ export const GetRecordResponse: MessageFns<GetRecordResponse> = {
 };
 
 function createBaseFindRecordsRequest(): FindRecordsRequest {
-  return { tenant: "", kind: "", indexKey: new Uint8Array(0), pageSize: 0, pageToken: "", consistency: undefined };
+  return {
+    tenant: "",
+    kind: "",
+    indexKey: new Uint8Array(0),
+    pageSize: 0,
+    pageToken: "",
+    consistency: undefined,
+    includeSuspended: false,
+  };
 }
 
 export const FindRecordsRequest: MessageFns<FindRecordsRequest> = {
@@ -1606,6 +1649,9 @@ export const FindRecordsRequest: MessageFns<FindRecordsRequest> = {
     }
     if (message.consistency !== undefined) {
       Consistency.encode(message.consistency, writer.uint32(50).fork()).join();
+    }
+    if (message.includeSuspended !== false) {
+      writer.uint32(56).bool(message.includeSuspended);
     }
     return writer;
   },
@@ -1669,6 +1715,14 @@ export const FindRecordsRequest: MessageFns<FindRecordsRequest> = {
             }
 
             message.consistency = Consistency.decode(reader, reader.uint32());
+            continue;
+          }
+          case 7: {
+            if (tag !== 56) {
+              break;
+            }
+
+            message.includeSuspended = reader.bool();
             continue;
           }
         }
@@ -2747,7 +2801,15 @@ export const ConsumeResponse: MessageFns<ConsumeResponse> = {
 };
 
 function createBaseSeenOnceRequest(): SeenOnceRequest {
-  return { tenant: "", request: undefined, kind: "", issuer: "", key: new Uint8Array(0), expiresAtUnixMs: 0n };
+  return {
+    tenant: "",
+    request: undefined,
+    kind: "",
+    issuer: "",
+    key: new Uint8Array(0),
+    expiresAtUnixMs: 0n,
+    issuedAtUnixMs: undefined,
+  };
 }
 
 export const SeenOnceRequest: MessageFns<SeenOnceRequest> = {
@@ -2772,6 +2834,12 @@ export const SeenOnceRequest: MessageFns<SeenOnceRequest> = {
         throw new globalThis.Error("value provided for field message.expiresAtUnixMs of type uint64 too large");
       }
       writer.uint32(48).uint64(message.expiresAtUnixMs);
+    }
+    if (message.issuedAtUnixMs !== undefined) {
+      if (BigInt.asUintN(64, message.issuedAtUnixMs) !== message.issuedAtUnixMs) {
+        throw new globalThis.Error("value provided for field message.issuedAtUnixMs of type uint64 too large");
+      }
+      writer.uint32(56).uint64(message.issuedAtUnixMs);
     }
     return writer;
   },
@@ -2835,6 +2903,14 @@ export const SeenOnceRequest: MessageFns<SeenOnceRequest> = {
             }
 
             message.expiresAtUnixMs = reader.uint64() as bigint;
+            continue;
+          }
+          case 7: {
+            if (tag !== 56) {
+              break;
+            }
+
+            message.issuedAtUnixMs = reader.uint64() as bigint;
             continue;
           }
         }

@@ -126,6 +126,12 @@ export interface RevokeWhereRequest {
    * records: 1 to 256 bytes. Can't be combined with other criteria. Empty: any.
    */
   grant: string;
+  /**
+   * Ends every login of the tenant. Unlike `whole_tenant`, it keeps the records that are no logins,
+   * such as registered clients, consents, lockouts and used proofs. Can't be combined with criteria
+   * or with `whole_tenant`.
+   */
+  allUsers: boolean;
 }
 
 export interface RevokeWhereRequest_AttributesEntry {
@@ -716,6 +722,7 @@ function createBaseRevokeWhereRequest(): RevokeWhereRequest {
     exceptSessions: [],
     dryRun: false,
     grant: "",
+    allUsers: false,
   };
 }
 
@@ -771,6 +778,9 @@ export const RevokeWhereRequest: MessageFns<RevokeWhereRequest> = {
     }
     if (message.grant !== "") {
       writer.uint32(618).string(message.grant);
+    }
+    if (message.allUsers !== false) {
+      writer.uint32(624).bool(message.allUsers);
     }
     return writer;
   },
@@ -917,6 +927,14 @@ export const RevokeWhereRequest: MessageFns<RevokeWhereRequest> = {
             }
 
             message.grant = reader.string();
+            continue;
+          }
+          case 78: {
+            if (tag !== 624) {
+              break;
+            }
+
+            message.allUsers = reader.bool();
             continue;
           }
         }

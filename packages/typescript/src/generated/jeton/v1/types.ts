@@ -183,7 +183,7 @@ export enum Refusal_Code {
   ALREADY = 41,
   /** ATTEMPTS_EXCEEDED - Too many look-ups have found nothing: see `retry_after_ms`. */
   ATTEMPTS_EXCEEDED = 42,
-  /** REPLAY - The proof was presented before. */
+  /** REPLAY - The proof was presented before, or may be older than a restore of the cluster. */
   REPLAY = 43,
   /** CODE_NOT_FOUND - The code to make the family from doesn't exist. */
   CODE_NOT_FOUND = 44,

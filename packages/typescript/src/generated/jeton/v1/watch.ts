@@ -71,7 +71,29 @@ export interface WatchEcho {
   /** That of the probe. */
   nonce: bigint;
   /** The position to resume from. */
-  at: FeedPosition | undefined;
+  at:
+    | FeedPosition
+    | undefined;
+  /**
+   * The feed can't decide about a token whose `iat` is before this time, because its revocation may
+   * have left the feed. Send such a token to CheckAccess. 0: no limit.
+   */
+  horizonUnixMs: bigint;
+  /**
+   * The feed can't decide about a token without `iat` whose `jpos` is below this position. Send
+   * such a token to CheckAccess. 0: no limit.
+   */
+  horizonPosition: bigint;
+  /**
+   * Whether a revocation is in force whose events a sweep has yet to write. Such an echo shows that
+   * the stream works, but it doesn't make a view fresh.
+   */
+  incomplete: boolean;
+  /**
+   * A token with a `jpos`, and an `iat` before this time, is older than the cluster. Send such a
+   * token to CheckAccess. 0: no limit.
+   */
+  formedUnixMs: bigint;
 }
 
 /** What one command revoked, suspended or resumed. */
@@ -492,7 +514,7 @@ export const WatchResponse: MessageFns<WatchResponse> = {
 };
 
 function createBaseWatchEcho(): WatchEcho {
-  return { nonce: 0n, at: undefined };
+  return { nonce: 0n, at: undefined, horizonUnixMs: 0n, horizonPosition: 0n, incomplete: false, formedUnixMs: 0n };
 }
 
 export const WatchEcho: MessageFns<WatchEcho> = {
@@ -505,6 +527,27 @@ export const WatchEcho: MessageFns<WatchEcho> = {
     }
     if (message.at !== undefined) {
       FeedPosition.encode(message.at, writer.uint32(18).fork()).join();
+    }
+    if (message.horizonUnixMs !== 0n) {
+      if (BigInt.asUintN(64, message.horizonUnixMs) !== message.horizonUnixMs) {
+        throw new globalThis.Error("value provided for field message.horizonUnixMs of type uint64 too large");
+      }
+      writer.uint32(24).uint64(message.horizonUnixMs);
+    }
+    if (message.horizonPosition !== 0n) {
+      if (BigInt.asUintN(64, message.horizonPosition) !== message.horizonPosition) {
+        throw new globalThis.Error("value provided for field message.horizonPosition of type uint64 too large");
+      }
+      writer.uint32(32).uint64(message.horizonPosition);
+    }
+    if (message.incomplete !== false) {
+      writer.uint32(40).bool(message.incomplete);
+    }
+    if (message.formedUnixMs !== 0n) {
+      if (BigInt.asUintN(64, message.formedUnixMs) !== message.formedUnixMs) {
+        throw new globalThis.Error("value provided for field message.formedUnixMs of type uint64 too large");
+      }
+      writer.uint32(48).uint64(message.formedUnixMs);
     }
     return writer;
   },
@@ -536,6 +579,38 @@ export const WatchEcho: MessageFns<WatchEcho> = {
             }
 
             message.at = FeedPosition.decode(reader, reader.uint32());
+            continue;
+          }
+          case 3: {
+            if (tag !== 24) {
+              break;
+            }
+
+            message.horizonUnixMs = reader.uint64() as bigint;
+            continue;
+          }
+          case 4: {
+            if (tag !== 32) {
+              break;
+            }
+
+            message.horizonPosition = reader.uint64() as bigint;
+            continue;
+          }
+          case 5: {
+            if (tag !== 40) {
+              break;
+            }
+
+            message.incomplete = reader.bool();
+            continue;
+          }
+          case 6: {
+            if (tag !== 48) {
+              break;
+            }
+
+            message.formedUnixMs = reader.uint64() as bigint;
             continue;
           }
         }

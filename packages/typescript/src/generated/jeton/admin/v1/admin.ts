@@ -466,7 +466,14 @@ export interface TenantSettings {
    * How many generations before its newest token a new family of opaque tokens remembers: 16 to
    * 65,536. Default 4,096.
    */
-  ancestorsMax?: number | undefined;
+  ancestorsMax?:
+    | number
+    | undefined;
+  /**
+   * Whether the grace of new families that set none also lasts until the successor is first used.
+   * Default false.
+   */
+  graceUntilUsed?: boolean | undefined;
 }
 
 /** A tenant, without its keys. */
@@ -526,6 +533,11 @@ export interface CreateTenantRequest {
    * refused as STALE_REQUEST.
    */
   ageMs: bigint;
+  /**
+   * Allows the name of a deleted tenant, once its deletion has finished. The new tenant is empty,
+   * and denies the old one's tokens and requests.
+   */
+  reuseName: boolean;
 }
 
 /** See TenantService.CreateTenant. */
@@ -653,7 +665,15 @@ export interface RecordKind {
    */
   keepExpired: boolean;
   /** If set, look-ups must name a guesser, and misses are counted. */
-  attempts: AttemptLimits | undefined;
+  attempts:
+    | AttemptLimits
+    | undefined;
+  /**
+   * Whether its records are logins, which a revocation of all users ends. Unset: the server knows
+   * the kinds of Jeton's adapters, and treats other records as logins if they expire or have roots.
+   * If SetRecordKind leaves it unset, an earlier value stays.
+   */
+  logins?: boolean | undefined;
 }
 
 /**
@@ -3016,6 +3036,7 @@ function createBaseTenantSettings(): TenantSettings {
     shadow: undefined,
     familiesMaxSoft: undefined,
     ancestorsMax: undefined,
+    graceUntilUsed: undefined,
   };
 }
 
@@ -3062,6 +3083,9 @@ export const TenantSettings: MessageFns<TenantSettings> = {
     }
     if (message.ancestorsMax !== undefined) {
       writer.uint32(248).uint32(message.ancestorsMax);
+    }
+    if (message.graceUntilUsed !== undefined) {
+      writer.uint32(256).bool(message.graceUntilUsed);
     }
     return writer;
   },
@@ -3149,6 +3173,14 @@ export const TenantSettings: MessageFns<TenantSettings> = {
             }
 
             message.ancestorsMax = reader.uint32();
+            continue;
+          }
+          case 32: {
+            if (tag !== 256) {
+              break;
+            }
+
+            message.graceUntilUsed = reader.bool();
             continue;
           }
         }
@@ -3467,7 +3499,7 @@ export const ClientLogins: MessageFns<ClientLogins> = {
 };
 
 function createBaseCreateTenantRequest(): CreateTenantRequest {
-  return { tenant: "", requestId: new Uint8Array(0), settings: undefined, ageMs: 0n };
+  return { tenant: "", requestId: new Uint8Array(0), settings: undefined, ageMs: 0n, reuseName: false };
 }
 
 export const CreateTenantRequest: MessageFns<CreateTenantRequest> = {
@@ -3486,6 +3518,9 @@ export const CreateTenantRequest: MessageFns<CreateTenantRequest> = {
         throw new globalThis.Error("value provided for field message.ageMs of type uint64 too large");
       }
       writer.uint32(32).uint64(message.ageMs);
+    }
+    if (message.reuseName !== false) {
+      writer.uint32(40).bool(message.reuseName);
     }
     return writer;
   },
@@ -3533,6 +3568,14 @@ export const CreateTenantRequest: MessageFns<CreateTenantRequest> = {
             }
 
             message.ageMs = reader.uint64() as bigint;
+            continue;
+          }
+          case 5: {
+            if (tag !== 40) {
+              break;
+            }
+
+            message.reuseName = reader.bool();
             continue;
           }
         }
@@ -4294,7 +4337,7 @@ export const MarkKeyCompromisedResponse: MessageFns<MarkKeyCompromisedResponse> 
 };
 
 function createBaseRecordKind(): RecordKind {
-  return { kind: "", keepExpired: false, attempts: undefined };
+  return { kind: "", keepExpired: false, attempts: undefined, logins: undefined };
 }
 
 export const RecordKind: MessageFns<RecordKind> = {
@@ -4307,6 +4350,9 @@ export const RecordKind: MessageFns<RecordKind> = {
     }
     if (message.attempts !== undefined) {
       AttemptLimits.encode(message.attempts, writer.uint32(26).fork()).join();
+    }
+    if (message.logins !== undefined) {
+      writer.uint32(32).bool(message.logins);
     }
     return writer;
   },
@@ -4346,6 +4392,14 @@ export const RecordKind: MessageFns<RecordKind> = {
             }
 
             message.attempts = AttemptLimits.decode(reader, reader.uint32());
+            continue;
+          }
+          case 4: {
+            if (tag !== 32) {
+              break;
+            }
+
+            message.logins = reader.bool();
             continue;
           }
         }

@@ -1,0 +1,137 @@
+/** With a real `oidc-provider`, an outage logs nobody out, and a logout during a suspension holds. */
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { after, before, test } from "node:test";
+
+import Provider from "oidc-provider";
+
+import type { Tenant } from "../../src/index.js";
+import { jetonAdapter, refreshGrace } from "../../src/oidc-provider/index.js";
+import { Cluster } from "../support/nodes.js";
+import { Browser, codeFrom, post, REDIRECT, type Answered } from "../support/providers.js";
+import { until } from "../support/until.js";
+
+const GRACE_MS = 100;
+const server = createServer();
+let cluster: Cluster;
+let tenant: Tenant;
+let provider: Provider;
+let issuer: string;
+
+before(async () => {
+  cluster = await Cluster.start(1);
+  const client = await cluster.client({ timeoutMs: 60_000 });
+  tenant = client.tenant(await cluster.tenant("op")).strict();
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  issuer = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
+  provider = new Provider(issuer, {
+    adapter: jetonAdapter(tenant, { secret: randomBytes(32), namesSubjects: true }),
+    clients: [
+      {
+        client_id: "web",
+        token_endpoint_auth_method: "none",
+        redirect_uris: [REDIRECT],
+        grant_types: ["authorization_code", "refresh_token"],
+      },
+    ],
+    features: { devInteractions: { enabled: false }, revocation: { enabled: true } },
+    findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
+  });
+  provider.use(refreshGrace({ graceMs: GRACE_MS }));
+  const answer = provider.callback();
+  server.on("request", (request, response) => {
+    void (request.url?.startsWith("/interaction/") ? interact : answer)(request, response);
+  });
+});
+
+after(async () => {
+  server.close();
+  server.closeAllConnections();
+  await cluster[Symbol.asyncDispose]();
+});
+
+async function interact(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  const grant = new provider.Grant({ accountId: "alice", clientId: "web" });
+  grant.addOIDCScope("openid offline_access");
+  const result = { login: { accountId: "alice" }, consent: { grantId: await grant.save() } };
+  await provider.interactionFinished(request, response, result);
+}
+
+async function logIn(browser?: Browser, more?: Record<string, string>): Promise<Answered> {
+  const form = { grant_type: "authorization_code", client_id: "web" };
+  return await post(`${issuer}/token`, { ...form, ...(await codeFrom(issuer, browser, more)) });
+}
+
+async function refresh({ body }: Answered): Promise<Answered> {
+  const form = { client_id: "web", refresh_token: String(body["refresh_token"]) };
+  return await post(`${issuer}/token`, { grant_type: "refresh_token", ...form });
+}
+
+async function isActive({ body }: Answered): Promise<boolean> {
+  return (await provider.AccessToken.find(String(body["access_token"]))) !== undefined;
+}
+
+/** Waits until a whole grace has passed on the cluster's clock. */
+async function outlastGrace(): Promise<void> {
+  await tenant.records.put({ kind: "timer", key: "grace", lifetimeMs: GRACE_MS + 1 });
+  const isOver = async (): Promise<boolean> =>
+    (await tenant.records.get("timer", "grace")).outcome === "refused";
+  await until("the grace is over", isOver);
+}
+
+test("the grace of a refresh that has failed starts with the retry's response", async (t) => {
+  const login = await logIn();
+  const transact = tenant.transact.bind(tenant);
+  const loseResponse = async (transaction: Parameters<typeof transact>[0]): Promise<never> => {
+    await transact(transaction);
+    throw new Error("the cluster is unreachable");
+  };
+  t.mock.method(tenant, "transact", loseResponse, { times: 1 });
+  assert.equal((await refresh(login)).status, 500);
+  await outlastGrace();
+  const retry = await refresh(login);
+  assert.equal(retry.status, 200);
+  await until("the old token counts as stolen", async () => (await refresh(login)).status === 400);
+  assert.equal((await refresh(retry)).status, 400);
+});
+
+test("if the start of a grace is lost, a thief gains nothing once the successor was used", async (t) => {
+  const login = await logIn();
+  const update = tenant.records.update.bind(tenant.records);
+  t.mock.method(tenant.records, "update", (...call: Parameters<typeof update>) =>
+    call[0] === "oidc:Successor" ? new Promise(() => undefined) : update(...call),
+  );
+  const newest = await refresh(await refresh(login));
+  assert(await isActive(newest));
+  await outlastGrace();
+  assert.equal((await refresh(login)).status, 400);
+  assert(!(await isActive(newest)));
+});
+
+test("a logout during a suspension ends that browser's session and its tokens", async () => {
+  const browser = new Browser();
+  const ended = await logIn(browser, { scope: "openid" });
+  const kept = await logIn(undefined, { scope: "openid" });
+  await tenant.revocations.suspend({ subject: "alice" });
+  assert.equal((await browser.open(`${issuer}/session/end`)).status, 200);
+  await tenant.revocations.resume({ subject: "alice" });
+  assert.deepEqual([await isActive(ended), await isActive(kept)], [false, true]);
+});
+
+test("a logout of all users ends sessions and tokens, and keeps registered clients", async () => {
+  const clients = jetonAdapter(tenant, {
+    secret: randomBytes(32),
+    prefix: "other:",
+    unusedClientsEndAfterMs: 600_000,
+  })("Client");
+  await clients.upsert("registered", { client_id: "registered" });
+  const login = await logIn();
+  await tenant.logOutAllUsers();
+  assert.deepEqual([await isActive(login), (await refresh(login)).status], [false, 400]);
+  assert.deepEqual(await clients.find("registered"), { client_id: "registered" });
+  assert(await isActive(await logIn()));
+});
