@@ -43,6 +43,17 @@ class Node:
         self._process.terminate()
         await self._process.communicate()
 
+    @classmethod
+    async def restored(cls, folder: str) -> Self:
+        """Returns a node that will start from the backup of an empty cluster, in this folder."""
+        node = cls(f"--data-dir={folder}/data")
+        async with cls() as source:
+            await source.command(f"backup create --to={folder}/backup")
+        peer = f"127.0.0.1:{free_ports(1)[0]}"
+        addresses = f"--client-address={node.proxy.node} --peer-address={peer}"
+        await node.command(f"backup restore {folder}/backup --data-dir={folder}/data {addresses}")
+        return node
+
     async def command(self, words: str) -> Json:
         """Runs `jeton WORDS`, past the proxy, and returns what it prints."""
         flags = f"--endpoint={self.address}", "--output=json"

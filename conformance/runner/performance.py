@@ -9,6 +9,7 @@ import signal
 import time
 from collections import Counter
 from contextlib import AsyncExitStack
+from tempfile import TemporaryDirectory
 
 from lib.cluster import Cluster
 
@@ -142,10 +143,7 @@ class Performance:
                     proxy.switch(step["mode"])
                     proxy.delay(step.get("delay_ms", 0) / 1000, step.get("nth"))
             case "replace_cluster":
-                node = self._replacement = await self._nodes.enter_async_context(Node())
-                await node.command(step["command"])
-                for proxy in self._proxies:
-                    proxy.node = node.address
+                await self._replace_cluster(step)
             case "reuse_address":
                 stranger = await self._nodes.enter_async_context(Node())
                 self._replacement.proxy.switch("cut")
@@ -169,6 +167,17 @@ class Performance:
             case _:
                 return await self._ask(await self._driver(step), step)[1]
         return {"outcome": "done"}
+
+    async def _replace_cluster(self, step: Json) -> None:
+        if step.get("restored"):
+            node = await Node.restored(self._nodes.enter_context(TemporaryDirectory()))
+        else:
+            node = Node()
+        self._replacement: Node = await self._nodes.enter_async_context(node)
+        if "command" in step:
+            await node.command(step["command"])
+        for proxy in self._proxies:
+            proxy.node = node.address
 
     def _ask(self, driver: Driver, step: Json) -> tuple[int, asyncio.Future[Json]]:
         question = {name: it for name, it in step.items() if name not in OF_RUNNER}

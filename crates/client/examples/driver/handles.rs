@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use jeton_client::{
     Acquisition, Begin, Client, Config, Consistency, Error, FlightError, Lease, NewLease, Notice,
-    Position, Reach, Refusal, RevocationView, SingleFlight, Tenant, Verdict, ViewOptions, Watcher,
+    OnStale, Position, Reach, Refusal, RevocationView, SingleFlight, Tenant, Verdict, ViewOptions,
+    Watcher,
 };
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -122,10 +123,9 @@ impl Handles {
             }
             "single_flight" => fly(&tenant, asked, time).await?,
             "view" => {
-                let view = tenant.view(ViewOptions::default())?;
-                view.fresh(Position(0), time).await?;
+                let (view, outcome) = open_view(&tenant, asked, time).await?;
                 self.views.borrow_mut().insert(name, Rc::new(view));
-                json!({"outcome": "fresh"})
+                json!({"outcome": outcome})
             }
             "view_check" => verdict(find(&self.views, handle)?.check(&asked.claims()?)),
             "view_ask" => {
@@ -149,6 +149,23 @@ impl Handles {
             _ => operations::perform(&tenant, asked, time).await?,
         })
     }
+}
+
+async fn open_view(
+    tenant: &Tenant,
+    asked: Question<'_>,
+    time: Duration,
+) -> Result<(RevocationView, &'static str)> {
+    let mut options = ViewOptions::default();
+    if asked.0["allow_stale"] == true {
+        options.on_stale = OnStale::Allow;
+    }
+    let view = tenant.view(options)?;
+    if asked.0["unloaded"] == true {
+        return Ok((view, "opened"));
+    }
+    view.fresh(Position(0), time).await?;
+    Ok((view, "fresh"))
 }
 
 async fn acquire(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Lease> {

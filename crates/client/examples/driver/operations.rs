@@ -109,6 +109,10 @@ async fn of_records(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Res
             let update = RecordUpdate::new(kind, key).value(asked.text("value")?.to_owned());
             tenant.update_record(update, time).await.map(|_| outcome("updated"))?
         }
+        "get" if asked.0["include_suspended"] == true => {
+            let read = tenant.get_record_including_suspended(kind, key, Linearizable, time).await?;
+            value("found", &read.value.value)
+        }
         "get" => {
             value("found", &tenant.get_record(kind, key, Linearizable, time).await?.value.value)
         }
@@ -128,14 +132,24 @@ async fn of_records(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Res
         }
         "seen_once" => {
             let (issuer, id) = (asked.text("issuer")?, asked.text("key")?);
-            match tenant.seen_once(kind, issuer, id, asked.time("expires_at_ms")?, time).await? {
+            let expiry = asked.time("expires_at_ms")?;
+            let seen = match asked.given("issued_at_ms", Question::time)? {
+                Some(at) => tenant.seen_once_issued(kind, issuer, id, at, expiry, time).await?,
+                None => tenant.seen_once(kind, issuer, id, expiry, time).await?,
+            };
+            match seen {
                 Seen::Fresh => outcome("first"),
                 Seen::Replay => outcome("REPLAY"),
                 Seen::Expired => outcome("EXPIRED"),
             }
         }
         "find" => {
-            let page = tenant.find_records(kind, asked.key("index_key")?, None, 100, time).await?;
+            let index_key = asked.key("index_key")?;
+            let page = if asked.0["include_suspended"] == true {
+                tenant.find_records_including_suspended(kind, index_key, None, 100, time).await?
+            } else {
+                tenant.find_records(kind, index_key, None, 100, time).await?
+            };
             found("values", page.value.records.iter().map(|it| String::from_utf8_lossy(&it.value)))
         }
         "delete" => {
@@ -189,6 +203,7 @@ async fn revoke(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<
     let (subject, client) = (asked.text("subject")?, asked.text("client")?);
     let position = match asked.text("do")? {
         "log_out" => tenant.log_out(subject, None, time).await?,
+        "log_out_all_users" => tenant.log_out_all_users(None, time).await?,
         "reauthenticate" => tenant.require_reauthentication(subject, None, time).await?,
         "revoke_where" => {
             let cut = with!(
