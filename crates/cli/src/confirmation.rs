@@ -49,7 +49,7 @@ pub async fn is_granted(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
             Some(of_removal(connection, *node).await?)
         }
         Command::Revoke(args) => of_revocation(args).await?,
-        Command::Suspend(it) if it.what.tenant_wide || it.what.client.is_some() => {
+        Command::Suspend(it) if it.what.is_wide() => {
             let cut = it.what.client.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_client);
             let (_, what) = count(&it.connection, &it.tenant.tenant, &cut).await?;
             let whom = it.what.client.as_ref().map(|client| format!("the client {client}"));
@@ -58,6 +58,10 @@ pub async fn is_granted(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
                  blocks {what}.",
                 whom.as_deref().unwrap_or("all users")
             ))
+        }
+        Command::Resume(args) if args.log_out && args.what.is_wide() => {
+            let (_, what) = count(&args.connection, &args.tenant.tenant, &args.what.cut()).await?;
+            Some(format!("This ends {what} before it resumes. It can't be undone."))
         }
         Command::Subject(OfCluster { connection, command: SubjectCommand::Erase { named } }) => {
             let (_, what) =
@@ -117,6 +121,7 @@ async fn of_revocation(args: &RevokeArgs) -> Result<Option<String>> {
         "You are revoking {}. This ends {words}, counting suspended ones. It can't be undone.",
         what.in_words()
     ));
+    sentences.extend(what.tenant_wide.then(|| revoke::TENANT_WIDE_WARNING.to_owned()));
     Ok(Some(sentences.join(" ")))
 }
 
@@ -148,8 +153,7 @@ async fn of_deletion(connection: &Connection, tenant: &str) -> Result<String> {
         )
     });
     Ok(format!(
-        "This deletes {}, with {}all of its data. It can't be undone, and the name can never be \
-         used again.",
+        "This deletes {}, with {}all of its data. It can't be undone.",
         place(connection, tenant),
         logins.unwrap_or_default()
     ))

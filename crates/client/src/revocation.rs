@@ -82,7 +82,17 @@ impl Cut {
         cut
     }
 
-    /// Everything of the tenant.
+    /// Every login of the tenant. Records that are no logins stay, such as registered clients,
+    /// consents and lockouts. Can be combined with exceptions, but not with criteria.
+    #[must_use]
+    pub fn of_all_users() -> Self {
+        let mut cut = Self::new();
+        cut.revoke.all_users = true;
+        cut
+    }
+
+    /// Everything of the tenant, including all records. To end only the logins, use
+    /// [`Cut::of_all_users`].
     #[must_use]
     pub fn of_whole_tenant() -> Self {
         Self::new()
@@ -91,6 +101,10 @@ impl Cut {
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
         static LOGGED: Once = Once::new();
         self.checks.done()?;
+        if self.revoke.all_users && self.revoke.matching.names_any() {
+            let problem = "can't be combined with criteria";
+            return Err(Error::violation("all_users", problem.to_owned()));
+        }
         let problem = match self.revoke.matching.created_before {
             _ if self.replaced.0 => "has two values for one criterion: revoke once for each",
             Some(before) if before < TIME_MIN => "has a time before 2001: give milliseconds",
@@ -102,7 +116,7 @@ impl Cut {
     /// Returns the revocation of a grant, if the cut names one.
     fn of_grant_alone(&self) -> Result<Option<RevokeGrant>, Error> {
         let Some(grant) = &self.grant else { return Ok(None) };
-        let RevokeWhere { matching, except, reason } = &self.revoke;
+        let RevokeWhere { matching, except, reason, .. } = &self.revoke;
         if matching.names_any() || *except != Except::default() {
             let problem = "can't be combined with other criteria or exceptions";
             return Err(Error::violation("grant", problem.to_owned()));
@@ -222,6 +236,22 @@ impl Tenant {
         self.strict().revoke_where(cut, deadline).await
     }
 
+    /// Logs all users of the tenant out. Records that are no logins stay, such as registered
+    /// clients, consents and lockouts. Returns the position from which the logout is in force.
+    ///
+    /// # Errors
+    /// The errors of any call on a [strict](Tenant::strict) tenant. The cluster refuses the call
+    /// until all of its nodes run release 0.4.0 or later.
+    pub async fn log_out_all_users(
+        &self,
+        reason: Option<&str>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let mut cut = Cut::of_all_users();
+        cut.revoke.reason = reason.map(Into::into);
+        self.strict().revoke_where(cut, deadline).await
+    }
+
     /// Revokes everything that matches and was made before, in one step, however much it is.
     /// Returns the position from which the revocation is in force.
     ///
@@ -297,9 +327,7 @@ impl Tenant {
             let problem = "can't be counted before it is revoked: list its families";
             return Err(Error::violation("grant", problem.to_owned()));
         }
-        let RevokeWhere { matching, except, .. } = &cut.revoke;
-        let make =
-            || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), matching, except));
+        let make = || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), &cut.revoke));
         let response = self.call(Repeat::Read, deadline.into(), make).await?;
         let hit = unless_refused(answer_to::<RevokeWhere>(response)?)?;
         hit.matched.ok_or_else(|| Error::protocol("a dry run was answered without a count"))

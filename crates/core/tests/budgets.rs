@@ -277,9 +277,7 @@ fn sweeps_over_large_families_take_small_steps_and_miss_none() {
     state.now = state.now.plus(DurationMs(1));
     let matching = Criteria { created_before: Some(state.now), ..Criteria::default() };
     state
-        .ask(Operation::RevokeWhere(
-            RevokeWhere { matching, except: Except::default(), reason: None }.into(),
-        ))
+        .ask(Operation::RevokeWhere(RevokeWhere { matching, ..RevokeWhere::default() }.into()))
         .unwrap();
     let revocation = state.machine.meta().position;
     let step = SweepRevocation { tenant: acme(), revocation, rows_max: 1_000 };

@@ -160,7 +160,8 @@ impl World {
         };
         let settings = TenantSettings { rotations_per_s: 0, ..TenantSettings::default() };
         let key = KeyMaterial([7; 32]);
-        world.does(Operation::CreateTenant(CreateTenant { settings, key }), None);
+        world
+            .does(Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false }), None);
         world.does(Operation::RaiseLevel(Level::KNOWN), None);
         world
     }
@@ -327,6 +328,7 @@ impl World {
         let named = |number: u8, name: &str| (number > 0).then(|| format!("{name}{number}"));
         let before = [None, Some(T0), Some(self.now), Some(self.now.minus(DurationMs(2_000)))];
         RevokeWhere {
+            all_users: false,
             matching: Criteria {
                 subject: named(cut.subject, "u").map(|name| SubjectId::new(&name).unwrap()),
                 client: cut.client.then(|| ClientId::new("web").unwrap()),

@@ -1,5 +1,5 @@
 // @ts-check
-// Logs out everybody who matches some criteria.
+// Logs out everybody who matches some criteria, or all users.
 
 import { field, fill, filled, h, heading } from "./dom.js";
 import { confirmLogout, WHERE } from "./logout.js";
@@ -13,6 +13,8 @@ const CRITERIA = {
   region: "Region",
   subject: "Person",
 };
+
+const KEPT = "Registered apps, consents, lockouts and Redis keys without a known user";
 
 /** @type {import("./main.js").TenantPage} */
 export async function revoke({ tenant }) {
@@ -38,6 +40,8 @@ export async function revoke({ tenant }) {
       true,
     );
   };
+  const logOutAll = () =>
+    confirmLogout("Log out all users", [["Keeps", KEPT]], WHERE, { tenant, allUsers: true }, true);
   const fields = Object.entries(CRITERIA).map(([key, label]) =>
     field(label, {
       name: key,
@@ -65,6 +69,13 @@ export async function revoke({ tenant }) {
         "Address, device and region are what your authorization server has reported for a login.",
       ),
       [problem, h("button.solid", {}, "Review…")],
+    ),
+    h(
+      "section.card",
+      {},
+      h("h2", {}, "Everybody"),
+      h("p.faint", {}, `After a breach, end every login. ${KEPT} stay.`),
+      h("button.danger", { onclick: logOutAll }, "Log out all users…"),
     ),
   ];
 }

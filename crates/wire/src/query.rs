@@ -1,7 +1,7 @@
 //! The questions that reads ask, after they were decoded and checked.
 
 use jeton_core::access::AccessClaims;
-use jeton_core::command::{Binding, Criteria, Except, Presented, RecordName};
+use jeton_core::command::{Binding, Presented, RecordName, RevokeWhere};
 use jeton_core::ids::{
     ClientId, DurationMs, FamilyId, Fence, KeyDigest, LockName, Mac, Position, RecordKind,
     SessionId, SubjectId,
@@ -47,8 +47,8 @@ pub enum Query {
     Flight(FlightQuery),
     /// The holder of a lock.
     Lock(LockName),
-    /// How much a revocation with these exceptions would match.
-    Matching(Box<(Criteria, Except)>),
+    /// How much a revocation would match.
+    Matching(Box<RevokeWhere>),
     /// The state of a revocation.
     Revocation(Position),
     /// A record.
@@ -57,6 +57,8 @@ pub enum Query {
         kind: RecordKind,
         /// The record's own key, or an index key, which selects the newest record.
         by: RecordName,
+        /// Whether to return a record that a suspension hides.
+        include_suspended: bool,
     },
     /// A page of the records that have an index key.
     Records(RecordPageQuery),
@@ -108,6 +110,8 @@ pub struct RecordPageQuery {
     pub after: Option<KeyDigest>,
     /// Most records in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
     pub records_max: u32,
+    /// Whether to return the records that a suspension hides.
+    pub include_suspended: bool,
 }
 
 /// The request for a result.

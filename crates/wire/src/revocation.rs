@@ -44,7 +44,8 @@ message!(
         attributes: attributes,
         created_before: created_before_unix_ms,
     } beside {
-        tenant, request, reason, except_family_ids, except_sessions, whole_tenant, dry_run, grant
+        tenant, request, reason, except_family_ids, except_sessions, whole_tenant, dry_run, grant,
+        all_users
     }
 );
 

@@ -62,7 +62,10 @@ pub async fn walk_with_local_checks(binary: PathBuf) -> Result<()> {
 async fn wrong_cells(node: &mut Node, event: Event) -> Result<Vec<String>> {
     // With a day, access tokens outlive their logins and the rows of those.
     let lifetime = if event == Event::DaysPass { DAY } else { LIFETIME };
-    let pairs = Way::ALL.iter().map(|way| Pair::log_in(node, *way, lifetime));
+    // Releases before 0.4.0 can't log all users out.
+    let ways =
+        Way::ALL.iter().filter(|way| (event, **way) != (Event::Upgrade, Way::LogOutAllUsers));
+    let pairs = ways.map(|way| Pair::log_in(node, *way, lifetime));
     let mut pairs = try_join_all(pairs).await?;
     match event {
         Event::Restore | Event::RestoreWithoutCredentials | Event::RestoreTenant => {
@@ -241,8 +244,8 @@ async fn follow(node: &mut Node, pairs: &[Pair], event: Event) -> Result<()> {
         Event::Import => drop(try_join_all(pairs.iter().map(|pair| pair.import(node))).await?),
         Event::Upgrade => node.upgrade().await?,
         Event::DaysPass => forget(node, DAY * 5, "family", 4 * pairs.len() as u64).await?,
-        // The cutoff of a whole tenant stays for ever.
-        Event::YearsPass => forget(node, DAY * 900, "cutoff", 2).await?,
+        // The two cutoffs without criteria stay for ever.
+        Event::YearsPass => forget(node, DAY * 900, "cutoff", 3).await?,
     }
     Ok(())
 }

@@ -52,6 +52,9 @@ impl User {
             Way::RevokeDevice => revoke(Cut::of_device(name)).await?,
             Way::RevokeGrant => revoke(Cut::of_grant(name)).await?,
             Way::RevokeAddress => revoke(Cut::of_whole_tenant().ip(self.address)).await?,
+            Way::LogOutAllUsers => {
+                store.log_out_all_users(None, PATIENCE).await?;
+            }
             Way::RevokeTenant => revoke(Cut::of_whole_tenant()).await?,
             Way::Reauthenticate => {
                 store.require_reauthentication(name, None, PATIENCE).await?;

@@ -211,6 +211,12 @@ assert(!(await isActive(bobs)));
 await visit("Revocations");
 await row(/All users were logged out of this app/).waitFor();
 await look("revocations");
+await visit("Mass logout");
+await button("Log out all users…").click();
+await page.getByLabel("to confirm").fill("acme");
+await page.getByRole("dialog").getByRole("button", { name: "Log out all users" }).click();
+await sees(/That ended \d+ login/);
+await visit("Revocations");
 await page.getByRole("combobox").selectOption("empty");
 await sees("Nothing was revoked");
 for (const name of process.env.SCREENSHOTS ? ["People", "Thefts", "Revocations", "Suspensions"] : []) {

@@ -71,6 +71,14 @@ pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow
         _ => false,
     };
     match command.try_get_one::<String>("tenant") {
+        Ok(Some(tenant)) if unknown && verb == "restore-tenant" => {
+            let words = format!(
+                "there is no tenant {tenant:?}. If it was deleted, run jeton tenant create \
+                 {tenant:?} --reuse-name. Then repeat this command with --dry-run to list the \
+                 kinds of records, and with --revoked --kind KIND to return them"
+            );
+            error.context(ReplacementMessage(words.into()))
+        }
         Ok(Some(tenant)) if unknown => {
             let words = format!(
                 "there is no tenant {tenant:?}: it was deleted, or never created. Check the name \

@@ -24,6 +24,15 @@ All criteria must match. Logins that begin afterwards stay active.
 --region, --ip, --attribute and --created-before end the logins and sessions that match at this
 moment, with everything that belongs to those sessions.";
 
+/// What `--all-users` doesn't end.
+pub const ALL_USERS_NOTE: &str = "Records that are no logins stay, such as registered clients. \
+    Redis sessions stay active unless the setting redis_subjects has found their user: delete \
+    those keys yourself.";
+
+/// What `--tenant-wide` ends beyond the logins.
+pub const TENANT_WIDE_WARNING: &str = "--tenant-wide also destroys the records that are no logins, \
+    such as registered clients, consents and lockouts. --all-users keeps them.";
+
 /// The arguments of `jeton revoke`.
 #[derive(Debug, Args)]
 #[command(after_help = NOTES)]
@@ -105,7 +114,12 @@ pub struct RevokeCriteria {
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before"])]
     pub grant: Option<String>,
-    /// Everything of the tenant.
+    /// Every login of the tenant. Registered clients, consents, lockouts and used proofs stay.
+    #[arg(long, conflicts_with = "tenant_wide")]
+    #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
+    #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before", "grant"])]
+    pub all_users: bool,
+    /// Everything of the tenant, also the records that are no logins, such as registered clients.
     #[arg(long)]
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before", "grant"])]
@@ -120,6 +134,9 @@ impl RevokeCriteria {
 
     /// Says what a revocation by these criteria covers.
     pub fn in_words(&self) -> String {
+        if self.all_users {
+            return "the logins of all users".to_owned();
+        }
         let before = self.created_before.map(|at| time::show(at.0));
         let named = [
             ("of the user", &self.subject),
@@ -219,13 +236,16 @@ fn scope(args: &RevokeArgs) -> Printout {
         .at_terminal("criteria", &args.what.in_words())
         .at_terminal("tenant", &args.tenant.tenant)
         .notes(addresses)
+        .notes(args.what.all_users.then_some(ALL_USERS_NOTE))
+        .notes(args.what.tenant_wide.then_some(TENANT_WIDE_WARNING))
 }
 
 /// The revocation that the arguments describe.
 pub fn cut(args: &RevokeArgs) -> Cut {
     let what = &args.what;
+    let widest = if what.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
     let mut cut = with!(
-        what.grant.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_grant),
+        what.grant.as_ref().map_or(widest, Cut::of_grant),
         subject = &what.subject,
         client = &what.client,
         device = &what.device,

@@ -4,7 +4,7 @@
 use clap::Args;
 use jeton_client::{ClientId, Cut, FamilyId, Held, SubjectId, Suspendable};
 
-use crate::data::revoke::{in_words, is_nothing};
+use crate::data::revoke::{ALL_USERS_NOTE, in_words, is_nothing};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
@@ -44,6 +44,10 @@ pub struct ResumeArgs {
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
+    /// First end the logins, so that none of them returns. With --tenant-wide, this logs out all
+    /// users, and keeps the records that are no logins.
+    #[arg(long, conflicts_with = "family")]
+    pub log_out: bool,
     /// The suspension to end.
     #[command(flatten)]
     pub what: SuspensionRoot,
@@ -85,6 +89,21 @@ pub struct ReauthenticateArgs {
 }
 
 impl SuspensionRoot {
+    /// Whether it covers many users.
+    pub fn is_wide(&self) -> bool {
+        self.tenant_wide || self.client.is_some()
+    }
+
+    /// Selects the logins of the subject, client or tenant. Must not be called for a family.
+    pub fn cut(&self) -> Cut {
+        assert!(self.family.is_none(), "no cut selects one family");
+        match self {
+            Self { subject: Some(subject), .. } => Cut::of_subject(subject),
+            Self { client: Some(client), .. } => Cut::of_client(client),
+            Self { .. } => Cut::of_all_users(),
+        }
+    }
+
     /// Repeats what was asked for, since a profile or a variable may have chosen the tenant.
     fn scope(&self, tenant: &TenantFlag) -> Printout {
         let (label, name) = match self {
@@ -132,10 +151,29 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
 
 /// Runs `jeton resume`.
 pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
+    let remainder = args.what.tenant_wide.then_some(ALL_USERS_NOTE);
+    let logout = args.log_out.then(|| args.what.cut());
     let (scope, what) = (args.what.scope(&args.tenant), args.what.root()?);
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
-    let held = tenant.resume(what, args.connection.timeout).await?;
-    format.print(&printout("RESUMED", &held).and(scope))?;
+    let timeout = args.connection.timeout;
+    let Some(logout) = logout else {
+        let held = tenant.resume(what, timeout).await?;
+        format.print(&printout("RESUMED", &held).and(scope))?;
+        return Ok(Exit::Ok);
+    };
+    // No login begins during the suspension, so none can slip in between the two writes.
+    let (revoked, count) = tenant.revoke_and_count_all(logout, timeout).await?;
+    let held = tenant.resume(what, timeout).await?;
+    let ended = count.as_ref().map_or_else(|| "all logins".to_owned(), in_words);
+    let printout = Printout::result("RESUMED")
+        .json("already", held.already)
+        .fact("position", held.position.to_string())
+        .fact("revocation", revoked.revocation.to_string())
+        .and(scope)
+        .note(format!("The logout has ended {ended}."))
+        .notes(remainder)
+        .notes(held.already.then_some("There was no such suspension."));
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }
 

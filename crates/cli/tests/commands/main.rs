@@ -1,6 +1,7 @@
 //! The binary as people and scripts use it: real processes, exit codes, tables and JSON.
 
 mod access;
+mod all_users;
 mod audit;
 mod backups;
 mod bench;

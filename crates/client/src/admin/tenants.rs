@@ -33,10 +33,34 @@ impl Admin {
         settings: SettingsChange,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        let (tenant, request_id) = (name(tenant)?, self.request_id()?);
+        self.send_create_tenant(name(tenant)?, settings, false, deadline.into()).await
+    }
+
+    /// Creates a tenant even if a deleted one had its name. The new tenant is empty, and denies the
+    /// old one's tokens and requests.
+    ///
+    /// # Errors
+    /// As [`Admin::create_tenant`], and [`Error::InvalidArgument`] until the deletion has finished.
+    pub async fn create_tenant_reusing_name(
+        &self,
+        tenant: impl IntoId<TenantId>,
+        settings: SettingsChange,
+        deadline: impl Into<Deadline>,
+    ) -> Result<TenantView, Error> {
+        self.send_create_tenant(name(tenant)?, settings, true, deadline.into()).await
+    }
+
+    async fn send_create_tenant(
+        &self,
+        tenant: String,
+        settings: SettingsChange,
+        reuse_name: bool,
+        deadline: Deadline,
+    ) -> Result<TenantView, Error> {
         let asked = pb::CreateTenantRequest {
             tenant,
-            request_id,
+            request_id: self.request_id()?,
+            reuse_name,
             settings: Some(settings.encode()),
             age_ms: 0,
         };
@@ -69,8 +93,10 @@ impl Admin {
         tenant_view(set.tenant)
     }
 
-    /// Revokes everything of a tenant, and deletes it with all of its data. Its name is never used
-    /// again. Returns the number of rows that were removed.
+    /// Revokes everything of a tenant, and deletes it with all of its data. Only
+    /// [`Admin::create_tenant_reusing_name`] can use its name again.
+    ///
+    /// Returns the number of rows that were removed.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, and the errors of any call. Repeating it does no harm.
@@ -171,13 +197,29 @@ impl Admin {
         settings: RecordKindSettings,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
+        self.set_record_kind_with_logins(tenant, kind, settings, None, deadline).await
+    }
+
+    /// Configures a kind like [`Admin::set_record_kind`], and declares whether its records are
+    /// logins, which a logout of all users ends. With `None`, an earlier declaration stays.
+    ///
+    /// # Errors
+    /// As [`Admin::set_record_kind`].
+    pub async fn set_record_kind_with_logins(
+        &self,
+        tenant: impl IntoId<TenantId>,
+        kind: impl IntoId<RecordKind>,
+        settings: RecordKindSettings,
+        logins: Option<bool>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<(), Error> {
         let (tenant, request_id) = (name(tenant)?, self.request_id()?);
         let kind = checked("kind", kind)?;
         let asked = pb::SetRecordKindRequest {
             tenant,
             request_id,
             age_ms: 0,
-            kind: Some(jeton_wire::admin::record_kind(&kind, &settings)),
+            kind: Some(jeton_wire::admin::record_kind(&kind, &settings, logins)),
         };
         self.named(deadline, asked, |it| &mut it.age_ms).await.map(|_| ())
     }
@@ -191,9 +233,26 @@ impl Admin {
         tenant: impl IntoId<TenantId>,
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<(RecordKind, RecordKindSettings)>, Error> {
+        let kinds = self.record_kinds_with_logins(tenant, deadline).await?;
+        Ok(kinds.into_iter().map(|(kind, settings, _)| (kind, settings)).collect())
+    }
+
+    /// Returns the kinds like [`Admin::record_kinds`], each with whether it holds logins, if that
+    /// is declared.
+    ///
+    /// # Errors
+    /// As [`Admin::record_kinds`].
+    pub async fn record_kinds_with_logins(
+        &self,
+        tenant: impl IntoId<TenantId>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Vec<(RecordKind, RecordKindSettings, Option<bool>)>, Error> {
         let asked = pb::ListRecordKindsRequest { tenant: name(tenant)? };
         let listed = self.read(deadline, asked).await?;
-        let kinds = listed.kinds.iter().map(jeton_wire::admin::record_kind_from);
+        let kinds = listed.kinds.iter().map(|listed| {
+            let decoded = jeton_wire::admin::record_kind_from(listed);
+            decoded.map(|(kind, settings)| (kind, settings, listed.logins))
+        });
         let kinds = kinds.collect::<Result<_, _>>();
         kinds.map_err(Error::protocol)
     }

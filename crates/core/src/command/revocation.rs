@@ -11,6 +11,7 @@ use crate::ids::{
 
 /// See [`super::Operation::RevokeWhere`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "RevokeWhere")]
 pub struct RevokeWhere {
     /// What to revoke.
     pub matching: Criteria,
@@ -18,6 +19,8 @@ pub struct RevokeWhere {
     pub except: Except,
     /// Reported to callers that the revocation affects; free text.
     pub reason: Option<Arc<str>>,
+    /// Keeps the records that are no logins. Only allowed without criteria.
+    pub all_users: bool,
 }
 
 /// The criteria of a revocation. It affects everything that matches *all* given fields; without

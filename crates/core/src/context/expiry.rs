@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::codec::{FORMAT, encode};
 use crate::context::Context;
+use crate::context::level::Level;
 use crate::context::subject_index::{self, NameDigest};
 use crate::ids::UnixMs;
 use crate::rows::keys::{self, kind};
@@ -59,6 +60,10 @@ pub(crate) fn schedule_new(
 /// entry.
 pub(crate) fn lead(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsResult<()> {
     let entry = keys::expiry(due, target);
+    // The mark of an earlier tenant with the same name has left its entry, too.
+    if target[0] == kind::DELETED_TENANT && ctx.level >= Level::OF_REUSED_TENANT_NAMES {
+        ctx.remove(&entry)?;
+    }
     if LED_TO.contains(&target[0]) {
         if ctx.tables.get(&entry)?.is_some() {
             return Ok(());

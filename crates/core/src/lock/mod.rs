@@ -85,8 +85,11 @@ mod tests {
     #[test]
     fn a_grant_is_held_until_lease_time_overtakes_it() {
         let (tenant, lock) = (TenantId::new("acme").unwrap(), LockName::new("l").unwrap());
-        let create =
-            CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+        let create = CreateTenant {
+            settings: TenantSettings::default(),
+            key: KeyMaterial([7; 32]),
+            reuse_name: false,
+        };
         let holder = HolderId::new("a").unwrap();
         let (ttl, wait) = (DurationMs(1_000), DurationMs(0));
         let acquire = Acquire { lock: lock.clone(), holder, ttl, wait };

@@ -6,32 +6,36 @@
 //!
 //! A step is one command: a crash leaves it either undone or done, together with its progress.
 //!
-//! The mark stays for ever, so that the name is never used again. Otherwise the old tenant's access
-//! tokens and late requests would be valid in the new one.
+//! The mark keeps the name taken. Otherwise the old tenant's access tokens and late requests would
+//! be valid in a new one. Only [`reuse_name`] removes the mark, and puts a cutoff in its place.
 
 use bytes::Bytes;
 
+use super::backup::PROOFS_LIVE;
 use super::dispatch::KINDS;
 use crate::admin::{identity, oauth_client};
 use crate::codec::read_row;
-use crate::command::{Criteria, DeleteTenant};
+use crate::command::{CreateTenant, Criteria, DeleteTenant};
 use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
 use crate::error::Outcome;
-use crate::ids::TenantId;
+use crate::ids::{Kid, TenantId};
 use crate::limits;
 use crate::reply::{Done, LeaseNotice, Refusal};
 use crate::revocation::{self, feed};
 use crate::rows::keys::{self, kind};
+use crate::signals::tracked;
 use crate::tables::{Pages, RowsResult};
-use crate::tenant::{DeletedTenant, Tenant};
+use crate::tenant::{self, DeletedTenant, Restored, Tenant};
 
 /// Nodes act on these rows without a caller, so they go at once. Their number is limited.
 const REMOVED_FIRST: [u8; 5] =
     [kind::TENANT, kind::TENANT_KEYS, kind::PREDICATE, kind::ISSUER, kind::STREAM];
 /// Rows that are read at once. They may be large.
 const PAGE_ROWS: usize = 16;
+/// Stands for an unknown number of a key. The limit on a tenant's keys keeps real ones far below.
+const HIGHEST_OLD_KID: Kid = Kid(1 << 15);
 
 /// Begins a deletion, or continues it.
 pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
@@ -45,6 +49,41 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
     let step = step(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
     let Step { visited, reclaimed, more } = step.ok_or(Refusal::TenantUnknown)?;
     Ok(Done::Swept { visited, reclaimed, more })
+}
+
+/// Creates a tenant even if a deleted one had its name. The new tenant doesn't know what the old
+/// one had revoked or seen, so it treats everything older as it would after a restore.
+pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenant) -> Outcome {
+    let key = keys::deleted_tenant(id);
+    let Some(mark) = read_row::<DeletedTenant>(ctx.tables, &key)? else {
+        return tenant::create(ctx, id, command);
+    };
+    command.settings.check()?;
+    if mark.next.is_some() {
+        let problem = "is still being deleted: repeat the deletion, which waits for its end";
+        return Err(Refusal::invalid("tenant", problem).into());
+    }
+    let (last_kid, deleted_at) = mark.last_state.unwrap_or((HIGHEST_OLD_KID, ctx.now));
+    let deleted_at = deleted_at.min(ctx.now);
+    // Nodes cache keys by their numbers, so no number may get a second key.
+    let kid = last_kid.0.checked_add(1).map(Kid);
+    let kid = kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
+    tenant::insert(ctx, id, command, kid)?;
+    ctx.remove(&key)?;
+    let mut created = Tenant::known(ctx.tables, id)?;
+    created.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
+    created.row.restored = Some(Restored {
+        position: ctx.position,
+        at: deleted_at,
+        kept: false,
+        proofs_until: deleted_at.plus(PROOFS_LIVE),
+        one_time: Some(Vec::new()),
+        ends_records: true,
+    });
+    tenant::store(ctx, id, &created.row)?;
+    revocation::cut_at_once(ctx, &created, Criteria::default())?;
+    tracked::skip_all_earlier(ctx, id)?;
+    Ok(Done::TenantCreated)
 }
 
 /// Called by the sweep for the mark.
@@ -68,7 +107,8 @@ fn begin(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
         }
     }
     ctx.tenants.remove(id);
-    let mark = DeletedTenant { position: ctx.position, next: Some(Bytes::new()) };
+    let last_state = (ctx.level >= Level::OF_REUSED_TENANT_NAMES).then_some((tenant.kid, ctx.now));
+    let mark = DeletedTenant { position: ctx.position, next: Some(Bytes::new()), last_state };
     expiry::write(ctx, keys::deleted_tenant(id), &mark, ctx.now)
 }
 

@@ -1,12 +1,12 @@
 //! Counts what a revocation matches, in short steps: families and sessions, records, Redis keys.
 
 use crate::codec::decode_row;
-use crate::command::Criteria;
+use crate::command::{Criteria, RevokeWhere};
 use crate::context::subject_index::NameDigest;
 use crate::error::Error;
 use crate::ids::{self, TenantId, UnixMs};
 use crate::maintenance::personal_data::backfill;
-use crate::record::{RecordRow, delete};
+use crate::record::{RecordRow, delete, logins};
 use crate::reply::MatchCount;
 use crate::revocation::roots::{self, Roots};
 use crate::revocation::view::{LoginWalk, MatchScope};
@@ -24,6 +24,8 @@ const KIND_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, Clone)]
 pub struct MatchWalk {
     matching: Criteria,
+    /// Whether records count only if they are logins.
+    all_users: bool,
     logins: LoginWalk,
     /// Set when families and sessions are counted.
     count: Option<MatchCount>,
@@ -52,7 +54,15 @@ impl MatchWalk {
             _ => vec![kind::RECORD],
         };
         let logins = LoginWalk::new(matching.clone(), counted);
-        Self { matching, logins, count: None, kinds, progress: KindProgress::default() }
+        let progress = KindProgress::default();
+        Self { matching, all_users: false, logins, count: None, kinds, progress }
+    }
+
+    /// A count of what this revocation would end now.
+    #[must_use]
+    pub fn dry_run(revocation: RevokeWhere) -> Self {
+        let RevokeWhere { matching, except, all_users, .. } = revocation;
+        Self { all_users, ..Self::new(matching, MatchScope::Would(except)) }
     }
 
     /// Visits up to `rows_max` more rows. Returns the count once it is complete.
@@ -132,7 +142,8 @@ impl MatchWalk {
         let row: RecordRow = decode_row(row)?;
         let Some((_, kind, _)) = keys::record::record_of(key) else { return Ok(false) };
         Ok(row.consumed_at.is_none()
-            && self.hits(rows, &row.roots(), row.expires_at)?
+            && (!self.all_users || logins::is_login(rows, &kind, &row)?)
+            && self.hits(rows, &logins::stored_roots(rows, &kind, &row)?, row.expires_at)?
             && !delete::is_cut(rows.tables, rows.id(), &kind, &row.index)?)
     }
 

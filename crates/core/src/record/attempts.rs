@@ -101,7 +101,7 @@ fn first(
 ) -> Result<Option<RecordView>, Error> {
     let mut after = None;
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
-        let page = view::page(ctx.rows_of(tenant), kind, index, after.as_ref(), 1)?;
+        let page = view::page(ctx.rows_of(tenant), kind, index, after.as_ref(), 1, view::one)?;
         after = page.next;
         let found = page.records.into_iter().next();
         if found.is_some() || after.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {

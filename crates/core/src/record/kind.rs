@@ -1,7 +1,10 @@
 //! `SetRecordKind`: settings for all records of a kind. Without them, a kind has defaults.
 
+use serde::{Deserialize, Serialize};
+
+use super::logins::LoginDeclaration;
 use crate::codec::read_row;
-use crate::command::{RecordKindSettings, SetRecordKind};
+use crate::command::{AttemptLimits, OnExpiry, RecordKindSettings, SetRecordKind};
 use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::{RecordKind, TenantId};
@@ -9,6 +12,37 @@ use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
+use crate::tenant::Tenant;
+
+/// The stored settings of a kind.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename = "KindRow")]
+pub(crate) struct KindRow {
+    on_expiry: OnExpiry,
+    attempts: Option<AttemptLimits>,
+    /// `None` if it was never declared whether the kind holds logins.
+    pub(super) declaration: Option<LoginDeclaration>,
+}
+
+impl KindRow {
+    pub(crate) fn settings(&self) -> RecordKindSettings {
+        RecordKindSettings { on_expiry: self.on_expiry, attempts: self.attempts }
+    }
+
+    /// Whether the kind holds logins, if that is declared.
+    pub(crate) fn logins(&self) -> Option<bool> {
+        self.declaration.and_then(|declaration| declaration.logins)
+    }
+}
+
+/// Returns the row of a kind, or the defaults.
+pub(super) fn load(
+    tables: &dyn ReadTables,
+    id: &TenantId,
+    kind: &RecordKind,
+) -> RowsResult<KindRow> {
+    Ok(read_row(tables, &keys::record_kind(id, kind))?.unwrap_or_default())
+}
 
 /// Returns the settings of a kind. They are pinned, so this reads no disk.
 pub(crate) fn settings(
@@ -16,19 +50,28 @@ pub(crate) fn settings(
     id: &TenantId,
     kind: &RecordKind,
 ) -> RowsResult<RecordKindSettings> {
-    Ok(read_row(tables, &keys::record_kind(id, kind))?.unwrap_or_default())
+    Ok(load(tables, id, kind)?.settings())
 }
 
-pub(crate) fn set(ctx: &mut Context<'_>, id: &TenantId, command: &SetRecordKind) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKind) -> Outcome {
+    let id = &tenant.id;
     command.check()?;
     let key = keys::record_kind(id, &command.kind);
-    if ctx.tables.get(&key)?.is_none() {
+    let old: Option<KindRow> = read_row(ctx.tables, &key)?;
+    if old.is_none() {
         let (from, to) = keys::all_of_tenant(kind::RECORD_KIND, id);
         let known = ctx.tables.scan(&from, &to, limits::RECORD_KINDS_MAX)?.len();
         if known >= limits::RECORD_KINDS_MAX {
             return Err(Refusal::limit("RECORD_KINDS_MAX", limits::RECORD_KINDS_MAX).into());
         }
     }
-    ctx.write(key, &command.settings)?;
+    let RecordKindSettings { on_expiry, attempts } = command.settings;
+    let mut row = KindRow { on_expiry, attempts, ..old.unwrap_or_default() };
+    // Programs that don't know the setting must not erase it.
+    if let Some(logins) = command.logins {
+        let previous = row.declaration.unwrap_or_default();
+        row.declaration = Some(previous.changed(tenant, logins, ctx.position));
+    }
+    ctx.write(key, &row)?;
     Ok(Done::RecordKindSet)
 }

@@ -19,6 +19,7 @@ pub(crate) mod collect;
 pub(crate) mod consume;
 pub(crate) mod delete;
 pub(crate) mod kind;
+pub(crate) mod logins;
 pub(crate) mod put;
 pub(crate) mod reclaim;
 mod row;
@@ -114,14 +115,13 @@ pub(crate) fn load(
         Some(at) if row.consumed_at.is_some() => !clock::lasts(tables, now, at)?,
         at => at.is_some_and(|at| now >= at),
     };
-    let by = roots::dead_by(rows, &row.roots())?;
+    let by = roots::dead_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
     let dead = by.as_ref().is_some_and(RevokedBy::is_for_ever);
     let restored = tenant.restored.as_ref();
-    let emptied = restored.is_some_and(|restored| {
-        let one_time = restored.cuts(row.created) && restored.is_one_time(kind);
-        let login = restored.ends_record(row.rooted) && !row.is_lasting();
-        row.consumed_at.is_none() && (one_time || login)
-    });
+    let one_time =
+        restored.is_some_and(|restored| restored.cuts(row.created) && restored.is_one_time(kind));
+    let emptied =
+        row.consumed_at.is_none() && (one_time || logins::is_ended_by_restore(rows, kind, &row)?);
     let cut = delete::is_cut(tables, id, kind, &row.index)?;
     let gone = dead || emptied || row.deleted || cut;
     let uncertain = restored.is_some_and(|restored| restored.cuts(row.rooted));
@@ -136,7 +136,7 @@ pub(crate) fn dead_by(
     key: &KeyDigest,
 ) -> RowsResult<Option<RevokedBy>> {
     let row: Option<RecordRow> = read_row(rows.tables, &keys::record(rows.id(), kind, key))?;
-    row.map_or(Ok(None), |row| roots::dead_by(rows, &row.roots()))
+    row.map_or(Ok(None), |row| roots::dead_by(rows, &logins::stored_roots(rows, kind, &row)?))
 }
 
 /// The full key of a record.

@@ -1,6 +1,6 @@
 //! `PutRecord`: creates a record, replaces it at a version, or either.
 
-use super::{IndexKey, LoadedRecord, RecordPath, RecordRow, kind};
+use super::{IndexKey, LoadedRecord, RecordPath, RecordRow, kind, logins};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
 use crate::context::Context;
 use crate::context::level::Level;
@@ -34,7 +34,8 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         row.authenticated_at = Some(row.authenticated_at.map_or(read, |own| own.min(read)));
         row.origin = row.origin.min(read);
     }
-    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &row.roots())? {
+    let new_roots = logins::new_roots(ctx.rows_of(tenant), &command.kind, &row, before)?;
+    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &new_roots)? {
         return Err(by.refusal().into());
     }
     // A restore ends new records, too, if they are made from an older code or authentication.
@@ -121,10 +122,12 @@ fn inherit(
     let guarded = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
     let loaded = super::load(ctx.rows_of(tenant), &source.kind, &source.key)?;
     let known = |it: &LoadedRecord| it.tombstone().is_some() || !guarded && it.known(ctx.now);
+    let source_kind = &source.kind;
     let Some(LoadedRecord { row: source, .. }) = loaded.filter(known) else {
         return Err(Refusal::NotFound.into());
     };
-    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &source.roots())? {
+    let source_roots = logins::stored_roots(ctx.rows_of(tenant), source_kind, &source)?;
+    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &source_roots)? {
         return Err(by.refusal().into());
     }
     row.origin = row.origin.min(source.origin);

@@ -89,7 +89,8 @@ impl RecordRow {
         assert!(ends, "cutoffs would be forgotten before it");
     }
 
-    pub(crate) fn roots(&self) -> Roots<'_> {
+    /// Returns its roots as if it were a login. Use [`super::logins::stored_roots`] instead.
+    pub(super) fn roots(&self) -> Roots<'_> {
         Roots {
             itself: RootsOwner::Record,
             subject: self.roots.subject.as_ref(),

@@ -9,6 +9,9 @@ use crate::rows::keys;
 use crate::tables::{Pages, RowsResult};
 use crate::tenant::TenantRows;
 
+/// Decides which records a read by an index key returns: [`one`] or [`to_delete`].
+type ReadOne = fn(TenantRows<'_>, &RecordKind, &KeyDigest) -> RowsResult<Option<RecordView>>;
+
 fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
     RecordView {
         kind: kind.clone(),
@@ -54,6 +57,7 @@ pub(crate) fn newest(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     index: &KeyDigest,
+    read_one: ReadOne,
 ) -> Result<Option<RecordView>, Error> {
     let (from, to) = keys::range(keys::record::index_of(rows.id(), kind, index));
     let max = limits::NEWEST_RECORDS_MAX;
@@ -63,7 +67,7 @@ pub(crate) fn newest(
     }
     let mut newest: Option<RecordView> = None;
     for key in entries.iter().filter_map(|(entry, _)| keys::record::indexed_key(entry)) {
-        if let Some(found) = one(rows, kind, &key)?
+        if let Some(found) = read_one(rows, kind, &key)?
             && newest.as_ref().is_none_or(|newest| newest.created < found.created)
         {
             newest = Some(found);
@@ -83,6 +87,7 @@ pub(crate) fn page(
     index: &KeyDigest,
     after: Option<&KeyDigest>,
     rows_max: usize,
+    read_one: ReadOne,
 ) -> RowsResult<RecordPage> {
     let (mut from, to) = keys::range(keys::record::index_of(rows.id(), kind, index));
     if let Some(after) = after {
@@ -94,7 +99,7 @@ pub(crate) fn page(
         for (entry, _) in &entries {
             let Some(key) = keys::record::indexed_key(entry) else { continue };
             looked += 1;
-            if let Some(found) = one(rows, kind, &key)? {
+            if let Some(found) = read_one(rows, kind, &key)? {
                 bytes += found.value.len();
                 if bytes > limits::PAGE_BYTES_MAX && !page.records.is_empty() {
                     return Ok(page);

@@ -62,6 +62,24 @@ pub(crate) enum RootsOwner {
     /// The session that the roots name.
     Session,
     Record,
+    /// A record that has survived the logouts of all users. Of the cutoffs without criteria, only
+    /// the revocation of the whole tenant at this position applies to it.
+    KeptRecord {
+        whole_tenant: Position,
+    },
+}
+
+impl Roots<'_> {
+    /// Returns the position that the cutoff with this mask is compared with; `None` if that cutoff
+    /// doesn't apply.
+    pub(crate) fn origin_for(&self, mask: u8) -> Option<Position> {
+        match self.itself {
+            RootsOwner::KeptRecord { whole_tenant } if mask == 0 => {
+                (self.origin < whole_tenant).then(|| Position(whole_tenant.0 - 1))
+            }
+            _ => Some(self.origin),
+        }
+    }
 }
 
 /// Returns the first of two causes. Revocations come before suspensions, which may end. Otherwise

@@ -113,7 +113,8 @@ impl Spared {
         let Some(bound) = row.session.as_ref().filter(|it| !self.has_session(it)) else {
             return Ok(false);
         };
-        Ok(session::load(rows, bound)?.is_some_and(|it| matching.matches(&it.row.facts(bound))))
+        let Some(session) = session::load(rows, bound)? else { return Ok(false) };
+        matching.matches_now(rows, &session.row.facts(bound))
     }
 
     /// Whether `matching` ends a family from which an active one was exchanged.
@@ -127,7 +128,8 @@ impl Spared {
         while let Some(parent) = next
             && let Some(LoadedFamily { row, .. }) = family::load(rows, parent)?
         {
-            let is_hit = matching.matches(&row.facts()) && !self.spares(&row.roots(parent));
+            let is_hit =
+                matching.matches_now(rows, &row.facts())? && !self.spares(&row.roots(parent));
             if is_hit || self.loses_session(rows, matching, &row)? {
                 return Ok(true);
             }
@@ -149,7 +151,7 @@ impl Spared {
         match roots.itself {
             RootsOwner::Session => session(&same),
             RootsOwner::Family(own) => family(own, &same) || session(&since),
-            RootsOwner::Record => {
+            RootsOwner::Record | RootsOwner::KeptRecord { .. } => {
                 roots.family.is_some_and(|bound| family(bound, &since)) || session(&since)
             }
         }

@@ -170,6 +170,14 @@ pub(crate) fn restore(
     Ok(())
 }
 
+/// Skips all places that a deleted tenant with the same name may have given: ten lists for each
+/// second since 1970, which is more than its tokens and restores can have used.
+pub(crate) fn skip_all_earlier(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
+    let next = ctx.now.0 / 100 * limits::STATUS_LIST_LEN;
+    let places = StatusPlaces { next, lost: vec![(0, next)], ..StatusPlaces::default() };
+    ctx.write(keys::tracked_count(id), &places)
+}
+
 /// Returns up to `rows_max` tokens with one of these places, in order.
 ///
 /// # Errors

@@ -91,7 +91,10 @@ fn run(
 ) -> Result<TransactionRun, Error> {
     let mut answers = Vec::with_capacity(parts.len());
     let mut rotated = BTreeSet::new();
-    for (operation, part) in (0..).zip(parts) {
+    for (operation, part) in (0_u32..).zip(parts) {
+        let is_exempt = tenant.suspensions != 0
+            && ctx.level >= Level::OF_SUSPENDED_TOMBSTONES
+            && stores_tombstone(parts, operation as usize);
         let presented = match part {
             Part::Rotate(command) => opaque::resolve(ctx.rows_of(tenant), &command.token)?,
             _ => None,
@@ -100,6 +103,11 @@ fn run(
         let answer = match presented {
             Some((token, _)) if !rotated.insert(token.family) => {
                 ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
+            }
+            _ if is_exempt => {
+                let mut resumed = tenant.clone();
+                resumed.row.suspensions = 0;
+                perform(ctx, &resumed, name, part)?
             }
             _ => perform(ctx, tenant, name, part)?,
         };
@@ -112,6 +120,18 @@ fn run(
         answers.push(answer);
     }
     Ok(TransactionRun::Through(answers))
+}
+
+/// Whether the operation at this index belongs to a pair that puts an empty record and consumes it
+/// at once. Such a pair only closes a key to late saves, so a suspension doesn't refuse it.
+fn stores_tombstone(parts: &[Part], index: usize) -> bool {
+    let is_pair = |first: usize| match &parts[first..] {
+        [Part::PutRecord(put), Part::Consume(consume), ..] => {
+            put.value.is_empty() && put.kind == consume.kind && put.key == consume.key
+        }
+        _ => false,
+    };
+    is_pair(index) || index.checked_sub(1).is_some_and(is_pair)
 }
 
 /// Calls the rule of one operation. This is separate from the machine's own list: a transaction

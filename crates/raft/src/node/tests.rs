@@ -101,7 +101,7 @@ async fn rotated() -> (tempfile::TempDir, Node, Arc<Hand>, UnixMs) {
     let node = Node::start(config, seams).await.unwrap();
     node.wait_ready(Instant::now() + WAIT).await.unwrap();
     let settings = TenantSettings::default();
-    let tenant = CreateTenant { settings, key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
     done(&node, command(1, Operation::CreateTenant(tenant))).await;
     done(&node, command(2, create_family())).await;
     let at = done(&node, command(3, rotate())).await.at;

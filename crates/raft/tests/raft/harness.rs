@@ -224,7 +224,11 @@ pub fn command(operation: Operation) -> Command {
 
 pub fn create_tenant(rotations_per_s: u32) -> Command {
     let settings = TenantSettings { rotations_per_s, ..TenantSettings::default() };
-    command(Operation::CreateTenant(CreateTenant { settings, key: KeyMaterial(random()) }))
+    command(Operation::CreateTenant(CreateTenant {
+        settings,
+        key: KeyMaterial(random()),
+        reuse_name: false,
+    }))
 }
 
 /// A family as its client sees it.

@@ -1,7 +1,7 @@
 //! The tenants' keys on this node. They verify macs before a command is proposed, and make macs for
 //! tokens after it was applied.
 //!
-//! Keys are only ever added, and names never reused, so decoded keys stay valid. They are read
+//! A tenant's name never gets two keys with one number, so decoded keys stay valid. They are read
 //! from the state again only if a key is missing. A missing key proves nothing, since this node may
 //! lag: after [`MacCheck::Unknown`] the caller must do a linearizable read and verify again.
 

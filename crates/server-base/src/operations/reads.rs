@@ -187,7 +187,10 @@ impl Reader {
             }
             Query::Access(tokens) => ReadPlan::Now(queries::check_access(&rows, tokens)),
             Query::Revocation(at) => ReadPlan::Now(queries::revocation(&rows, *at)),
-            Query::Record { kind, by } => ReadPlan::Now(queries::record(&rows, kind, by)),
+            Query::Record { kind, by, include_suspended: true } => {
+                ReadPlan::Now(queries::record_to_delete(&rows, kind, by))
+            }
+            Query::Record { kind, by, .. } => ReadPlan::Now(queries::record(&rows, kind, by)),
             Query::Session(session) => ReadPlan::Now(queries::session(&rows, session)),
             Query::Lock(lock) => ReadPlan::Now(queries::lock(&rows, lock)),
             Query::Flight(asked) => match queries::flight(&rows, asked) {

@@ -47,6 +47,16 @@ fn of_alice() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reference_token_may_name_its_client_by_a_number() {
+    let rig = start().await;
+    keep(&rig, 20, FIRST, br#"{ "client_id": 7 }"#).await;
+    let form = format!("token={FIRST}");
+    assert_eq!(post(&rig, INTROSPECT, API, &form).await.json()["active"], true);
+    inactive(&post(&rig, INTROSPECT, WEB, &form).await);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_reference_token_is_described_by_its_record() {
     let rig = start().await;
     keep(&rig, 20, FIRST, of_alice().to_string().as_bytes()).await;
@@ -147,6 +157,7 @@ async fn a_resource_server_sees_access_tokens_for_itself_and_nothing_else() {
         key: digest(SECOND),
         index_key: Bytes::new(),
         consistency: None,
+        include_suspended: false,
     };
     let kept = records.get_record(soon(kept)).await.expect("an answer").into_inner().outcome;
     let gone = matches!(kept, Some(v1::get_record_response::Outcome::Refusal(_)));

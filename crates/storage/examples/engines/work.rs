@@ -69,7 +69,7 @@ fn digest(family: u64, generation: u64) -> SecretDigest {
 
 pub fn tenant() -> Operation {
     let settings = TenantSettings { rotations_per_s: 0, ..TenantSettings::default() };
-    Operation::CreateTenant(CreateTenant { settings, key: KeyMaterial([7; 32]) })
+    Operation::CreateTenant(CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false })
 }
 
 pub fn creation(family: u64) -> Result<Operation> {

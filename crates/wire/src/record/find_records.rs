@@ -23,12 +23,14 @@ pub fn encode(
     index: &KeyDigest,
     records_max: u32,
     page_token: &str,
+    include_suspended: bool,
     consistency: Consistency,
 ) -> v1::FindRecordsRequest {
     v1::FindRecordsRequest {
         tenant: tenant.to_wire(),
         kind: kind.to_wire(),
         index_key: index.to_wire(),
+        include_suspended,
         page_size: records_max,
         page_token: page_token.to_owned(),
         consistency: encode::consistency(consistency),
@@ -44,7 +46,8 @@ pub(crate) fn decode(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
         })?),
     };
     let (kind, index) = (read("kind", r.kind)?, read("index_key", r.index_key)?);
-    Ok(Query::Records(RecordPageQuery { kind, index, after, records_max }))
+    let include_suspended = r.include_suspended;
+    Ok(Query::Records(RecordPageQuery { kind, index, after, records_max, include_suspended }))
 }
 
 /// Returns the token of the page after `after`.

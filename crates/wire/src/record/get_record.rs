@@ -22,6 +22,7 @@ pub fn encode(
     tenant: &TenantId,
     kind: &RecordKind,
     by: &RecordName,
+    include_suspended: bool,
     consistency: Consistency,
 ) -> v1::GetRecordRequest {
     let (key, index_key) = match by {
@@ -34,6 +35,7 @@ pub fn encode(
         key,
         consistency: encode::consistency(consistency),
         index_key,
+        include_suspended,
     }
 }
 
@@ -47,7 +49,7 @@ pub(crate) fn decode(r: v1::GetRecordRequest) -> Result<Query, Violation> {
             return Err(Violation::new("index_key", problem));
         }
     };
-    Ok(Query::Record { kind, by })
+    Ok(Query::Record { kind, by, include_suspended: r.include_suspended })
 }
 
 /// Builds the response.

@@ -1,6 +1,6 @@
 //! `RevokeWhere`: revokes everything that matches. Its dry run is a read.
 
-use jeton_core::command::{Criteria, Except, Operation, RevokeGrant, RevokeWhere};
+use jeton_core::command::{Criteria, Operation, RevokeGrant, RevokeWhere};
 use jeton_core::ids::{GrantId, Mac, TenantId};
 use jeton_core::reply::{Done, MatchCount, RevokedWhere};
 
@@ -30,11 +30,21 @@ pub struct Hit {
 /// Builds the request.
 #[must_use]
 pub fn encode(header: Header<'_>, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
-    let (except_family_ids, except_sessions) = excepted(&revoke.except);
     v1::RevokeWhereRequest {
         tenant: header.tenant(),
         request: header.request(),
         reason: revoke.reason.to_wire(),
+        ..encode_selection(revoke)
+    }
+}
+
+/// Encodes what a revocation selects. A logout of all users never sets `whole_tenant`, so that a
+/// node which doesn't know `all_users` refuses it.
+fn encode_selection(revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
+    let (except_family_ids, except_sessions) = excepted(&revoke.except);
+    v1::RevokeWhereRequest {
+        all_users: revoke.all_users,
+        whole_tenant: !revoke.all_users && !revoke.matching.names_any(),
         except_family_ids,
         except_sessions,
         ..criteria_of(&revoke.matching)
@@ -55,19 +65,8 @@ pub fn encode_grant(header: Header<'_>, revoke: &RevokeGrant) -> v1::RevokeWhere
 
 /// Builds the request that counts how much a revocation would match.
 #[must_use]
-pub fn encode_dry_run(
-    tenant: &TenantId,
-    matching: &Criteria,
-    except: &Except,
-) -> v1::RevokeWhereRequest {
-    let (except_family_ids, except_sessions) = excepted(except);
-    v1::RevokeWhereRequest {
-        tenant: tenant.to_wire(),
-        except_family_ids,
-        except_sessions,
-        dry_run: true,
-        ..criteria_of(matching)
-    }
+pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
+    v1::RevokeWhereRequest { tenant: tenant.to_wire(), dry_run: true, ..encode_selection(revoke) }
 }
 
 pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
@@ -76,6 +75,7 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violat
     let reason = read("reason", r.reason.clone())?;
     let except = except(&r.except_family_ids, &r.except_sessions, "except_family_ids")?;
     let whole_tenant = r.whole_tenant;
+    let all_users = r.all_users;
     let grant: Option<GrantId> = read("grant", r.grant.clone())?;
     if let Some(grant) = grant {
         let alone = v1::RevokeWhereRequest {
@@ -98,7 +98,11 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violat
     }
     let matching = Criteria::from_wire(r)?;
     match (matching.names_any(), whole_tenant) {
-        (false, false) => {
+        (true, _) | (_, true) if all_users => {
+            let problem = "can't be combined with criteria or with whole_tenant";
+            return Err(Violation::new("all_users", problem));
+        }
+        (false, false) if !all_users => {
             return Err(Violation::new(
                 "whole_tenant",
                 "is false and nothing is named: name a subject, client, device or session, or \
@@ -113,16 +117,16 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violat
         }
         _ => {}
     }
+    let revoke = Box::new(RevokeWhere { matching, except, reason, all_users });
     Ok(match request {
         Some(request) => {
-            let revoke = Box::new(RevokeWhere { matching, except, reason });
             let revoke = Operation::RevokeWhere(revoke);
             CheckedRequest::Write(Write::of(revoke, None).named(tenant, request))
         }
         None => {
-            matching.check()?;
-            except.check()?;
-            let query = Query::Matching(Box::new((matching, except)));
+            revoke.matching.check()?;
+            revoke.except.check()?;
+            let query = Query::Matching(revoke);
             CheckedRequest::Read(Read { tenant, query, consistency: Consistency::default() })
         }
     })

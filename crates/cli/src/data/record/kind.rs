@@ -36,6 +36,10 @@ pub struct SetArgs {
     /// The length of a window: 1s to 24h.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "10m")]
     pub window: Duration,
+    /// Whether its records are logins, which jeton revoke --all-users and a restore end. Unlike the
+    /// other settings, it stays as it is if you don't name it.
+    #[arg(long, value_name = "BOOL")]
+    pub logins: Option<bool>,
 }
 
 /// Runs the command.
@@ -56,16 +60,16 @@ pub async fn run(
         });
         let on_expiry = if set.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
         let settings = RecordKindSettings { on_expiry, attempts };
-        admin.set_record_kind(tenant, &set.kind, settings, timeout).await?;
+        admin.set_record_kind_with_logins(tenant, &set.kind, settings, set.logins, timeout).await?;
     }
-    let kinds = admin.record_kinds(tenant, timeout).await?;
-    let headings = ["KIND", "EXPIRED", "MISSES", "PER TENANT", "WINDOW"];
-    let kinds = kinds.iter().map(|(kind, settings)| printout(kind, settings));
+    let kinds = admin.record_kinds_with_logins(tenant, timeout).await?;
+    let headings = ["KIND", "EXPIRED", "MISSES", "PER TENANT", "WINDOW", "LOGINS"];
+    let kinds = kinds.iter().map(|(kind, settings, logins)| printout(kind, settings, *logins));
     format.print(&Printout::listing("kinds", headings, kinds))?;
     Ok(Exit::Ok)
 }
 
-fn printout(kind: &RecordKind, settings: &RecordKindSettings) -> Printout {
+fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<bool>) -> Printout {
     let kept = settings.on_expiry == OnExpiry::Keep;
     let attempts = settings.attempts.as_ref();
     Printout::default()
@@ -75,4 +79,6 @@ fn printout(kind: &RecordKind, settings: &RecordKindSettings) -> Printout {
         .labelled("misses_per_guesser", "misses", attempts.map(|it| it.misses_per_guesser))
         .labelled("misses_per_tenant", "per tenant", attempts.map(|it| it.misses_per_tenant))
         .duration("window_ms", "window", attempts.map(|it| it.window.0))
+        .json_if("logins", logins)
+        .row("logins", logins.map_or("default", |logins| if logins { "yes" } else { "no" }))
 }

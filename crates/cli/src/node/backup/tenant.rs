@@ -20,6 +20,9 @@ use jeton_cli_base::output::exit::Usage;
 /// Number of records that are put at the same time.
 const AT_ONCE: usize = 64;
 
+const REVOKED_HINT: &str = "To return records after jeton revoke --tenant-wide or jeton tenant \
+    delete, name their kinds with --kind, and add --revoked.";
+
 /// Which records return.
 #[derive(Debug, Args)]
 pub struct Selection {
@@ -29,6 +32,10 @@ pub struct Selection {
     /// Return only records of this kind; may be repeated.
     #[arg(long = "kind", value_name = "KIND")]
     kinds: Vec<String>,
+    /// Also return records that were lost when the whole tenant was revoked or deleted. Needs
+    /// --kind. Create a deleted tenant first, with jeton tenant create --reuse-name.
+    #[arg(long, requires = "kinds")]
+    revoked: bool,
     /// Change nothing, and list the records that would return.
     #[arg(long)]
     dry_run: bool,
@@ -87,6 +94,7 @@ pub async fn restore(
             "This counts only records that never expire, and that belong to no user or login. \
              Other records, logins and sessions never return this way.",
         )
+        .notes((ended > 0 && !selection.revoked).then_some(REVOKED_HINT))
         .and(returning::records(&heading, kinds))
         .notes(selection.dry_run.then_some("\nNothing was changed.")))
 }
@@ -128,7 +136,9 @@ impl Selection {
                 Err(error) => Err(error),
             };
         }
-        let new = NewRecord::new(kind.clone(), key).value(value.clone()).authenticated_at(origin);
+        let new = NewRecord::new(kind.clone(), key).value(value.clone());
+        // Without its origin, the record is a new one, which no earlier revocation covers.
+        let new = if self.revoked { new } else { new.authenticated_at(origin) };
         let new = index.iter().copied().fold(new.create_only(), NewRecord::index_key);
         let mut outcome = tenant.put_record(new, timeout).await.map(|_| Outcome::Restored);
         if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {

@@ -12,6 +12,7 @@ use super::{ONE_TIME_KINDS_MAX, Survey};
 use crate::codec::decode_row;
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
 use crate::record::RecordRow;
+use crate::record::kind::KindRow;
 use crate::rows::keys::{self, kind};
 use crate::tables::TablesError;
 use crate::tenant::TenantRow;
@@ -41,6 +42,15 @@ impl Survey {
             None => {}
         }
         self.tenants.insert(id);
+    }
+
+    /// Nothing returns of a kind that is declared to hold logins, as of one that is consumed.
+    pub(super) fn add_kind(&mut self, tenant: &TenantId, key: &[u8], row: &KindRow) {
+        if row.logins() == Some(true)
+            && let Some(kind) = keys::record::kind_of(key)
+        {
+            self.add_one_time(tenant, kind);
+        }
     }
 
     pub(super) fn add_record(&mut self, key: &[u8], row: &RecordRow) {

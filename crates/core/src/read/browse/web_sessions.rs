@@ -73,7 +73,7 @@ pub fn web_sessions(
 fn of_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
     let Some((_, kind, digest)) = keys::record::record_of(key) else { return Ok(None) };
     let Some(loaded) = record::load(rows, &kind, &digest)? else { return Ok(None) };
-    let ended_by = roots::dead_by(rows, &loaded.row.roots())?;
+    let ended_by = roots::dead_by(rows, &record::logins::stored_roots(rows, &kind, &loaded.row)?)?;
     let has_state = ended_by.is_some() || loaded.shown(rows.now).is_some();
     let is_listed = has_state && loaded.known(rows.now) && loaded.row.consumed_at.is_none();
     Ok(is_listed.then(|| WebSession {

@@ -176,6 +176,7 @@ async fn list_record_kinds(
 ) -> MethodResult<pb::ListRecordKindsResponse> {
     let tenant = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
     let kinds = read_state(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
-    let kinds = kinds.iter().map(|(kind, settings)| admin::record_kind(kind, settings));
+    let kinds =
+        kinds.iter().map(|(kind, settings, logins)| admin::record_kind(kind, settings, *logins));
     Ok(pb::ListRecordKindsResponse { kinds: kinds.collect() })
 }

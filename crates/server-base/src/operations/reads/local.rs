@@ -36,7 +36,7 @@ impl Reader {
             Query::Access(tokens) if !tokens.contains(&AccessClaims::default()) => None,
             Query::Session(_) => None,
             // By an index key, even the creation of a record would end an answer.
-            Query::Record { kind, by: RecordName::Key(_) } => Some(kind),
+            Query::Record { kind, by: RecordName::Key(_), include_suspended: false } => Some(kind),
             _ => return false,
         };
         let checks = self.keys.node.local_checks();
@@ -84,7 +84,7 @@ impl Reader {
                     Some(session).filter(|it| it.dead.is_none() && later.dead.is_none())?;
                 get_session::reply(rows.read, session).ok().map(Response::GetSession)
             }
-            Query::Record { kind, by: by @ RecordName::Key(key) } => {
+            Query::Record { kind, by: by @ RecordName::Key(key), .. } => {
                 let later = rows.look_in_turn(|it| read::record(it, soon, tenant, kind, key));
                 later.await.ok().filter(|later| !later.expired)?;
                 let response = queries::record(&rows, kind, by).ok()?;

@@ -1,0 +1,219 @@
+//! Decides which records a logout of all users ends.
+//!
+//! That logout is an ordinary cutoff of the tenant, so it replaces the tenant's previous cutoff.
+//! Records that are no logins ignore it. They are compared with the last revocation of the whole
+//! tenant instead, whose position stays in the tenant's row.
+//!
+//! | # | a record | is a login |
+//! |---|---|---|
+//! | 1 | with a session or a family as its root | always, because it ends with that root |
+//! | 2 | of a kind that is declared | as declared at the time of the logout |
+//! | 3 | of a kind in which an adapter stores other things | no |
+//! | 4 | otherwise | unless it is [lasting](RecordRow::is_lasting) |
+//!
+//! Rows 3 and 4 are evaluated at every read. Never change them for logouts that have already
+//! happened: records would return, or vanish.
+
+use serde::{Deserialize, Serialize};
+
+use super::{RecordRow, kind};
+use crate::codec::read_row;
+use crate::command::RevokeWhere;
+use crate::context::Context;
+use crate::ids::{Position, RecordKind};
+use crate::revocation::Cutoff;
+use crate::revocation::roots::{Roots, RootsOwner};
+use crate::rows::keys;
+use crate::tables::{RowsResult, unmetered};
+use crate::tenant::{self, Tenant, TenantRows};
+
+/// The kinds in which adapters store clients, consents, lockouts, used proofs and keys.
+const KEPT_KINDS: [&str; 12] = [
+    "authlib/nonce",
+    "keycloak:chain",
+    "keycloak:failures",
+    "keycloak:keyring",
+    "keycloak:moved",
+    "keycloak:notified",
+    "keycloak:once",
+    "keycloak:revoked",
+    "keycloak:timeouts",
+    "mcp/client",
+    "opstorage/keys",
+    "spring:consent",
+];
+
+/// The models of node-oidc-provider that belong to no user. Their kinds may have any prefix.
+const KEPT_OIDC_MODELS: [&str; 4] =
+    ["Client", "InitialAccessToken", "RegistrationAccessToken", "ReplayDetection"];
+
+/// The newest cutoffs without criteria, in a tenant whose users were all logged out at some time.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TenantCutoffs {
+    all_users: Position,
+    /// Zero if the whole tenant was never revoked.
+    whole_tenant: Position,
+    /// The revocation of the whole tenant before that one, so that no record is counted for both.
+    previous: Position,
+}
+
+/// Whether a kind holds logins, and what had ended before that was declared.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct LoginDeclaration {
+    /// `None`: the default rules decide.
+    pub(super) logins: Option<bool>,
+    /// The declaration applies to the logouts and restores after this position.
+    since: Position,
+    /// The last earlier logout that ended the records which are logins by default.
+    logins_ended: Position,
+    /// The last earlier logout that ended the other records.
+    others_ended: Position,
+    /// The last earlier restore that ended the records without roots.
+    restored: Position,
+}
+
+impl LoginDeclaration {
+    /// Returns the declaration that follows this one at `since`. It neither ends nor revives any
+    /// record.
+    pub(super) fn changed(&self, tenant: &Tenant, logins: bool, since: Position) -> Self {
+        Self {
+            logins: Some(logins),
+            since,
+            logins_ended: self.last_logout(tenant, true),
+            others_ended: self.last_logout(tenant, false),
+            restored: self.last_restore(tenant),
+        }
+    }
+
+    /// Returns the last logout of all users that ended such records of the kind, or zero.
+    fn last_logout(&self, tenant: &Tenant, is_login_by_default: bool) -> Position {
+        let is_login = self.logins.unwrap_or(is_login_by_default);
+        match tenant.cutoffs {
+            Some(cutoffs) if is_login && cutoffs.all_users > self.since => cutoffs.all_users,
+            _ if is_login_by_default => self.logins_ended,
+            _ => self.others_ended,
+        }
+    }
+
+    /// Returns the last restore that ended the kind's expiring records without roots, or zero.
+    fn last_restore(&self, tenant: &Tenant) -> Position {
+        let restore = tenant.restored.as_ref().filter(|_| self.logins != Some(false));
+        let restore = restore.filter(|restore| restore.ends_record(self.since));
+        restore.map_or(self.restored, |restore| restore.position)
+    }
+}
+
+/// Saves the position of a revocation without criteria, before its cutoff is written. Returns the
+/// tenant if its row has changed.
+pub(crate) fn note_cutoff(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &RevokeWhere,
+) -> RowsResult<Option<Tenant>> {
+    let cutoffs = match tenant.cutoffs {
+        _ if command.matching.names_any() => return Ok(None),
+        Some(cutoffs) if command.all_users => TenantCutoffs { all_users: ctx.position, ..cutoffs },
+        Some(cutoffs) => {
+            TenantCutoffs { whole_tenant: ctx.position, previous: cutoffs.whole_tenant, ..cutoffs }
+        }
+        None if command.all_users => {
+            let previous = read_row::<Cutoff>(ctx.tables, &keys::cutoff(&tenant.id, 0, [None; 4]))?;
+            let whole_tenant = previous.map(|cutoff| cutoff.position).unwrap_or_default();
+            TenantCutoffs { all_users: ctx.position, whole_tenant, previous: Position::default() }
+        }
+        None => return Ok(None),
+    };
+    let mut changed = tenant.clone();
+    changed.row.cutoffs = Some(cutoffs);
+    tenant::store(ctx, &changed.id, &changed.row)?;
+    Ok(Some(changed))
+}
+
+/// Whether a logout of all users would end this record now.
+pub(crate) fn is_login(
+    rows: TenantRows<'_>,
+    kind: &RecordKind,
+    row: &RecordRow,
+) -> RowsResult<bool> {
+    let declared = declaration(rows, kind)?.logins;
+    Ok(is_bound_to_login(row) || declared.unwrap_or_else(|| is_login_by_default(kind, row)))
+}
+
+/// Returns the roots of a stored record. If it was written after a logout, it has survived that
+/// logout, even if the write has made it a login.
+pub(crate) fn stored_roots<'a>(
+    rows: TenantRows<'_>,
+    kind: &RecordKind,
+    row: &'a RecordRow,
+) -> RowsResult<Roots<'a>> {
+    roots_since(rows, kind, row, row.rooted)
+}
+
+/// Returns the roots of a record that is about to be put in place of the active record `before`.
+/// A late save has an origin before the logout, but so has each new version of a kept record.
+pub(super) fn new_roots<'a>(
+    rows: TenantRows<'_>,
+    kind: &RecordKind,
+    row: &'a RecordRow,
+    before: Option<&RecordRow>,
+) -> RowsResult<Roots<'a>> {
+    let is_continued = before.is_some_and(|before| before.origin == row.origin);
+    roots_since(rows, kind, row, if is_continued { row.rooted } else { row.origin })
+}
+
+/// Whether a restore has ended a record because it may be a login. A record with roots always
+/// ends, since a root may have been revoked after the backup.
+pub(super) fn is_ended_by_restore(
+    rows: TenantRows<'_>,
+    kind: &RecordKind,
+    row: &RecordRow,
+) -> RowsResult<bool> {
+    let restored = rows.tenant.restored.as_ref();
+    if row.is_lasting() || !restored.is_some_and(|restored| restored.ends_record(row.rooted)) {
+        return Ok(false);
+    }
+    Ok(!row.roots.is_empty() || row.rooted < declaration(rows, kind)?.last_restore(rows.tenant))
+}
+
+/// Returns the roots of a record that only the logouts of all users after `since` can end.
+fn roots_since<'a>(
+    rows: TenantRows<'_>,
+    kind: &RecordKind,
+    row: &'a RecordRow,
+    since: Position,
+) -> RowsResult<Roots<'a>> {
+    let mut roots = row.roots();
+    if let Some(TenantCutoffs { all_users, whole_tenant, previous }) = rows.tenant.cutoffs
+        && row.origin < all_users
+        && !is_bound_to_login(row)
+    {
+        let by_default = is_login_by_default(kind, row);
+        if declaration(rows, kind)?.last_logout(rows.tenant, by_default) <= since {
+            let whole_tenant = if row.origin < previous { previous } else { whole_tenant };
+            roots.itself = RootsOwner::KeptRecord { whole_tenant };
+        }
+    }
+    Ok(roots)
+}
+
+fn declaration(rows: TenantRows<'_>, kind: &RecordKind) -> RowsResult<LoginDeclaration> {
+    // The row is in memory, and replicas of earlier releases don't read it.
+    let row = unmetered(rows.tables, |tables| kind::load(tables, rows.id(), kind))?;
+    Ok(row.declaration.unwrap_or_default())
+}
+
+fn is_bound_to_login(row: &RecordRow) -> bool {
+    row.roots.session.is_some() || row.roots.family.is_some()
+}
+
+fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
+    let kind = kind.as_str();
+    let is_kept_model =
+        row.roots.subject.is_none() && KEPT_OIDC_MODELS.iter().any(|model| kind.ends_with(model));
+    // A consent of node-oidc-provider. An app's own `RefreshGrant` must not count as one.
+    let is_consent =
+        kind.strip_suffix("Grant").is_some_and(|prefix| !prefix.ends_with(char::is_alphanumeric));
+    // Go's vault makes a new entry from a placeholder that expires.
+    let is_kept_kind = KEPT_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
+    !(row.is_lasting() || is_kept_kind || is_kept_model || is_consent)
+}
