@@ -74,6 +74,15 @@ impl Config {
         self.endpoints.iter().any(|endpoint| endpoint == uri)
     }
 
+    /// Corrects the scheme of the URI with which a message begins. URIs always have `http` here,
+    /// because the connector adds TLS below the channel.
+    pub(crate) fn with_true_scheme(&self, message: &str) -> String {
+        match message.strip_prefix("http://") {
+            Some(rest) if self.secured.is_some() => format!("https://{rest}"),
+            _ => message.to_owned(),
+        }
+    }
+
     /// A client of the cluster that these nodes belong to. Give at least one address of a client
     /// port, as `host:port`. A text may have several, with commas between them.
     pub fn new<I, S>(endpoints: I) -> Self

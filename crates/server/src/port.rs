@@ -9,6 +9,7 @@
 pub(crate) mod gate;
 pub(crate) mod http_server;
 pub(crate) mod relayed_calls;
+mod unread_body;
 pub(crate) mod web_pages;
 
 use std::borrow::Cow;

@@ -305,6 +305,7 @@ impl Admin {
                 let channel = channel.map_err(|_| "it did not answer in time".to_owned())??;
                 Ok::<_, String>(call(channel).await.map_err(|status| Failure::from(&status)))
             };
+            let uri = config.with_true_scheme(uri);
             match timeout(within, answered).await {
                 Ok(Ok(Ok(answer))) => return Ok(answer.into_inner()),
                 // While identities are being changed, nodes may know different ones: try the next

@@ -165,7 +165,7 @@ impl Router {
         if let Error::DeadlineExceeded { last: Some(last), .. } = &mut error
             && let Some(why) = self.hints.why_unreachable(Instant::now())
         {
-            last.push_str(&format!("; {why}"));
+            last.push_str(&format!("; {}", self.config.with_true_scheme(&why)));
         }
         error
     }
@@ -185,6 +185,7 @@ impl Router {
         logged.retain(|_, at| now < *at + LOG_INTERVAL);
         if !logged.contains_key(node) && self.hints.endpoints().len() > 1 {
             logged.insert(Arc::clone(node), now);
+            let node = self.config.with_true_scheme(node);
             tracing::warn!(%node, ?why, "the client leaves a node, and tries another one");
         }
     }
@@ -223,7 +224,10 @@ impl Router {
                     *self.current.write() = Some(Arc::clone(&node));
                     return Ok(node);
                 }
-                Err(why) => whys.push(format!("{}: {why}", endpoints[place])),
+                Err(why) => {
+                    let endpoint = self.config.with_true_scheme(&endpoints[place]);
+                    whys.push(format!("{endpoint}: {why}"));
+                }
             }
         }
         waiting.ok_or_else(|| whys.join("; "))

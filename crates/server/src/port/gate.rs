@@ -63,7 +63,9 @@ pub(crate) struct Gate {
 impl Gate {
     /// The service for the whole client port.
     pub(crate) fn service(self) -> LocalService {
-        LocalService::from_fn(move |request| self.answer(request))
+        LocalService::from_fn(move |request| {
+            port::unread_body::discard_after(request, |request| self.answer(request))
+        })
     }
 
     /// Runs the steps in their order.

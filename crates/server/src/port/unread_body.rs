@@ -1,0 +1,119 @@
+//! Receives the rest of a short HTTP/2 request that was refused before its body was read.
+//!
+//! Otherwise a reset of the stream follows the response. RFC 9113 §8.1 allows that, but curl and
+//! other clients then discard the response. The body is never kept, and the wait is limited.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use jeton_server_api::grpc::in_process::ResponseFuture;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Version};
+
+use crate::port::is_grpc;
+
+/// How long a refusal waits for the request's body.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(250);
+/// How much of the body a refusal waits for.
+const DISCARD_BYTES_MAX: usize = 64 * 1024;
+
+/// Runs `answer`. If that refuses the request, discards the unread body before the response leaves.
+pub(crate) fn discard_after(
+    request: Request<Body>,
+    answer: impl FnOnce(Request<Body>) -> ResponseFuture,
+) -> ResponseFuture {
+    if request.version() != Version::HTTP_2 || is_grpc(&request) || request.body().is_end_stream() {
+        return answer(request);
+    }
+    let (owner, mut returned) = oneshot::channel();
+    let answering = answer(request.map(|body| Body::new(LentBody { body, owner: Some(owner) })));
+    Box::pin(async move {
+        let response = answering.await?;
+        if !response.status().is_success()
+            && let Ok(body) = returned.try_recv()
+        {
+            // After the timeout, the stream is reset.
+            let _ = timeout(DISCARD_TIMEOUT, discard(body)).await;
+        }
+        Ok(response)
+    })
+}
+
+async fn discard(mut body: Body) {
+    let mut bytes = 0;
+    while bytes <= DISCARD_BYTES_MAX
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        bytes += frame.data_ref().map_or(0, Bytes::len);
+    }
+}
+
+/// A body that goes back to its owner if it is dropped before its end.
+struct LentBody {
+    body: Body,
+    owner: Option<oneshot::Sender<Body>>,
+}
+
+impl http_body::Body for LentBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for LentBody {
+    fn drop(&mut self) {
+        if let Some(owner) = self.owner.take().filter(|_| !self.body.is_end_stream()) {
+            // The response may have left already.
+            let _ = owner.send(std::mem::take(&mut self.body));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::stream;
+    use http_body_util::StreamBody;
+    use tokio::time::{Instant, sleep};
+    use tonic::codegen::http::Response;
+
+    use super::*;
+
+    fn refuse(_: Request<Body>) -> ResponseFuture {
+        Box::pin(async { Ok(Response::builder().status(401).body(Body::empty()).unwrap()) })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_waits_for_the_body_but_not_for_long() {
+        for delay in [DISCARD_TIMEOUT / 5, DISCARD_TIMEOUT * 5] {
+            let body = StreamBody::new(stream::once(async move {
+                sleep(delay).await;
+                Ok::<_, Status>(Frame::data(Bytes::from_static(b"{}")))
+            }));
+            let request = Request::post("/").version(Version::HTTP_2).body(Body::new(body));
+            let began = Instant::now();
+            assert_eq!(discard_after(request.unwrap(), refuse).await.unwrap().status(), 401);
+            assert_eq!(began.elapsed(), delay.min(DISCARD_TIMEOUT));
+        }
+    }
+}
