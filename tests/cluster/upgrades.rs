@@ -140,6 +140,12 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
         let wrong = NewFamily::new("bob", "web").session("alices");
         let refused = world.tenant()?.create_family(wrong, PATIENCE).await.is_err();
         ensure!(refused, "bob's family was bound to alice's session");
+        // A proof's time of issue needs the new level, but callers send it before.
+        let tenant = world.tenant_on(node)?;
+        let long_ago = jeton_client::UnixMs(1);
+        let seen =
+            tenant.seen_once_issued("dpop", "web", "1", long_ago, long_ago, PATIENCE).await?;
+        ensure!(seen == jeton_client::Seen::Expired, "{seen:?}");
         load.go_on(200).await?;
         all_are_well(&world.cluster).await.context("in the middle of the upgrade")?;
     }

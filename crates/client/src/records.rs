@@ -46,7 +46,24 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
         let (kind, by) = (checked("kind", kind_of)?, RecordName::Key(key));
-        read!(self, GetRecord by get_record(&kind, &by, consistency), deadline)
+        read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
+    }
+
+    /// Returns a record even if a suspension hides it, and doesn't renew its idle lifetime. Use it
+    /// only to find what a logout must end, never to grant access.
+    ///
+    /// # Errors
+    /// As [`Tenant::get_record`].
+    pub async fn get_record_including_suspended(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RecordView>, Error> {
+        let kind = checked("kind", kind_of)?;
+        let by = RecordName::Key(key);
+        read!(self, GetRecord by get_record(&kind, &by, true, consistency), deadline)
     }
 
     /// Returns the newest record that has an index key, among at most 1,000.
@@ -62,7 +79,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
         let (kind, by) = (checked("kind", kind_of)?, RecordName::Index(index_key));
-        read!(self, GetRecord by get_record(&kind, &by, consistency), deadline)
+        read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
 
     /// Changes a record. Everything that the update doesn't name stays as it is.
@@ -97,7 +114,31 @@ impl Tenant {
         let fresh = Consistency::Linearizable;
         let found = read!(
             self,
-            FindRecords by find_records(&kind, &index_key, records_max, page, fresh),
+            FindRecords by find_records(&kind, &index_key, records_max, page, false, fresh),
+            deadline
+        )?;
+        Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
+    }
+
+    /// Returns a page like [`Tenant::find_records`], with the records that a suspension hides. Use
+    /// it only to find what a logout must end, never to grant access.
+    ///
+    /// # Errors
+    /// As [`Tenant::find_records`].
+    pub async fn find_records_including_suspended(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        index_key: KeyDigest,
+        page: Option<&str>,
+        records_max: u32,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RecordPage>, Error> {
+        let kind = checked("kind", kind_of)?;
+        let page = page.unwrap_or_default();
+        let fresh = Consistency::Linearizable;
+        let found = read!(
+            self,
+            FindRecords by find_records(&kind, &index_key, records_max, page, true, fresh),
             deadline
         )?;
         Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
@@ -189,7 +230,7 @@ impl Tenant {
         let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
         let mut count = 0;
         loop {
-            let some = match self.change(self.header(None)?, &collect, deadline).await {
+            let some = match self.change(self.new_header()?, &collect, deadline).await {
                 Err(_) if count > 0 => return Ok(Collected { count, more: true }),
                 answered => unless_refused(answered?)?,
             };
@@ -220,7 +261,8 @@ impl Tenant {
     }
 
     /// Checks whether a proof is presented for the first time: a client assertion or a DPoP proof.
-    /// `id` is its `jti`, `expires_at` its `exp`.
+    /// `id` is its `jti`, `expires_at` its `exp`. If it has an `iat`, use
+    /// [`Self::seen_once_issued`].
     ///
     /// # Errors
     /// [`Error::Refused`] for every refusal that [`Seen`] has no value for, and the errors of any
@@ -234,9 +276,34 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Seen, Error> {
         let issuer = checked("issuer", issuer)?;
-        let seen =
-            SeenOnce { kind: checked("kind", kind_of)?, issuer, key: digest(id), expires_at };
-        match self.change(self.header(None)?, &seen, deadline).await?.outcome {
+        let kind = checked("kind", kind_of)?;
+        let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at: None };
+        self.present_proof(&proof, deadline.into()).await
+    }
+
+    /// Checks whether a proof is presented for the first time. By `issued_at`, its `iat`, a
+    /// restored cluster knows that the proof is new. Refuse an `iat` that is over a minute ahead.
+    ///
+    /// # Errors
+    /// As for [`Self::seen_once`].
+    pub async fn seen_once_issued(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        id: impl AsRef<[u8]>,
+        issued_at: UnixMs,
+        expires_at: UnixMs,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Seen, Error> {
+        let issuer = checked("issuer", issuer)?;
+        let kind = checked("kind", kind_of)?;
+        let issued_at = Some(issued_at);
+        let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at };
+        self.present_proof(&proof, deadline.into()).await
+    }
+
+    async fn present_proof(&self, proof: &SeenOnce, deadline: Deadline) -> Result<Seen, Error> {
+        match self.change(self.header(None)?, proof, deadline).await?.outcome {
             Ok(()) => Ok(Seen::Fresh),
             Err(Refusal::Replay) => Ok(Seen::Replay),
             Err(Refusal::Expired { .. }) => Ok(Seen::Expired),

@@ -136,6 +136,8 @@ pub(crate) fn digest(operation: &Operation) -> u128 {
         Operation::RotateTenantKey(_) => encode(&"RotateTenantKey"),
         // The node that draws its random id is the only one that repeats it.
         Operation::RunKeys(_) => encode(&"RunKeys"),
+        // During an upgrade, only some attempts of a request keep these times.
+        timed if timed.has_proof_times() => encode(&timed.clone().without_proof_times()),
         other => encode(other),
     };
     bytes_digest(&bytes)

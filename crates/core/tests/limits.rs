@@ -89,7 +89,8 @@ fn preconditions(count: usize, name: usize) -> Vec<Precondition> {
 
 fn kind(name: &str, attempts: Option<AttemptLimits>) -> Operation {
     let settings = RecordKindSettings { attempts, ..RecordKindSettings::default() };
-    Operation::SetRecordKind(SetRecordKind { kind: RecordKind::new(name).unwrap(), settings })
+    let kind = RecordKind::new(name).unwrap();
+    Operation::SetRecordKind(SetRecordKind { kind, settings, logins: None })
 }
 
 fn signed_in(methods: usize) -> Operation {
@@ -123,6 +124,7 @@ fn seen(until: DurationMs) -> Operation {
         issuer: IssuerId::new("rp").unwrap(),
         key: KeyDigest([9; 16]),
         expires_at: T0.plus(until),
+        issued_at: None,
     })
 }
 
@@ -606,6 +608,7 @@ fn a_command_whose_answer_does_not_fit_changes_nothing() {
 const ELSEWHERE: &[&str] = &[
     "KEY_ENDED_REUSED",
     "KEY_ENDED_UNIQUE",
+    "KEY_LOGGED_OUT",
     "UNKNOWN_TOKEN_TTL",
     "WORK_MAX",
     "STEP_WORK_MAX",

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::access::AccessClaims;
+use jeton_core::access::{AccessClaims, forming};
 use jeton_core::backup::{self, CredentialKind, Header, Plan, RestoreError, Survey};
 use jeton_core::command::{
     Acquire, Command, Consume, CreateFamily, CreateSession, CreateTenant, Entry, KeyMaterial,
     Operation, Precondition, PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer,
     TenantSettings, TouchSession, TrackAccessToken,
 };
+use jeton_core::command::{DeleteTenant, RecordKindSettings, SetRecordKind};
 use jeton_core::identity::{self, Identity, SetIdentity};
 use jeton_core::ids::{
     ClientId, ClusterId, DurationMs, FamilyId, HolderId, IdentityName, IssuerId, KeyDigest,
@@ -54,7 +55,7 @@ impl World {
         let mut world =
             Self { machine: Machine::new(), tables: MemTables::new(), index: 0, now: NOW };
         let key = KeyMaterial([7; 32]);
-        let create = CreateTenant { settings: TenantSettings::default(), key };
+        let create = CreateTenant { settings: TenantSettings::default(), key, reuse_name: false };
         world.ask(1, 0, Operation::CreateTenant(create)).unwrap();
         world
     }
@@ -74,7 +75,8 @@ impl World {
 
     fn seen(&mut self, name: u8, age: u64, ends: UnixMs) -> Result<Done, Refusal> {
         let (kind, issuer) = (RecordKind::new("dpop").unwrap(), IssuerId::new("web").unwrap());
-        let command = SeenOnce { kind, issuer, key: KeyDigest([name; 16]), expires_at: ends };
+        let key = KeyDigest([name; 16]);
+        let command = SeenOnce { kind, issuer, key, expires_at: ends, issued_at: None };
         self.ask(name, age, Operation::SeenOnce(command))
     }
 
@@ -191,6 +193,48 @@ fn a_proof_that_may_have_been_seen_is_a_replay() {
 }
 
 #[test]
+fn a_proof_that_was_issued_after_the_restore_is_fresh() {
+    let mut restored = World::new().restore(false);
+    let restored_at = restored.now;
+    let mut present = |request: u8, proof: u8, issued_after_ms: Option<u64>| {
+        let command = SeenOnce {
+            kind: RecordKind::new("dpop").unwrap(),
+            issuer: IssuerId::new("web").unwrap(),
+            key: KeyDigest([proof; 16]),
+            expires_at: restored_at.plus(DurationMs(300_000)),
+            issued_at: issued_after_ms.map(|ms| restored_at.plus(DurationMs(ms))),
+        };
+        restored.ask(request, 0, Operation::SeenOnce(command))
+    };
+    assert_eq!(present(2, 1, Some(60_000)), Err(Refusal::Replay), "a clock may have been ahead");
+    assert_eq!(present(3, 2, Some(200_000)), Err(Refusal::Replay), "its time is not credible");
+    assert_eq!(present(4, 3, Some(60_001)), Ok(Done::Fresh));
+    assert_eq!(present(4, 3, None), Ok(Done::Fresh), "a retry at a node that drops the time");
+    assert_eq!(present(5, 3, Some(60_001)), Err(Refusal::Replay));
+}
+
+#[test]
+fn only_a_new_cluster_has_a_horizon_and_wrong_clocks_do_not_raise_it() {
+    let horizon = |world: &World, formed_at, host_now| {
+        let meta = world.machine.meta();
+        forming::horizon(&world.tables, meta, &tenant(), formed_at, host_now).unwrap()
+    };
+    let hour = DurationMs::from_secs(3_600);
+    let later = NOW.plus(hour);
+    let mut world = World::new();
+    let created_at = world.now;
+    assert_eq!(horizon(&world, NOW, later), UnixMs(0), "below the level");
+    world.ask(2, 0, Operation::RaiseLevel(Level::OF_FORMING_TIME)).unwrap();
+    assert_eq!(horizon(&world, NOW, later), NOW.minus(DurationMs(5_000)));
+    assert_eq!(horizon(&world, UnixMs(0), later), UnixMs(0), "an id without a time");
+    assert!(horizon(&world, later, later) < created_at, "an id with a wrong time");
+    assert!(horizon(&world, NOW, NOW.minus(hour)) < NOW.minus(hour), "a corrected host");
+    for keep in [false, true] {
+        assert_eq!(horizon(&world.restore(keep), NOW, later), UnixMs(0));
+    }
+}
+
+#[test]
 fn sessions_out_of_a_backup_are_dead_unless_they_are_kept() {
     let mut world = World::new();
     let session = |name: &str, authenticated_at| {
@@ -261,6 +305,56 @@ fn records_with_an_end_are_gone_also_from_a_backup_of_an_older_level() {
     for kind in ["session", "client"] {
         restored.put(kind, for_a_day).unwrap();
         assert!(restored.has(kind), "{kind}");
+    }
+}
+
+#[test]
+fn a_restore_follows_the_declarations_of_kinds_that_were_made_before_it() {
+    let declare = |world: &mut World, kind: &str, logins: bool| {
+        let kind = RecordKind::new(kind).unwrap();
+        let settings = RecordKindSettings::default();
+        let set = SetRecordKind { kind, settings, logins: Some(logins) };
+        world.ask(world.index as u8 + 100, 0, Operation::SetRecordKind(set)).unwrap();
+    };
+    let mut world = World::new();
+    world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    declare(&mut world, "denied", false);
+    declare(&mut world, "consent", false);
+    declare(&mut world, "api-token", true);
+    world.put("denied", for_a_day).unwrap();
+    world.put("session", for_a_day).unwrap();
+    world.put("api-token", |_| {}).unwrap();
+    let of_alice = |put: &mut PutRecord| {
+        for_a_day(put);
+        put.roots.subject = Some(SubjectId::new("alice").unwrap());
+    };
+    world.put("consent", of_alice).unwrap();
+    let kinds = ["denied", "session", "api-token", "consent"];
+    let mut restored = world.restore(false);
+    assert_eq!(kinds.map(|kind| restored.has(kind)), [true, false, false, false]);
+    declare(&mut restored, "denied", true);
+    declare(&mut restored, "session", false);
+    declare(&mut restored, "api-token", false);
+    assert_eq!(kinds.map(|kind| restored.has(kind)), [true, false, false, false]);
+    let again = restored.restore(false);
+    assert_eq!(kinds.map(|kind| again.has(kind)), [false; 4]);
+}
+
+#[test]
+fn a_tenant_with_a_reused_name_denies_the_status_lists_of_the_deleted_one() {
+    let mut world = World::new();
+    world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    let mut list = 0;
+    for _ in 0..2 {
+        let delete = DeleteTenant { tenant: tenant(), rows_max: 100 };
+        world.ask(3, 0, Operation::DeleteTenant(delete)).unwrap();
+        let key = KeyMaterial([8; 32]);
+        let create = CreateTenant { settings: TenantSettings::default(), key, reuse_name: true };
+        world.ask(4, 0, Operation::CreateTenant(create.clone())).unwrap();
+        world.ask(4, 1_500, Operation::CreateTenant(create)).expect("a retry gets the same reply");
+        let places = tracked::places(&world.tables, &tenant()).unwrap();
+        assert!(places.has_lost(list));
+        list = places.next / STATUS_LIST_LEN;
     }
 }
 

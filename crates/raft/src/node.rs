@@ -26,12 +26,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use jeton_core::access::forming;
 use jeton_core::command::Command;
 use jeton_core::error::Error;
 use jeton_core::ids::{ClusterId, DurationMs, Position, TenantId, UnixMs};
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Refusal, Reply};
-use jeton_core::tables::TablesError;
+use jeton_core::tables::{ReadTables, TablesError};
 use jeton_storage::disk::Disk;
 use jeton_storage::state::View;
 use parking_lot::Mutex;
@@ -61,7 +62,7 @@ use crate::types::errors::{MembersError, MembersResult, ProposeError, ReadError,
 use crate::types::node_health::Health;
 use crate::types::reply_sink::ReplySink;
 use crate::types::trouble::Trouble;
-use crate::types::{Member, NodeId};
+use crate::types::{Member, NodeId, cluster_age};
 use crate::write::Writes;
 use peer_handler::RelayHandler;
 
@@ -101,6 +102,7 @@ struct NodeResources {
     /// Sending or dropping it stops the peer server.
     server: oneshot::Sender<()>,
     checkpointer: jeton_storage::state::Checkpointer,
+    watch: Option<Arc<crate::store::apply_watch::ApplyWatch>>,
     data_dir: Arc<jeton_storage::data_dir::DataDir>,
 }
 
@@ -216,6 +218,26 @@ impl Node {
         self.inner.parts.replica.cluster()
     }
 
+    /// The time of forming in the cluster's id; zero if the id contains none.
+    #[must_use]
+    pub fn formed_at(&self) -> UnixMs {
+        cluster_age::formed_at(self.cluster()).unwrap_or_default()
+    }
+
+    /// Returns the earliest `iat` of this cluster's access tokens: see [`forming::horizon`].
+    ///
+    /// # Errors
+    /// [`TablesError`] if the rows can't be read.
+    pub fn token_horizon(
+        &self,
+        rows: &dyn ReadTables,
+        meta: &Meta,
+        tenant: &TenantId,
+    ) -> Result<UnixMs, TablesError> {
+        let host_now = self.inner.parts.replica.wall_clock();
+        forming::horizon(rows, meta, tenant, self.formed_at(), host_now)
+    }
+
     /// The node's number.
     #[must_use]
     pub fn id(&self) -> NodeId {
@@ -235,10 +257,30 @@ impl Node {
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) {
-        self.inner.parts.writes.submit(command, received, deadline, tag, sink);
+        self.inner.parts.writes.submit(command, Some(received), deadline, tag, sink);
     }
 
-    /// Proposes one command, and waits for its reply.
+    /// Submits a command of the node itself, which can't have waited in a socket.
+    pub fn submit_own(&self, command: Command, deadline: Instant, sink: Arc<dyn ReplySink>) {
+        self.inner.parts.writes.submit(command, None, deadline, 0, sink);
+    }
+
+    /// Shortens the deadline of a write by the time that its request may have waited while this
+    /// node stood still. [`Self::submit`] does that by itself. This is for a call that waits for
+    /// something else first, or changes the cluster without a command.
+    ///
+    /// # Errors
+    /// [`ProposeError`] if the caller may have given up.
+    pub fn write_deadline(
+        &self,
+        received: Instant,
+        deadline: Instant,
+    ) -> Result<Instant, ProposeError> {
+        let standstills = self.inner.parts.replica.standstills().since(received);
+        standstills.shorten(received, deadline, Instant::now())
+    }
+
+    /// Proposes one command of the node itself, and waits for its reply.
     ///
     /// # Errors
     /// [`ProposeError`]: each variant defines whether it may have taken effect.
@@ -605,7 +647,11 @@ async fn stop(parts: &Parts, resources: NodeResources) {
     }
     let log = replica.log().clone();
     let (checkpointer, data_dir) = (resources.checkpointer, resources.data_dir);
+    let watch = resources.watch;
     let closed = worker::run("jeton-stop", move || {
+        if let Some(watch) = watch {
+            watch.close();
+        }
         drop(checkpointer);
         log.shutdown();
         data_dir.release();

@@ -43,6 +43,7 @@ use jeton_server_api::http::json;
 use jeton_server_api::http::problem::Problem;
 use jeton_server_base::access::{self, AuthenticatedClient, CATCH_UP, Caller, ClientRight};
 use jeton_server_base::admission::Action;
+use jeton_server_base::calls::deadline::of_write;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::unary;
@@ -184,6 +185,8 @@ async fn ask(
     // Its operations are admitted one by one, and count then.
     let admission = &endpoints.dispatcher.services().admission;
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
+    let node = &endpoints.dispatcher.services().node;
+    let deadline = if revokes { of_write(node, received, deadline)? } else { deadline };
     let mut accepted = parts.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
     let wants_signed = accepted.any(|kinds| kinds.contains(introspect::SIGNED_TYPE));
     Ok(ClientRequest { endpoints, caller, client, tenant, form, wants_signed, deadline })

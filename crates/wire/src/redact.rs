@@ -73,5 +73,5 @@ prints_only! {
     ConsumedRecord { created_at_unix_ms, origin_position }
     RecordKey { kind }
     RecordAtVersion { kind, version }
-    SeenOnceRequest { tenant, request, kind, expires_at_unix_ms }
+    SeenOnceRequest { tenant, request, kind, expires_at_unix_ms, issued_at_unix_ms }
 }

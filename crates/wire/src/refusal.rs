@@ -266,7 +266,10 @@ pub fn message(refusal: &Refusal) -> String {
         Refusal::AttemptsExceeded { retry_after: DurationMs(ms) } => {
             return format!("too many attempts with unknown codes: try again after {ms} ms");
         }
-        Refusal::Replay => "the proof was used before: create a new one",
+        Refusal::Replay => {
+            "the proof was used before, or may be older than a restore of the cluster: create a \
+             new one, and pass its time of issue"
+        }
         Refusal::Code(CodeRefusal::NotFound) => "there is no such code, or it was revoked",
         Refusal::Code(CodeRefusal::PreconditionFailed) => {
             "the preconditions of the code are not met: it was not consumed"

@@ -48,6 +48,7 @@ export async function verified(header: string | undefined): Promise<AccessClaims
       client: payload.client_id,
       familyId: payload.jeton_family,
       position: BigInt(payload.jpos),
+      issuedAt: payload.iat === undefined ? undefined : new Date(payload.iat * 1000),
     };
   } catch (error) {
     if (error instanceof errors.JOSEError) {

@@ -274,6 +274,9 @@ pub struct SeenArgs {
     /// When the proof expires (`exp`): Unix seconds, milliseconds, or RFC 3339.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     pub expires_at: UnixMs,
+    /// When the proof was issued (`iat`). By this time, a restored cluster knows that it is new.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub issued_at: Option<UnixMs>,
 }
 
 /// Runs the command. Describes refusals in terms of records.
@@ -327,8 +330,11 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
             return run_consume(&tenant, consume, timeout, format).await;
         }
         RecordCommand::SeenOnce(seen) => {
-            let SeenArgs { kind, issuer, id, expires_at } = seen;
-            let seen = tenant.seen_once(&kind, &issuer, id, expires_at, timeout).await?;
+            let SeenArgs { kind, issuer, id, expires_at, issued_at } = seen;
+            // A proof without a time of issue may be of any age.
+            let issued_at = issued_at.unwrap_or_default();
+            let seen =
+                tenant.seen_once_issued(&kind, &issuer, id, issued_at, expires_at, timeout).await?;
             let (result, exit) = match seen {
                 Seen::Fresh => ("FRESH", Exit::Ok),
                 Seen::Replay => ("REPLAY", Exit::Refused),

@@ -213,6 +213,10 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                 .json("restored_at_position", restored.position.to_string())
                 .and(credentials.printout(&restored.backup.survey, restored.at))
                 .and(not_ended(&restored.backup, &restore.keep))
+                .notes(
+                    (restored.backup.survey.tenants != restore.keep)
+                        .then(|| returning::refused_proofs(restore.proofs_live)),
+                )
                 .note("\nStart this node, then add others with jeton cluster add ADDRESS --voter.")
         }
         BackupCommand::RestoreTenant { file, tenant, selection, under, keys } => {

@@ -10,7 +10,7 @@ use jeton_server::offline::{self, Recovered, Restore};
 
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
-use crate::node::returning::CredentialArgs;
+use crate::node::returning::{CredentialArgs, refused_proofs};
 use jeton_cli_base::input::flags::{default_endpoint, default_peer};
 use jeton_cli_base::input::parse::host_port;
 use jeton_cli_base::output::exit::Exit;
@@ -115,6 +115,7 @@ fn printout(recovered: &Recovered, args: &RecoverArgs) -> Printout {
                  or begin again with --cut."
             }
         })
+        .notes(cut.then(|| refused_proofs(PROOFS_LIVE)))
         .and(args.credentials.printout(&backup.survey, recovered.made.at))
         .note(
             "\nStart this node, then add others with empty directories: jeton cluster add ADDRESS \

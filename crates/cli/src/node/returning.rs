@@ -1,8 +1,11 @@
 //! What a restore or a recovery can make valid again: the flag that ends it, and its list.
 
+use std::time::Duration;
+
 use clap::Args;
 use jeton_core::backup::{Credential, CredentialKind, Survey};
-use jeton_core::ids::UnixMs;
+use jeton_core::ids::{DurationMs, UnixMs};
+use jeton_core::text::rounded_duration;
 
 use jeton_cli_base::output::Printout;
 
@@ -32,6 +35,16 @@ impl CredentialArgs {
             .json("credentials_ended", self.end_credentials)
             .parts("credentials", all)
     }
+}
+
+/// Explains which proofs the new cluster refuses, because it doesn't know which ones were used.
+pub fn refused_proofs(proofs_live: DurationMs) -> String {
+    format!(
+        "\nClient assertions and DPoP proofs that are issued within the next minute are refused as \
+         replays. If a caller of SeenOnce passes no time of issue, all its proofs that expire \
+         within {} are refused.",
+        rounded_duration(Duration::from_millis(proofs_live.0))
+    )
 }
 
 fn credential(Credential { name, tenant, kind, .. }: &Credential) -> Printout {

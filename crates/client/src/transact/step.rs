@@ -125,11 +125,33 @@ impl Step {
         proof: impl AsRef<[u8]>,
         expires_at: UnixMs,
     ) -> Self {
+        Self::present_proof(kind, issuer, proof, None, expires_at)
+    }
+
+    /// Stops the transaction if a proof was presented before. By `issued_at`, its `iat`, a restored
+    /// cluster knows that the proof is new.
+    pub fn seen_once_issued(
+        kind: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        proof: impl AsRef<[u8]>,
+        issued_at: UnixMs,
+        expires_at: UnixMs,
+    ) -> Self {
+        Self::present_proof(kind, issuer, proof, Some(issued_at), expires_at)
+    }
+
+    fn present_proof(
+        kind: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        proof: impl AsRef<[u8]>,
+        issued_at: Option<UnixMs>,
+        expires_at: UnixMs,
+    ) -> Self {
         let key = digest(proof);
         let named = checked("kind", kind).and_then(|kind| Ok((kind, checked("issuer", issuer)?)));
-        Self::plain(
-            named.map(|(kind, issuer)| Part::SeenOnce(SeenOnce { kind, issuer, key, expires_at })),
-        )
+        Self::plain(named.map(|(kind, issuer)| {
+            Part::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at })
+        }))
     }
 
     /// Creates a family of native tokens and issues its first token.

@@ -256,6 +256,37 @@ macro_rules! parts {
     };
 }
 
+impl Operation {
+    /// Whether the operation presents a proof with a time of issue.
+    #[must_use]
+    pub fn has_proof_times(&self) -> bool {
+        match self {
+            Self::SeenOnce(proof) => proof.issued_at.is_some(),
+            Self::Transact(transaction) => transaction
+                .parts()
+                .any(|part| matches!(part, Part::SeenOnce(proof) if proof.issued_at.is_some())),
+            _ => false,
+        }
+    }
+
+    /// Removes the times of issue from its proofs, as a node of release 0.3.0 does.
+    #[must_use]
+    pub fn without_proof_times(mut self) -> Self {
+        match &mut self {
+            Self::SeenOnce(proof) => proof.issued_at = None,
+            Self::Transact(transaction) => {
+                for part in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+                    if let Part::SeenOnce(proof) = part {
+                        proof.issued_at = None;
+                    }
+                }
+            }
+            _ => {}
+        }
+        self
+    }
+}
+
 parts! {
     PutRecord "put_record"
     UpdateRecord "update_record"

@@ -21,7 +21,7 @@ use crate::context::level::Level;
 use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult, TablesError};
+use crate::tables::{self, ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRow;
 
 /// How long after a jump no expired row is removed.
@@ -29,6 +29,9 @@ pub const DOUBTED: DurationMs = DurationMs::from_secs(10 * 60);
 
 /// Longer than any interval between two entries of a running cluster.
 const GAP_MIN: DurationMs = DurationMs::from_secs(60);
+
+/// If a jump is undone within this time after [`DOUBTED`], nothing that has ended returns.
+pub(crate) const LATE_CORRECTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// The last jump of the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +103,25 @@ pub(crate) fn without_doubted_jump(
 ) -> RowsResult<Option<UnixMs>> {
     let then = surely(tables, now)?;
     Ok((then < now && Level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(then))
+}
+
+/// The time without the last jump, if that jump is recent. What had not expired by then must still
+/// be ended, in case the jump is undone.
+pub(crate) fn without_recent_jump(
+    tables: &dyn ReadTables,
+    now: UnixMs,
+) -> RowsResult<Option<UnixMs>> {
+    if tables::unmetered(tables, Level::in_force)? < Level::OF_LATE_CLOCK_CORRECTION {
+        return without_doubted_jump(tables, now);
+    }
+    let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION)));
+    Ok(jump.map(|jump| jump.without(now)))
+}
+
+/// Whether a row must outlast a recent jump, because its removal would let a token or proof return.
+pub(crate) fn outlasts_jump(level: Level, key: &[u8]) -> bool {
+    level >= Level::OF_LATE_CLOCK_CORRECTION
+        && matches!(key[0], kind::DENIED | kind::SEEN | kind::FEED)
 }
 
 /// Whether something that refuses until `end` is in force. A doubted jump does not end it.

@@ -14,9 +14,10 @@
 //! | families and sessions, and what is created from older ones | revoked, as by a cutoff |
 //! | access tokens | denied, as by that cutoff; watchers receive it |
 //! | records with an end, a root or a family | gone, except for tombstones, which still work |
-//! | records of kinds that are consumed | the same |
+//! | records of kinds that are consumed, or declared to hold logins | the same |
+//! | records without roots, of kinds that are declared to hold no logins | as other records |
 //! | other records | readable; can't be consumed until they are written again |
-//! | `SeenOnce` | `REPLAY` for proofs that expire before [`Plan::proofs_until`] |
+//! | `SeenOnce` | `REPLAY` for proofs that may be older, and expire by [`Plan::proofs_until`] |
 //! | a request whose first attempt was earlier | `STALE_REQUEST`: its reply is not remembered |
 //! | keys of the Redis protocol | gone |
 //! | locks | free; new fences are larger than all earlier ones |
@@ -167,6 +168,7 @@ impl Survey {
         };
         match *first {
             kind::TENANT => self.add_tenant(tenant, decode_row(value)?),
+            kind::RECORD_KIND => self.add_kind(&tenant, key, &decode_row(value)?),
             kind::RECORD if self.tenants.contains(&tenant) => {
                 self.add_record(key, &decode_row(value)?)
             }

@@ -7,9 +7,11 @@
 //! A sweep is a normal entry of the log. It visits a limited number of rows in the order in which
 //! they were due. It can be repeated: a crash leaves it either undone or done.
 
+use bytes::Bytes;
+
 use crate::command::Sweep;
 use crate::context::Context;
-use crate::context::clock::Jump;
+use crate::context::clock::{self, Jump};
 use crate::context::expiry::{self, VisitResult, lead};
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
@@ -28,6 +30,29 @@ pub fn next_expiry_due(tables: &dyn ReadTables) -> RowsResult<Option<UnixMs>> {
     let (from, to) = keys::all(kind::EXPIRY);
     let first = tables.scan(&from, &to, 1)?;
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| UnixMs(due)))
+}
+
+/// Decides about a row that is due. A row that must outlast a jump of the clock is judged by the
+/// time without that jump.
+fn visit_row(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    row: &Bytes,
+    rows_max: u32,
+) -> RowsResult<VisitResult> {
+    let now = ctx.now;
+    if clock::outlasts_jump(ctx.level, key) {
+        ctx.now = clock::without_recent_jump(ctx.tables, now)?.unwrap_or(now);
+    }
+    let delay = now.since(ctx.now);
+    let result = dispatch::fate(ctx, key, row, rows_max);
+    ctx.now = now;
+    Ok(match result? {
+        VisitResult::Later(due, changed) if delay > DurationMs(0) => {
+            VisitResult::Later(due.plus(delay).min(now.plus(clock::LATE_CORRECTION)), changed)
+        }
+        other => other,
+    })
 }
 
 /// Visits rows that are due, at most `rows_max`, until the budget is spent.
@@ -77,7 +102,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         expiry::remove(ctx, entry, value)?;
         let Some(target) = target else { continue };
         let Some(row) = ctx.tables.get(target)? else { continue };
-        match dispatch::fate(ctx, target, &row, rows_max - visited)? {
+        match visit_row(ctx, target, &row, rows_max - visited)? {
             VisitResult::Remove => {
                 ctx.delete(target, &row);
                 reclaimed += 1;

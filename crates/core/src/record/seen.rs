@@ -7,11 +7,14 @@ use crate::codec::decode_row;
 use crate::command::SeenOnce;
 use crate::context::{Context, expiry};
 use crate::error::Outcome;
-use crate::ids::UnixMs;
+use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
 use crate::tenant::Tenant;
+
+/// How long before its time of issue a verifier may accept a proof, because clocks differ.
+const PROOF_SKEW: DurationMs = DurationMs::from_secs(60);
 
 /// A proof that was presented, until it expires.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,11 +39,19 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
         // If a replay claims a later expiry, the proof is remembered until then.
         expiry::put(ctx, key, old.as_ref(), &Seen { expires_at }, expires_at)?;
     }
-    // The proof may have been presented between a backup and its restore.
-    let restored = tenant.restored.as_ref().filter(|restored| !restored.kept);
-    let uncertain = restored.is_some_and(|restored| expires_at <= restored.proofs_until);
-    if uncertain || ctx.now < known {
+    if ctx.now < known || may_predate_restore(tenant, command, ctx.now) {
         return Err(Refusal::Replay.into());
     }
     Ok(Done::Fresh)
+}
+
+/// Whether a proof may have been presented between a backup and its restore.
+fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
+    let Some(restored) = tenant.restored.as_ref().filter(|restored| !restored.kept) else {
+        return false;
+    };
+    // A verifier that accepts a time so far ahead may have accepted it before the restore, too.
+    let issued_at = proof.issued_at.filter(|issued_at| *issued_at <= now.plus(PROOF_SKEW));
+    let is_newer = issued_at.is_some_and(|issued_at| issued_at > restored.at.plus(PROOF_SKEW));
+    !is_newer && proof.expires_at <= restored.proofs_until
 }

@@ -18,6 +18,8 @@
 //! ends all older access tokens of the subject, as a cutoff does. A family that it spares can issue
 //! a new one.
 
+pub mod forming;
+
 use crate::ids::{FamilyId, Position, SessionId, UnixMs};
 use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::suspension::{self, Suspended};

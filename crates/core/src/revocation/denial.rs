@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::RevokeAccessToken;
+use crate::context::level::Level;
 use crate::context::{Context, clock, expiry};
 use crate::error::Outcome;
 use crate::ids::{FamilyId, Position, UnixMs};
@@ -78,6 +79,14 @@ pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, 
     Ok(expires_at.plus(limits::ACCESS_SKEW))
 }
 
+/// The time by which tokens have expired even if the clock is set back.
+fn certain_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
+    if ctx.level < Level::OF_LATE_CLOCK_CORRECTION {
+        return clock::surely(ctx.tables, ctx.now);
+    }
+    Ok(clock::without_recent_jump(ctx.tables, ctx.now)?.unwrap_or(ctx.now))
+}
+
 pub(crate) fn revoke_access_token(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -85,7 +94,7 @@ pub(crate) fn revoke_access_token(
 ) -> Outcome {
     let last = tenant.last_token(ctx.now);
     let until = until(command.expires_at, last)?;
-    if until <= ctx.now && until <= clock::surely(ctx.tables, ctx.now)? {
+    if until <= ctx.now && until <= certain_time(ctx)? {
         return Ok(Done::NothingToRevoke);
     }
     let key = keys::denied(&tenant.id, command.jti.as_str(), command.client.as_str());

@@ -77,6 +77,7 @@ impl World {
         match which {
             0 => Operation::SetRecordKind(SetRecordKind {
                 kind,
+                logins: None,
                 settings: RecordKindSettings {
                     on_expiry: if step.back & 1 == 0 { OnExpiry::Hide } else { OnExpiry::Keep },
                     attempts: (step.back & 4 != 0).then_some(AttemptLimits {
@@ -109,6 +110,7 @@ impl World {
             5 => Operation::SeenOnce(SeenOnce {
                 kind,
                 issuer: IssuerId::new("issuer").unwrap(),
+                issued_at: None,
                 key,
                 expires_at: self.now.plus(DurationMs(u64::from(step.back) * 20_000)),
             }),

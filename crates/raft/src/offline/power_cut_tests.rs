@@ -54,11 +54,15 @@ fn membership() -> RaftMembership {
 }
 
 fn operations() -> Vec<Operation> {
-    let create = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let create = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let seen = |nth: u8| {
         let (kind, issuer) = (RecordKind::new("dpop").unwrap(), IssuerId::new("web").unwrap());
         let (key, expires_at) = (KeyDigest([nth; 16]), NOW.plus(DurationMs::from_secs(3_600)));
-        Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at })
+        Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at: None })
     };
     [Operation::CreateTenant(create)].into_iter().chain((0..PROOFS).map(seen)).collect()
 }

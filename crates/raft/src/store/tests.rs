@@ -118,6 +118,7 @@ fn proof(number: u64) -> Operation {
         issuer: IssuerId::new("app").unwrap(),
         key: KeyDigest(u128::from(number).to_be_bytes()),
         expires_at: UnixMs(100_000),
+        issued_at: None,
     })
 }
 
@@ -128,7 +129,7 @@ async fn lone_entries_do_the_same_wherever_their_rows_are() {
     for memory in [64 << 10, LARGE] {
         let (_guard, _log, mut machine) = Builder(memory).build().await.unwrap();
         let settings = TenantSettings::default();
-        let create = CreateTenant { settings, key: KeyMaterial([7; 32]) };
+        let create = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
         let mut entries = vec![entry(1, vec![Operation::CreateTenant(create)])];
         entries.extend(
             (2..12).map(|at| entry(at, (0..1_000).map(|n| proof(at * 1_000 + n)).collect())),

@@ -29,18 +29,23 @@ pub(crate) struct ClusterAge {
 impl ClusterAge {
     /// `base` is where the cluster's positions begin: 0, or the Unix microsecond of its restore.
     pub(crate) fn of(cluster: ClusterId, base: u64) -> Self {
-        let formed = cluster.0[TIME_BYTES].try_into().ok().map(u64::from_be_bytes);
         let created = match base {
-            0 => formed.filter(|ms| *ms < TIME_MS_MAX),
-            restored => Some(restored / 1_000),
+            0 => formed_at(cluster),
+            restored => Some(UnixMs(restored / 1_000)),
         };
-        Self { created: created.map(UnixMs), cluster }
+        Self { created, cluster }
     }
 
     /// A cluster of unknown age is never the younger one, so an upgrade stops no cluster.
     pub(crate) fn is_younger_than(self, other: Self) -> bool {
         self.created.is_some() && self > other
     }
+}
+
+/// Returns the time in a cluster's id, if it contains one.
+pub(crate) fn formed_at(cluster: ClusterId) -> Option<UnixMs> {
+    let formed = cluster.0[TIME_BYTES].try_into().ok().map(u64::from_be_bytes);
+    formed.filter(|ms| *ms < TIME_MS_MAX).map(UnixMs)
 }
 
 /// Puts the time of its forming into the id of a new cluster.

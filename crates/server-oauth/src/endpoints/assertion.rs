@@ -2,6 +2,7 @@
 //! call [Global Token Revocation](super::global_revocation). The setting `gateway_clients` names
 //! their keys.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -70,7 +71,8 @@ pub(super) async fn verify(
         Some(issuer) if used == Use::AsBearer && issuer.contains("://") => Some(issuer.to_owned()),
         _ => return Err(OAuthError::assertion("must have the client's id as iss")),
     };
-    let Some(ends) = end_if_current(&claims, endpoints.clients.now().0 as f64 / 1_000.0) else {
+    let now = endpoints.clients.now().0 as f64 / 1_000.0;
+    let Some(validity) = validity_if_current(&claims, now) else {
         return Err(OAuthError::assertion("has expired, is not valid yet, or is for over an hour"));
     };
     if !is_for_here(endpoints, &client, &claims, request.uri.path())? {
@@ -78,7 +80,7 @@ pub(super) async fn verify(
         return Err(OAuthError::assertion(words));
     }
     let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
-    use_up(sent, &client, jti, ends).await?;
+    use_up(sent, &client, jti, validity).await?;
     Ok(Assertion { client, provider })
 }
 
@@ -92,12 +94,13 @@ fn is_of_assertion(kind: Option<&str>, used: Use) -> bool {
     }
 }
 
-/// The assertion's `exp`, if it is valid now by a clock that differs by up to [`SKEW_S`].
-fn end_if_current(claims: &Claims, now: f64) -> Option<f64> {
-    let (ends, begins) = (claims.seconds("exp").ok()??, claims.seconds("nbf").ok()?);
-    let begins = begins.or(claims.seconds("iat").ok()?).unwrap_or(now);
-    let is_current = (now - SKEW_S..=now + LIFE_S_MAX + SKEW_S).contains(&ends);
-    (is_current && begins <= now + SKEW_S).then_some(ends)
+/// Returns the seconds in which the assertion is valid, if it is valid now by a clock that differs
+/// by up to [`SKEW_S`].
+fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
+    let ends = claims.seconds("exp").ok()??;
+    let claimed = claims.seconds("nbf").ok()?.or(claims.seconds("iat").ok()?);
+    let begins = claimed.unwrap_or(0.0).max(ends - LIFE_S_MAX);
+    (begins <= now + SKEW_S && now - SKEW_S <= ends).then_some(begins..ends)
 }
 
 /// Fails if the client has used this `jti` before, at any node.
@@ -105,7 +108,7 @@ async fn use_up(
     Unproved { endpoints, request, revokes, deadline, .. }: Unproved<'_>,
     client: &GatewayClient,
     jti: &str,
-    ends: f64,
+    validity: Range<f64>,
 ) -> Result<(), OAuthError> {
     let seen = v1::SeenOnceRequest {
         tenant: client.tenant.clone(),
@@ -113,11 +116,16 @@ async fn use_up(
         kind: "client_assertion".to_owned(),
         issuer: client.id.clone(),
         key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
-        expires_at_unix_ms: ((ends + SKEW_S) * 1_000.0) as u64,
+        expires_at_unix_ms: ((validity.end + SKEW_S) * 1_000.0) as u64,
+        // An `iat` beside an `nbf` is not verified, so it doesn't limit the first use.
+        issued_at_unix_ms: Some((validity.start * 1_000.0) as u64),
     };
     let caller = client_caller(client, request, revokes);
     match unary::ask(&endpoints.dispatcher, &caller, deadline, seen).await?.refusal {
-        Some(_) => Err(OAuthError::assertion("was used before: sign a new one for each request")),
+        Some(_) => Err(OAuthError::assertion(
+            "was used before, or may be older than a restore of the cluster: sign a new one with \
+             iat for each request",
+        )),
         None => Ok(()),
     }
 }

@@ -139,6 +139,10 @@ impl From<Failure> for OAuthError {
                              log: try another node";
                 (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
             }
+            Code::Unavailable if failure.reason == reason::NOT_PROPOSED => {
+                let words = "this node is not ready, or stood still: try again";
+                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+            }
             // The message names the limit.
             Code::ResourceExhausted if failure.reason == reason::OVERLOADED => {
                 (StatusCode::TOO_MANY_REQUESTS, description(&failure))

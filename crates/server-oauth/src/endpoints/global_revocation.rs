@@ -26,6 +26,7 @@ use jeton_server_api::http::json;
 use jeton_server_api::http::problem::Problem;
 use jeton_server_base::access::{self, AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::Action;
+use jeton_server_base::calls::deadline::of_write;
 use jeton_server_base::calls::failures::{nothing, unexecuted};
 use jeton_server_base::operations::unary;
 use jeton_wire::failure::reason;
@@ -106,6 +107,7 @@ pub(super) async fn answer(
         reason: "global token revocation".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
+    let deadline = of_write(&endpoints.dispatcher.services().node, received, deadline)?;
     let answered = unary::ask(&endpoints.dispatcher, &caller, deadline, revocation).await?;
     match answered.refusal {
         None => Ok(StatusCode::NO_CONTENT),

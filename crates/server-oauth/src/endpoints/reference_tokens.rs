@@ -115,7 +115,9 @@ impl Reference {
             return Ok(None);
         };
         let claims = Claims(members);
-        let Some(client) = claims.text("client_id").map(str::to_owned) else { return Ok(None) };
+        // Revocations reach the token by its record, so any text will do.
+        let text = claims.text("client_id").map(str::to_owned);
+        let Some(client) = text.or_else(|| claims.id("client_id").ok()?) else { return Ok(None) };
         let position = answered.read.map_or(0, |read| read.position);
         Ok(Some(Self { claims, client, record, position }))
     }

@@ -4,7 +4,7 @@
 //! If they can't be parsed, the token is treated as inactive.
 
 use jeton_core::ids::{SubjectId, UnixMs};
-use jeton_core::limits::ACCESS_SKEW;
+use jeton_core::limits::{ACCESS_SKEW, ID_BYTES_MAX};
 use jeton_core::text::hex;
 use jeton_wire::pb::v1;
 use serde_json::{Map, Value};
@@ -67,8 +67,10 @@ impl Claims {
     /// libraries.
     pub(crate) fn for_check(&self) -> Result<v1::AccessClaims, MalformedClaim> {
         let client = self.client()?;
-        // A `jti` is revoked together with its client, and `CheckAccess` refuses one without it.
-        let jti = if client.is_some() { self.id("jti")? } else { None };
+        // A `jti` without a client, or a long one, can't be revoked, and an attempt fails. All
+        // other revocations reach its token, as they reach a token without a `jti`.
+        let is_long = self.text("jti").is_some_and(|jti| jti.len() > ID_BYTES_MAX);
+        let jti = if client.is_some() && !is_long { self.id("jti")? } else { None };
         let family = self.parsed("jeton_family", hex::decode_array::<16>)?;
         Ok(v1::AccessClaims {
             jti: jti.unwrap_or_default(),
@@ -106,8 +108,11 @@ impl Claims {
     }
 
     /// Whether the token was issued by this time, within the allowed skew of clocks. A token that
-    /// claims a later time would escape all revocations until then.
+    /// claims a later time would escape all revocations until then, unless it has a position.
     pub(crate) fn was_issued_by(&self, clock: UnixMs) -> bool {
+        if self.has("jpos") {
+            return true;
+        }
         let latest = clock.plus(ACCESS_SKEW);
         self.issued_at().is_ok_and(|issued_at| issued_at.is_none_or(|at| at <= latest))
     }
@@ -199,9 +204,10 @@ mod tests {
     fn a_claim_that_no_revocation_could_match_is_an_error() {
         for name in ["sub", "client_id", "jti", "sid", "jeton_device", "jeton_family", "jpos"] {
             let check = |value| claims(json!({ "azp": "web", name: value })).for_check();
-            for wrong in [json!(["1"]), json!(true), json!("1\n"), json!("1".repeat(257))] {
+            for wrong in [json!(["1"]), json!(true), json!("1\n")] {
                 assert_eq!(check(wrong), Err(MalformedClaim(name)));
             }
+            assert_eq!(check(json!("1".repeat(257))).is_ok(), name == "jti", "{name}");
             let only_client = v1::AccessClaims { client: "web".into(), ..Default::default() };
             assert_eq!(check(json!("")), Ok(only_client.clone()));
             assert_eq!(check(json!(null)), Ok(only_client));

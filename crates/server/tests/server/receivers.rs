@@ -11,6 +11,7 @@ use jeton_harness::caller::Call;
 use jeton_harness::pki::Pki;
 use jeton_pki::{Authority, Purpose};
 use jeton_server::config::{ClientKind, Config, GatewayClient, Reach};
+use jeton_server::offline::{self, Restore};
 use jeton_tls::{Callers, ClientTls, Dial, Files, Mode, Oldest, Port};
 use jeton_wire::pb::admin_v1 as admin;
 use jeton_wire::pb::admin_v1::access_service_client::AccessServiceClient;
@@ -323,6 +324,44 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
     assert_eq!(active("bob").await, 2);
     assert_eq!(show(&rig, OPS, "POST", GLOBAL, &bob).await.status, 204);
     assert_eq!(active("bob").await, 0);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_restore_only_assertions_that_are_certainly_new_are_accepted() {
+    let signer = Signer::new("1", Algorithm::ES256);
+    let (rig, keys) = start_with_signer(&signer).await;
+    let lost = rig.stop().await;
+    let [dir, scratch] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let restore = Restore {
+        data_dir: dir.path().to_owned(),
+        peer_addr: "127.0.0.1:0".to_owned(),
+        client_addr: "127.0.0.1:0".to_owned(),
+        keep: [].into(),
+        ends_credentials: false,
+        proofs_live: jeton_core::backup::PROOFS_LIVE,
+        encryption_keys: Default::default(),
+    };
+    let recovered = offline::recover(lost.path(), scratch.path(), &restore, true).expect("done");
+    let restored_s = recovered.made.at.0 as f64 / 1_000.0;
+    let config = with_signing_client(dir.path(), &keys.path().join("keys.json"));
+    let rig = Rig::start_with(dir, config).await;
+    let alice = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
+    // This client's clock is a minute ahead, so the test needn't wait for that minute.
+    let new_s = restored_s + 60.01;
+    for (jti, issued_s, begins_s, status) in [
+        ("old", restored_s + 59.0, None, 401),
+        ("usable before", new_s, Some(restored_s), 401),
+        ("new", new_s, None, 204),
+        ("new", new_s, None, 401),
+    ] {
+        let assertion = signer.sign(json!({
+            "iss": "okta", "sub": "okta", "aud": ISSUER,
+            "jti": jti, "iat": issued_s, "nbf": begins_s,
+        }));
+        let answer = show(&rig, &format!("Bearer {assertion}"), "POST", GLOBAL, &alice).await;
+        assert_eq!(answer.status, status, "{jti}: {answer:?}");
+    }
     rig.stop().await;
 }
 

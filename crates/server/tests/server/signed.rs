@@ -201,8 +201,19 @@ async fn a_signed_token_is_active_as_long_as_it_and_the_store_say_so() {
     let family =
         rig.tokens().create_family(soon(creation(1))).await.expect("an answer").into_inner();
     let subject = creation(1).subject;
-    let made = json!({ "sub": subject, "jpos": family.position.to_string() });
-    assert_eq!(ask(API, made.clone()).await.json()["active"], true);
+    let now = jsonwebtoken::get_current_timestamp();
+    let position = family.position.to_string();
+    let made = [
+        json!({ "sub": subject, "jpos": position, "iat": now }),
+        json!({ "sub": subject, "jpos": position, "iat": now + 300 }),
+        json!({ "sub": subject, "jti": "x".repeat(300) }),
+    ];
+    for claims in &made {
+        assert_eq!(ask(API, claims.clone()).await.json()["active"], true, "{claims}");
+    }
+    inactive(&ask(API, json!({ "iat": now + 300 })).await);
+    // It is older than the cluster.
+    inactive(&ask(API, json!({ "jpos": position, "iat": now - 300 })).await);
     let everywhere = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: Some(v1::RequestName { id: vec![9; 16].into(), age_ms: 0 }),
@@ -210,7 +221,9 @@ async fn a_signed_token_is_active_as_long_as_it_and_the_store_say_so() {
         ..Default::default()
     };
     rig.revocations().revoke_where(soon(everywhere)).await.expect("an answer");
-    inactive(&ask(API, made).await);
+    for claims in made {
+        inactive(&ask(API, claims).await);
+    }
     rig.stop().await;
 }
 

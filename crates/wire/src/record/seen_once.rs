@@ -7,8 +7,13 @@ use crate::request::request;
 use crate::response::response;
 
 request!(
-    SeenOnce =
-        SeenOnceRequest { kind: kind, issuer: issuer, key: key, expires_at: expires_at_unix_ms }
+    SeenOnce = SeenOnceRequest {
+        kind: kind,
+        issuer: issuer,
+        key: key,
+        expires_at: expires_at_unix_ms,
+        issued_at: issued_at_unix_ms,
+    }
 );
 response!(
     /// Whether it was fresh.

@@ -82,7 +82,7 @@ enum Operation {
     DeleteRecord { kind: String, key: Key, version: Option<u64>, created: Option<Number> },
     DeleteRecords { kind: String, index_key: Key },
     Consume(Consume),
-    SeenOnce { kind: String, issuer: String, id: String, expires_at_unix_ms: u64 },
+    SeenOnce(PresentedProof),
     CreateFamily(Box<Create>),
     Rotate { token: String, client: String, jkt: Option<String>, x5t_s256: Option<String> },
     Touch { token: String },
@@ -117,6 +117,16 @@ struct Put {
     family: Option<Family>,
     #[serde(default, rename = "if")]
     preconditions: Texts,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PresentedProof {
+    kind: String,
+    issuer: String,
+    id: String,
+    issued_at_unix_ms: Option<u64>,
+    expires_at_unix_ms: u64,
 }
 
 #[derive(Deserialize)]
@@ -251,8 +261,10 @@ impl Operation {
                 let shown = it.preconditions.iter();
                 Step::consume(shown.fold(new, |new, (name, value)| new.precondition(name, value)))
             }
-            Self::SeenOnce { kind, issuer, id, expires_at_unix_ms } => {
-                Step::seen_once(kind, issuer, id, UnixMs(expires_at_unix_ms))
+            Self::SeenOnce(proof) => {
+                let issued_at = UnixMs(proof.issued_at_unix_ms.unwrap_or_default());
+                let expires_at = UnixMs(proof.expires_at_unix_ms);
+                Step::seen_once_issued(proof.kind, proof.issuer, proof.id, issued_at, expires_at)
             }
             Self::CreateFamily(create) => create.step()?,
             Self::Rotate { token, client, jkt, x5t_s256 } => {

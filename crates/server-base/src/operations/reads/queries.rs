@@ -3,20 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_core::access::AccessClaims;
+use jeton_core::access::{Access, AccessClaims, forming};
 use jeton_core::command::{
-    Binding, Command, Criteria, Except, Operation, Presented, RecordName, RequestName, UpdateRecord,
+    Binding, Command, Criteria, Operation, Presented, RecordName, RequestName, RevokeWhere,
+    UpdateRecord,
 };
+use jeton_core::error::Error;
 use jeton_core::ids::{
     ClientId, DurationMs, FamilyId, LockName, Mac, Position, RecordKind, RequestId, SessionId,
-    TenantId,
+    TenantId, UnixMs,
 };
 use jeton_core::limits;
 use jeton_core::read::{self, FamilyQuery, MatchScope, MatchWalk};
 use jeton_core::reply::{
     Flight, MatchCount, Page as Rows, RecordPage, RecordView, Refusal, SessionView,
 };
-use jeton_core::tables::ReadTables as _;
+use jeton_core::tables::ReadTables;
 use jeton_raft::Node;
 use jeton_wire::answer::Page;
 use jeton_wire::lock::{r#await, get_lock};
@@ -34,6 +36,7 @@ use tokio::time::Instant;
 use super::rows::{ROWS_A_LOOK, ReadError, RowReader};
 use super::{PendingRead, ReadResult};
 use crate::admission::Permit;
+use crate::calls::local_state::read_state;
 use crate::operations::lock_waiters::{Awaiting, WaitingCaller};
 use crate::operations::mac_keys::{MacCheck, MacKeys};
 use crate::operations::response_queue::ResponseQueue;
@@ -85,20 +88,48 @@ fn genuine(rows: &RowReader<'_>, keys: &MacKeys, presented: Token<'_>) -> Result
 const CHECKS_A_LOOK: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
-    let answers =
-        rows.read_rows(|tables, _| read::check_access(tables, rows.now, rows.tenant, tokens))?;
+    let horizon = horizon_for(rows, tokens)?;
+    let answers = rows.read_rows(|tables, _| check_tokens(rows, tables, tokens, horizon))?;
     Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
+}
+
+/// Returns the [`Node::token_horizon`]; `None` if no token can be older than the cluster.
+fn horizon_for(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<UnixMs>, ReadError> {
+    let node = rows.reads.node;
+    let formed_at = node.formed_at();
+    if !tokens.iter().any(|token| forming::predates(&token.as_claims(), formed_at)) {
+        return Ok(None);
+    }
+    Ok(Some(read_state(node, |tables, meta| node.token_horizon(tables, meta, rows.tenant))?))
+}
+
+/// Checks tokens against the revocations, and then against the cluster's age.
+fn check_tokens(
+    rows: &RowReader<'_>,
+    tables: &dyn ReadTables,
+    tokens: &[AccessClaims],
+    horizon: Option<UnixMs>,
+) -> Result<Vec<Access>, Error> {
+    let mut answers = read::check_access(tables, rows.now, rows.tenant, tokens)?;
+    let Some(horizon) = horizon else { return Ok(answers) };
+    for (answer, token) in answers.iter_mut().zip(tokens) {
+        if *answer == Access::Active && forming::predates(&token.as_claims(), horizon) {
+            *answer = forming::denial(horizon);
+        }
+    }
+    Ok(answers)
 }
 
 /// Checks a few tokens at a time, since applying commands waits meanwhile. The results of later
 /// ones may be newer than the read point, never older.
 pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
+    let horizon = horizon_for(&rows, tokens)?;
     let mut answers = Vec::with_capacity(tokens.len());
     while answers.len() < tokens.len() {
         let checked = rows.look_in_turn(|tables| {
             let mut checked = Vec::new();
             for token in tokens[answers.len()..].chunks(1).take(CHECKS_A_LOOK) {
-                checked.extend(read::check_access(tables, rows.now, rows.tenant, token)?);
+                checked.extend(check_tokens(&rows, tables, token, horizon)?);
                 if tables.is_spent() {
                     break;
                 }
@@ -194,6 +225,21 @@ pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, by: &RecordName) -
     Ok(Response::GetRecord(get_record::reply(rows.read, record)))
 }
 
+/// Reads a record for a logout, even if it is suspended. That doesn't count as a use.
+pub(super) fn record_to_delete(
+    rows: &RowReader<'_>,
+    kind: &RecordKind,
+    by: &RecordName,
+) -> ReadResult {
+    let record = rows.read_rows(|tables, _| match by {
+        RecordName::Key(key) => read::record_to_delete(tables, rows.now, rows.tenant, kind, key),
+        RecordName::Index(index) => {
+            read::newest_record_to_delete(tables, rows.now, rows.tenant, kind, index)
+        }
+    })?;
+    Ok(Response::GetRecord(get_record::reply(rows.read, record)))
+}
+
 /// Renews the idle lifetime of a record that was read. Nothing waits for this: if the command is
 /// lost, the next read sends another one.
 fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
@@ -208,10 +254,11 @@ fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
 }
 
 pub(super) async fn records(rows: RowReader<'_>, asked: &RecordPageQuery) -> ReadResult {
-    let RecordPageQuery { kind, index, after, records_max } = asked;
+    let RecordPageQuery { kind, index, after, records_max, include_suspended } = asked;
     let size = |record: &RecordView| record.value.len();
     let page = rows.page(*after, *records_max, size, |tables, after, most| {
-        let page = read::records(tables, rows.now, rows.tenant, kind, index, after, most)?;
+        let read_page = if *include_suspended { read::records_to_delete } else { read::records };
+        let page = read_page(tables, rows.now, rows.tenant, kind, index, after, most)?;
         Ok(Rows { rows: page.records, next: page.next })
     });
     let Rows { rows: records, next } = page.await?;
@@ -255,9 +302,8 @@ pub(super) fn revocation(rows: &RowReader<'_>, at: Position) -> ReadResult {
     Ok(Response::GetRevocation(get_revocation::reply(rows.read, &revocation)))
 }
 
-pub(super) async fn dry_run(rows: RowReader<'_>, asked: &(Criteria, Except)) -> ReadResult {
-    let (matching, except) = asked.clone();
-    let matched = count_matching(&rows, matching, MatchScope::Would(except)).await?;
+pub(super) async fn dry_run(rows: RowReader<'_>, asked: &RevokeWhere) -> ReadResult {
+    let matched = finish_count(&rows, MatchWalk::dry_run(asked.clone())).await?;
     Ok(Response::RevokeWhere(revoke_where::reply_dry_run(rows.read, matched)))
 }
 
@@ -267,7 +313,10 @@ pub(crate) async fn count_matching(
     matching: Criteria,
     counted: MatchScope,
 ) -> Result<MatchCount, ReadError> {
-    let mut walk = MatchWalk::new(matching, counted);
+    finish_count(rows, MatchWalk::new(matching, counted)).await
+}
+
+async fn finish_count(rows: &RowReader<'_>, mut walk: MatchWalk) -> Result<MatchCount, ReadError> {
     loop {
         let look = rows.next_look(|tables| {
             walk.count_more(tables, rows.now, rows.tenant, ROWS_A_LOOK as usize)

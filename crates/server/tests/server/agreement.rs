@@ -1,0 +1,220 @@
+//! Logins end in random ways, and all ways to check their access tokens agree.
+//!
+//! `JETON_AGREEMENT_SEEDS=100` tries more seeds.
+
+use std::time::Duration;
+
+use jeton_client::{
+    Access, Claims, Client, ClientId, Config, Consistency, Cut, Entropy as _, Error, Issued,
+    NewFamily, NewSession, RevocationView, SeededEntropy, SubjectId, Suspendable, Tenant, UnixMs,
+    ViewOptions,
+};
+use jeton_core::text::hex;
+use jsonwebtoken::Algorithm;
+use serde_json::{Value, json};
+
+use crate::oauth::{API, INTROSPECT, OPS, REVOKE, post, succeeded, with_clients};
+use crate::rig::{PATIENCE, Rig, TENANT, config};
+use crate::signed::{Signer, published};
+
+/// The number of ways in which [`Scene::end`] ends a login.
+const WAYS: usize = 14;
+/// How many of the newest logins are ended and checked.
+const RECENT_LOGINS: usize = 6;
+
+/// A login with one access token. All its ids are digits, so the token may have them as numbers.
+struct Login {
+    /// The `jti`, and the id of the session and of the grant.
+    id: String,
+    subject: String,
+    client: String,
+    device: String,
+    issued: Issued,
+    issued_at: UnixMs,
+    names_family: bool,
+    names_session: bool,
+    names_device: bool,
+    /// The form with which the token is introspected.
+    form: String,
+}
+
+impl Login {
+    fn claims(&self) -> Claims<'_> {
+        Claims {
+            jti: Some(&self.id),
+            subject: Some(&self.subject),
+            client: Some(&self.client),
+            device: self.names_device.then_some(self.device.as_str()),
+            session: self.names_session.then_some(self.id.as_str()),
+            family: self.names_family.then_some(self.issued.family),
+            position: Some(self.issued.position),
+            issued_at: Some(self.issued_at),
+        }
+    }
+}
+
+struct Scene {
+    rig: Rig,
+    signer: Signer,
+    tenant: Tenant,
+    random: SeededEntropy,
+    logins: Vec<Login>,
+}
+
+impl Scene {
+    fn below(&self, limit: usize) -> usize {
+        let mut byte = [0];
+        self.random.fill(&mut byte).expect("a random byte");
+        usize::from(byte[0]) % limit
+    }
+
+    fn recent(&self) -> &[Login] {
+        &self.logins[self.logins.len().saturating_sub(RECENT_LOGINS)..]
+    }
+
+    async fn log_in(&mut self, parent: Option<usize>) -> Result<(), Error> {
+        let id = self.logins.len().to_string();
+        let [mut subject, client, device] = [3, 3, 3].map(|limit| self.below(limit).to_string());
+        let parent = parent.map(|place| &self.logins[place]);
+        if let Some(parent) = parent {
+            subject.clone_from(&parent.subject);
+        }
+        let session = NewSession::new(&id, &subject).device(&device);
+        self.tenant.create_session(session, PATIENCE).await?;
+        let mut family = NewFamily::new(&subject, &client).session(&id).grant(&id);
+        family = family.ip(&format!("192.0.2.{device}"));
+        if let Some(parent) = parent {
+            family = family.parent(parent.issued.family);
+        }
+        let mut login = Login {
+            id,
+            subject,
+            client,
+            device,
+            issued: self.tenant.create_family(family, PATIENCE).await?,
+            issued_at: UnixMs(jsonwebtoken::get_current_timestamp() * 1_000),
+            names_family: self.below(4) > 0,
+            names_session: self.below(4) > 0,
+            names_device: self.below(2) > 0,
+            form: String::new(),
+        };
+        login.form = format!("token={}", self.sign(&login));
+        self.logins.push(login);
+        Ok(())
+    }
+
+    fn sign(&self, login: &Login) -> String {
+        let text_or_number = |id: Option<&str>| -> Value {
+            match self.below(2) {
+                0 => json!(id),
+                _ => json!(id.map(|digits| digits.parse::<u64>().expect("digits"))),
+            }
+        };
+        let claims = login.claims();
+        let mut members = json!({
+            "jti": text_or_number(claims.jti),
+            "sub": text_or_number(claims.subject),
+            "sid": text_or_number(claims.session),
+            "client_id": null,
+            "jeton_device": text_or_number(claims.device),
+            "jeton_family": claims.family.map(|family| hex::encode(&family.0)),
+            "jpos": text_or_number(Some(&login.issued.position.0.to_string())),
+            "iat": login.issued_at.0 / 1_000,
+        });
+        members[["client_id", "azp"][self.below(2)]] = text_or_number(claims.client);
+        self.signer.sign(members)
+    }
+
+    /// Ends a login in one of the [`WAYS`]. Returns what must be resumed afterwards.
+    async fn end(&self, login: &Login, way: usize) -> Result<Option<Suspendable>, Error> {
+        let tenant = &self.tenant;
+        let revoke = async |cut| tenant.revoke_where(cut, PATIENCE).await.map(|_| None);
+        let suspend = async |what: Suspendable| {
+            tenant.suspend(what.clone(), None, PATIENCE).await.map(|_| Some(what))
+        };
+        let Login { id, subject, client, device, issued, .. } = login;
+        match way {
+            0 => revoke(Cut::of_subject(subject)).await,
+            1 => revoke(Cut::of_client(client)).await,
+            2 => revoke(Cut::of_device(device)).await,
+            3 => revoke(Cut::of_session(id)).await,
+            4 => revoke(Cut::of_grant(id)).await,
+            5 => revoke(Cut::of_whole_tenant()).await,
+            6 => revoke(Cut::of_subject(subject).ip(&format!("192.0.2.{device}"))).await,
+            7 => revoke(Cut::of_subject(subject).except_session(id)).await,
+            8 => tenant.revoke_family(issued.family, None, PATIENCE).await.map(|_| None),
+            9 => tenant.end_session(id, None, PATIENCE).await.map(|_| None),
+            10 => tenant.require_reauthentication(subject, None, PATIENCE).await.map(|_| None),
+            11 => suspend(Suspendable::Subject(SubjectId::new(subject).expect("an id"))).await,
+            12 => suspend(Suspendable::Client(ClientId::new(client).expect("an id"))).await,
+            _ => {
+                succeeded(&post(&self.rig, REVOKE, OPS, &login.form).await);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Checks the recent tokens in all ways, and returns for each whether it is active.
+    async fn compare(&self, step: &str) -> Result<Vec<bool>, Error> {
+        let claims: Vec<_> = self.recent().iter().map(Login::claims).collect();
+        let checked =
+            self.tenant.check_access(&claims, Consistency::Linearizable, PATIENCE).await?;
+        let view = self.fresh_view().await?;
+        for (login, access) in self.recent().iter().zip(&checked.value) {
+            let claims = login.claims();
+            let is_active = *access == Access::Active;
+            let introspected = post(&self.rig, INTROSPECT, API, &login.form).await.json();
+            assert_eq!(introspected["active"], is_active, "{step}: {claims:?} is {access:?}");
+            // A view needs these claims, because it has no rows of logins.
+            if login.names_family && login.names_session {
+                let admits = view.check_or_ask(&claims, PATIENCE).await?.allows();
+                assert!(is_active || !admits, "{step}: a view admits {claims:?}, {access:?}");
+            }
+        }
+        Ok(checked.value.iter().map(|access| *access == Access::Active).collect())
+    }
+
+    /// A new view is fresh only once it has been confirmed after all earlier writes.
+    async fn fresh_view(&self) -> Result<RevocationView, Error> {
+        let probe_every = Duration::from_millis(20);
+        let view = self.tenant.view(ViewOptions { probe_every, ..ViewOptions::default() })?;
+        view.fresh(view.position(), PATIENCE).await?;
+        Ok(view)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_introspection_and_no_fresh_view_admits_what_check_access_denies() -> Result<(), Error> {
+    let signer = Signer::new("1", Algorithm::ES256);
+    let (keys, _keys_dir) = published(&[&signer], None);
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut config = with_clients(config(dir.path()));
+    config.access_token_keys = keys;
+    config.sweep_every_ms = 10;
+    let rig = Rig::start_with(dir, config).await;
+    rig.create_tenant().await;
+    let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
+    let mut scene =
+        Scene { rig, signer, tenant, random: SeededEntropy::new(0), logins: Vec::new() };
+    let seeds = std::env::var("JETON_AGREEMENT_SEEDS");
+    for seed in 0..seeds.map_or(2, |seeds| seeds.parse().expect("a number")) {
+        scene.random = SeededEntropy::new(seed);
+        let mut ways: Vec<_> = (0..WAYS).collect();
+        let mut results = Vec::new();
+        while !ways.is_empty() {
+            let way = ways.swap_remove(scene.below(ways.len()));
+            let first = scene.logins.len();
+            scene.log_in(None).await?;
+            scene.log_in((scene.below(2) == 0).then_some(first)).await?;
+            let suspended = scene.end(&scene.logins[first + scene.below(3) / 2], way).await?;
+            results.extend(scene.compare(&format!("seed {seed}, way {way}")).await?);
+            if let Some(what) = suspended {
+                scene.tenant.resume(what, PATIENCE).await?;
+            }
+        }
+        assert!(results.contains(&true) && results.contains(&false), "seed {seed}");
+    }
+    drop(scene.tenant);
+    scene.rig.stop().await;
+    Ok(())
+}

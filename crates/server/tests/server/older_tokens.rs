@@ -1,0 +1,44 @@
+//! A new cluster denies the access tokens of the lost cluster in whose place it has formed.
+
+use jeton_client::{
+    Access, Claims, Client, Config, Consistency, Error, FamilyId, NewFamily, Position, UnixMs,
+    ViewOptions,
+};
+
+use crate::rig::{CLIENT, PATIENCE, Rig, TENANT};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_with_a_position_from_before_the_forming_is_denied() -> Result<(), Error> {
+    let rig = Rig::start().await;
+    let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
+    let own = tenant.create_family(NewFamily::new("alice", CLIENT), PATIENCE).await?;
+    let now_ms = jsonwebtoken::get_current_timestamp() * 1_000;
+    let old = Claims {
+        subject: Some("alice"),
+        position: Some(own.position),
+        issued_at: Some(UnixMs(now_ms - 120_000)),
+        ..Claims::default()
+    };
+    let view = tenant.view(ViewOptions::default())?;
+    view.fresh(own.position, PATIENCE).await?;
+    for (claims, is_active) in [
+        (old, false),
+        (Claims { position: Some(Position(1 << 40)), ..old }, false),
+        (Claims { family: Some(FamilyId([9; 16])), ..old }, false),
+        (Claims { issued_at: Some(UnixMs(now_ms - 3_000)), ..old }, true),
+        (Claims { issued_at: None, ..old }, true),
+        // It was issued before its server moved to Jeton.
+        (Claims { position: None, ..old }, true),
+        // An import gives a family the same id in each cluster.
+        (Claims { family: Some(own.family), ..old }, false),
+    ] {
+        for tokens in [&[claims][..], &[claims, claims]] {
+            let checked = tenant.check_access(tokens, Consistency::Linearizable, PATIENCE).await?;
+            assert_eq!(checked.value[0] == Access::Active, is_active, "{claims:?}");
+        }
+        assert_eq!(view.check_or_ask(&claims, PATIENCE).await?.allows(), is_active, "{claims:?}");
+    }
+    drop((view, tenant));
+    rig.stop().await;
+    Ok(())
+}
