@@ -14,7 +14,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_core::feed::FeedEntry;
+use jeton_core::feed::{FeedEntry, Horizon};
+use jeton_core::ids::{Position, UnixMs};
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
@@ -70,7 +71,8 @@ pub enum Notice {
     },
     /// The changes of one command.
     Changed(FeedEntry),
-    /// The watcher has returned everything that was committed when a probe was sent.
+    /// The watcher has returned everything that was committed when a probe was sent. This notice
+    /// pauses while the cluster is still writing the events of a large revocation.
     Fresh {
         /// When the probe was sent, by this process's monotonic clock.
         sent: Instant,
@@ -99,6 +101,12 @@ pub struct Watcher {
     why: Option<String>,
     /// When the newest echoed probe was sent, by [`crate::Config::clock`].
     pub(crate) confirmed: Duration,
+    /// The horizon in the newest echo.
+    pub(crate) horizon: Horizon,
+    /// The earliest `iat` of a token with a position of this cluster, from the newest echo.
+    pub(crate) formed_at: UnixMs,
+    /// Whether the newest echo has reported that a sweep has yet to write events.
+    pub(crate) is_incomplete: bool,
 }
 
 struct OpenStream {
@@ -134,6 +142,9 @@ impl Tenant {
             open: None,
             why: None,
             confirmed: Duration::ZERO,
+            horizon: Horizon::default(),
+            formed_at: UnixMs(0),
+            is_incomplete: false,
         }
     }
 }
@@ -169,6 +180,16 @@ impl Watcher {
     /// tries again.
     pub async fn try_next(&mut self) -> Result<Notice, Error> {
         loop {
+            let notice = self.receive().await?;
+            if !(self.is_incomplete && matches!(notice, Notice::Fresh { .. })) {
+                return Ok(notice);
+            }
+        }
+    }
+
+    /// Returns the next notice, with a [`Notice::Fresh`] for an incomplete echo, too.
+    pub(crate) async fn receive(&mut self) -> Result<Notice, Error> {
+        loop {
             let reached = match self.open {
                 None => self.reopen().await,
                 Some(_) => self.listen().await,
@@ -194,7 +215,8 @@ impl Watcher {
         }
         // Without the watcher's place, the next stream begins with a snapshot.
         self.snapshot |= [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
-        let why = format!("{}: {}", self.uri, failure.message);
+        let node = self.tenant.client.config().with_true_scheme(&self.uri);
+        let why = format!("{node}: {}", failure.message);
         tracing::debug!(?why, "the watch moves to another node");
         let now = Instant::now();
         if now >= *self.warn_at.get_or_insert(now + WARN_AFTER) {
@@ -308,6 +330,12 @@ impl Watcher {
                 self.place = Some(place);
                 let Some((_, sent, clock)) = open.echoed(echo.nonce) else { return Ok(None) };
                 self.confirmed = clock;
+                self.is_incomplete = echo.incomplete;
+                self.formed_at = UnixMs(echo.formed_unix_ms);
+                self.horizon = Horizon {
+                    issued_at: UnixMs(echo.horizon_unix_ms),
+                    position: Position(echo.horizon_position),
+                };
                 Ok(Some(Notice::Fresh { sent, place }))
             }
             _ => Err(Status::internal("it sent an unknown message")),

@@ -2,6 +2,7 @@
 //! status lists of access tokens. A tenant's issuer signs both.
 
 pub mod issuer;
+pub(crate) mod retention;
 pub(crate) mod shuffle;
 pub mod signal;
 pub mod status_list;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use jeton_core::access::{Claims, Lineage, Mark, RevocationFacts};
 use jeton_core::command::{Except, Suspendable};
-use jeton_core::feed::{Change, FeedEntry};
+use jeton_core::feed::{Change, FeedEntry, Horizon};
 use jeton_core::ids::{DurationMs, FamilyId, Position, UnixMs};
 use jeton_core::reply::RevocationCause;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -54,7 +54,14 @@ pub(super) struct Marks {
     spared: ArcSwap<HashMap<u128, CutoffExceptions>>,
     /// Marks that have ended by this time don't count, even if they are not removed yet.
     clock: AtomicU64,
+    /// The parts of the [`Horizon`]. Both are [`NO_HORIZON`] until the first echo.
+    horizon_unix_ms: AtomicU64,
+    horizon_position: AtomicU64,
+    /// A token that was issued before this time has its position from another cluster.
+    formed_unix_ms: AtomicU64,
 }
+
+const NO_HORIZON: u64 = u64::MAX;
 
 /// The exceptions of the cutoff at a position.
 #[derive(Clone)]
@@ -70,8 +77,39 @@ impl Marks {
     }
 
     fn with_table(seed: u64, table: Table) -> Self {
-        let (masks, kinds) = (AtomicU16::new(0), AtomicU16::new(0));
-        Self { seed, table, masks, kinds, spared: ArcSwap::default(), clock: AtomicU64::new(0) }
+        Self {
+            seed,
+            table,
+            masks: AtomicU16::new(0),
+            kinds: AtomicU16::new(0),
+            spared: ArcSwap::default(),
+            clock: AtomicU64::new(0),
+            horizon_unix_ms: AtomicU64::new(NO_HORIZON),
+            horizon_position: AtomicU64::new(NO_HORIZON),
+            formed_unix_ms: AtomicU64::new(0),
+        }
+    }
+
+    /// Sets the horizon of an echo. Call it before [`Self::forget`] with the time of that echo.
+    pub(super) fn set_horizon(&self, horizon: Horizon, formed_at: UnixMs) {
+        self.formed_unix_ms.store(formed_at.0, Ordering::Release);
+        self.horizon_position.store(horizon.position.0, Ordering::Release);
+        self.horizon_unix_ms.store(horizon.issued_at.0, Ordering::Release);
+    }
+
+    /// Returns whether a token without a mark is active: the marks are loaded, and the token is not
+    /// behind their horizon. Call it after the search for a mark.
+    pub(super) fn can_judge(&self, claims: &Claims<'_>) -> bool {
+        let horizon_unix_ms = self.horizon_unix_ms.load(Ordering::Acquire);
+        match (claims.issued_at, claims.position) {
+            _ if horizon_unix_ms == NO_HORIZON => false,
+            (Some(issued_at), Some(_)) => {
+                issued_at.0 >= horizon_unix_ms.max(self.formed_unix_ms.load(Ordering::Acquire))
+            }
+            (Some(issued_at), None) => issued_at.0 >= horizon_unix_ms,
+            (None, Some(position)) => position.0 >= self.horizon_position.load(Ordering::Acquire),
+            (None, None) => true,
+        }
     }
 
     /// Builds the marks of a whole snapshot.
@@ -117,8 +155,18 @@ impl Marks {
         let copy = |bits: &AtomicU16| AtomicU16::new(bits.load(Ordering::Acquire));
         let (masks, kinds) = (copy(&self.masks), copy(&self.kinds));
         let spared = ArcSwap::new(self.spared.load_full());
-        let clock = AtomicU64::new(self.clock.load(Ordering::Acquire));
-        Self { seed: self.seed, table, masks, kinds, spared, clock }
+        let number = |number: &AtomicU64| AtomicU64::new(number.load(Ordering::Acquire));
+        Self {
+            seed: self.seed,
+            table,
+            masks,
+            kinds,
+            spared,
+            clock: number(&self.clock),
+            horizon_unix_ms: number(&self.horizon_unix_ms),
+            horizon_position: number(&self.horizon_position),
+            formed_unix_ms: number(&self.formed_unix_ms),
+        }
     }
 
     pub(super) fn len(&self) -> u64 {

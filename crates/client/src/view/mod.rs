@@ -42,6 +42,7 @@ pub enum OnStale {
     /// The same as [`OnStale::Deny`].
     Ask,
     /// Keeps answering from its last state. A server that is cut off then accepts revoked tokens.
+    /// A view that has never loaded still reports no token as active.
     Allow,
 }
 
@@ -77,8 +78,9 @@ pub enum Verdict {
     Active,
     /// The token must not be used.
     Denied(Denied),
-    /// The view is too old to report the token as active, or a claim is no valid id. Don't use the
-    /// token without asking the cluster. Contains the view's age; `None` before the first snapshot.
+    /// The view is too old to report the token as active, the token is older than the revocations
+    /// that the view keeps, or a claim is no valid id. Don't use the token without asking the
+    /// cluster. Contains the view's age; `None` if it has never been fresh.
     Stale(Option<Duration>),
 }
 
@@ -154,7 +156,7 @@ async fn keep(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u
     let mut watcher = tenant.watch(Begin::Snapshot, options.probe_every, options.silence_max);
     let mut forget_at = Instant::now() + FORGET_EVERY;
     loop {
-        let position = match watcher.try_next().await {
+        let position = match watcher.receive().await {
             Ok(Notice::Snapshot { entries, place }) => {
                 shared.marks.store(Arc::new(Marks::of(seed, &entries)));
                 place.position
@@ -165,7 +167,10 @@ async fn keep(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u
                 entry.position
             }
             Ok(Notice::Fresh { place, .. }) => {
-                shared.fresh.store(watcher.confirmed.as_nanos() as u64 + 1, Ordering::Release);
+                shared.marks.load().set_horizon(watcher.horizon, watcher.formed_at);
+                if !watcher.is_incomplete {
+                    shared.fresh.store(watcher.confirmed.as_nanos() as u64 + 1, Ordering::Release);
+                }
                 if Instant::now() >= forget_at {
                     forget_at = Instant::now() + FORGET_EVERY;
                     let fewer = shared.marks.load().forget(place.at);
@@ -195,13 +200,14 @@ impl RevocationView {
         // task that was paused in between finds the view stale, even if the view has caught up
         // meanwhile: the task used the old marks.
         let confirmed = self.shared.confirmed();
-        let Ok(access) = access::check_claims(&**self.shared.marks.load(), claims);
+        let marks = self.shared.marks.load();
+        let Ok(access) = access::check_claims(&**marks, claims);
         if let Access::Denied(denied) = access {
             return Verdict::Denied(denied);
         }
         let names = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
         let lacks_client = claims.jti.is_some() && claims.client.is_none();
-        if lacks_client || !names.into_iter().flatten().all(is_id) {
+        if lacks_client || !marks.can_judge(claims) || !names.into_iter().flatten().all(is_id) {
             return Verdict::Stale(self.staleness());
         }
         if self.options.on_stale == OnStale::Allow {
@@ -279,7 +285,9 @@ impl RevocationView {
         let mut received = self.shared.received.subscribe();
         let mut errors = self.shared.errors.subscribe();
         let is_fresh = |received: &Position| {
-            let age = self.staleness();
+            // After a new snapshot, the view needs another echo.
+            let has_horizon = self.shared.marks.load().can_judge(&Claims::default());
+            let age = self.staleness().filter(|_| has_horizon);
             *received >= position && age.is_some_and(|age| age <= self.options.max_staleness)
         };
         tokio::select! {

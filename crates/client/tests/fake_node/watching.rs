@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
-use jeton_client::{Begin, Claims, Client, Error, Notice, Position, Verdict, ViewOptions};
+use jeton_client::{
+    Begin, Claims, Client, Error, Notice, OnStale, Position, UnixMs, Verdict, ViewOptions,
+};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_server::WatchService;
 use tonic::{Request, Response, Status, Streaming};
@@ -42,9 +44,16 @@ impl WatchService for Stuck {
             Some(v1::watch_request::Request::Start(start)) if start.tenant == "foreign" => {
                 Err(Status::unauthenticated("this key is unknown"))
             }
-            Some(v1::watch_request::Request::Start(start)) if start.tenant == "brief" => {
+            Some(v1::watch_request::Request::Start(start)) if start.tenant.starts_with("brief") => {
                 let started = v1::watch_response::Response::Started(place());
-                let echo = v1::WatchEcho { nonce: 1, at: Some(place()) };
+                let echo = v1::WatchEcho {
+                    nonce: 1,
+                    at: Some(v1::FeedPosition { position: 10, ..place() }),
+                    horizon_unix_ms: 500,
+                    formed_unix_ms: 1_000,
+                    horizon_position: 5,
+                    incomplete: start.tenant == "brief-sweeping",
+                };
                 let answers = [started, v1::watch_response::Response::Echo(echo)];
                 let answers = answers.map(|it| Ok(v1::WatchResponse { response: Some(it) }));
                 Ok(Response::new(stream::iter(answers).chain(stream::pending()).boxed()))
@@ -92,6 +101,30 @@ async fn a_rejected_key_is_an_error_of_the_first_load() {
     let view = node.client().await.tenant("foreign").unwrap().view(ViewOptions::default()).unwrap();
     let loaded = view.fresh(Position(0), Duration::from_secs(30)).await;
     assert!(matches!(loaded, Err(Error::Denied { .. })), "{loaded:?}");
+}
+
+#[tokio::test]
+async fn a_view_that_allows_stale_data_must_load_and_obeys_the_horizon() {
+    let node = FakeNode::start(|_| Act::Swallow).await;
+    let tenant = node.client().await.tenant("brief-sweeping").unwrap();
+    let view = tenant.view(ViewOptions { on_stale: OnStale::Allow, ..Default::default() }).unwrap();
+    assert_eq!(view.check(&Claims::default()), Verdict::Stale(None));
+    let echoed = async {
+        while view.position() < Position(10) {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), echoed).await.unwrap();
+    assert_eq!(view.staleness(), None, "an incomplete echo makes no view fresh");
+    let allows = |issued_at: Option<u64>, position| {
+        let issued_at = issued_at.map(UnixMs);
+        let claims = Claims { issued_at, position: Some(Position(position)), ..Claims::default() };
+        view.check(&claims).allows()
+    };
+    assert!(allows(Some(1_000), 4) && allows(None, 5));
+    assert!(!allows(Some(999), 5) && !allows(None, 4));
+    let only_iat = |at| Claims { issued_at: Some(UnixMs(at)), ..Claims::default() };
+    assert!(view.check(&only_iat(500)).allows() && !view.check(&only_iat(499)).allows());
 }
 
 #[tokio::test]

@@ -41,6 +41,9 @@ pub(crate) fn raise(ctx: &mut Context<'_>, level: Level) -> Outcome {
         if ctx.level < Level::OF_CLOCK && level >= Level::OF_CLOCK {
             clock::begin(ctx)?;
         }
+        if ctx.level < Level::OF_COMPLETE_FEED && level >= Level::OF_COMPLETE_FEED {
+            crate::revocation::report::begin_backfill(ctx)?;
+        }
         ctx.level = level;
     }
     Ok(Done::LevelInForce(ctx.level))

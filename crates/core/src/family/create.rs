@@ -19,7 +19,7 @@ use crate::ids::{FamilyId, UnixMs};
 use crate::record::consume;
 use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal};
 use crate::request::admission;
-use crate::revocation::{denial, outliving, roots};
+use crate::revocation::{denial, exchange, outliving, predicate, roots};
 use crate::rows::keys::{self, Root};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
@@ -59,6 +59,9 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &row.roots(command.family))? {
         return Err(by.refusal().into());
     }
+    if let Some((_, code)) = &code {
+        predicate::check_code(ctx.rows_of(tenant), &code.row, command.family, &row)?;
+    }
     if let Some(grant) = &row.links.grant {
         let (index, max) = (
             keys::family_index(id, keys::index::GRANT, &[grant.as_str()]),
@@ -97,6 +100,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     expiry::schedule_new(ctx, &key, old.as_ref(), next_visit(&row, ctx.now))?;
     ctx.put(key, old.as_ref(), row.encode());
     index::insert(ctx, id, command.family, &row);
+    exchange::insert(ctx, id, command.family, &row)?;
     if command.opaque {
         opaque::begin(ctx, id, command.family, &row)?;
     }

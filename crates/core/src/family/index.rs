@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::context::subject_index::{self, NameDigest};
 use crate::ids::{FamilyId, Position, TenantId};
 use crate::reply::EventKind;
+use crate::revocation::exchange;
 use crate::rows::keys::{self, index};
 use crate::tables::{ReadTables, RowsResult};
 
@@ -69,6 +70,7 @@ pub(crate) fn remove(
     for index in indexes(id, row) {
         ctx.remove(&keys::index_entry(index, row.created, family))?;
     }
+    exchange::remove(ctx, id, family, row)?;
     subject_index::update(ctx, &keys::family(id, family), name(row).as_slice(), &[])
 }
 

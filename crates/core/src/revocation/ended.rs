@@ -1,7 +1,9 @@
 //! Lists what a cutoff ended, for the receivers of event streams (see [`crate::signals::stream`]).
 //!
 //! A cutoff writes no row for what it ends, and receivers may ask when the ended rows are gone. If
-//! the tenant has streams, this list is therefore saved with the cutoff.
+//! the tenant has streams, this list is therefore saved in the feed. A [report](super::report)
+//! writes it. Only erasures, which remove the sessions at once, and earlier levels write one list
+//! of limited length here.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,15 +45,26 @@ pub(crate) fn was_over(ctx: &mut Context<'_>, id: &TenantId, clients_know: bool)
     ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
 }
 
+/// How receivers learn what a cutoff has ended.
+pub(super) enum EndedListing {
+    /// From a report, after the cutoff is written.
+    Report { matching: Box<Criteria>, spares: bool },
+    /// From these logins, which were active before.
+    Limited(Ended),
+}
+
 /// Lists what a cutoff may end, before the cutoff is written. `None` if the tenant has no stream.
 pub(super) fn before(
     ctx: &Context<'_>,
     tenant: &Tenant,
     matching: &Criteria,
     spares: bool,
-) -> RowsResult<Option<Ended>> {
+) -> RowsResult<Option<EndedListing>> {
     if !wants_to_know(ctx, &tenant.id)? {
         return Ok(None);
+    }
+    if ctx.level >= Level::OF_COMPLETE_FEED && !ctx.erases {
+        return Ok(Some(EndedListing::Report { matching: Box::new(matching.clone()), spares }));
     }
     let (rows, max) = (ctx.rows_of(tenant), limits::ENDED_MAX);
     let (sessions, more) = match matching {
@@ -75,12 +88,22 @@ pub(super) fn before(
         let (families, more) = family::list::open(rows, &query, max)?;
         (ended.families, ended.more) = (families, ended.more || more);
     }
-    Ok(Some(ended))
+    Ok(Some(EndedListing::Limited(ended)))
 }
 
 /// Saves which of these the cutoff really ended.
-pub(super) fn after(ctx: &mut Context<'_>, id: &TenantId, ended: Option<Ended>) -> RowsResult<()> {
-    let Some(mut ended) = ended else { return Ok(()) };
+pub(super) fn after(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    listing: Option<EndedListing>,
+) -> RowsResult<()> {
+    let mut ended = match listing {
+        None => return Ok(()),
+        Some(EndedListing::Report { matching, spares }) => {
+            return super::report::to_receivers(ctx, id, &matching, spares);
+        }
+        Some(EndedListing::Limited(ended)) => ended,
+    };
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
     let rows = ctx.rows_of(&tenant);
     let mut failed = Ok(());

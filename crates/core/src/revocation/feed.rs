@@ -27,6 +27,8 @@ use crate::limits;
 use crate::planted::Fault;
 use crate::reply::{EventKind, RevocationCause};
 pub use crate::revocation::Ended;
+pub use crate::revocation::horizon::{Horizon, HorizonCursor, is_incomplete};
+use crate::revocation::report;
 use crate::revocation::suspension::{self, Suspended};
 use crate::rows::keys::{self, kind};
 use crate::rows::meta::Meta;
@@ -98,7 +100,7 @@ pub enum Change {
     },
     /// An event that is not a revocation, for the receivers of streams.
     Signal(Box<Signal>),
-    /// The sessions and families that the preceding cutoff ended, for the receivers of streams.
+    /// The sessions and families that an earlier cutoff ended, for the receivers of streams.
     Ended(Box<Ended>),
     /// What the next change concerns had already ended for another reason, which receivers already
     /// know.
@@ -180,7 +182,7 @@ impl Change {
     /// Whether the feed contains an event.
     #[must_use]
     pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
-        Self::of(family, kind).is_some()
+        matches!(kind, EventKind::EndsReported) || Self::of(family, kind).is_some()
     }
 }
 
@@ -207,8 +209,14 @@ impl FeedRow {
     }
 }
 
-/// Writes the changes of the current command, if any.
+/// Writes the changes of the current command, if any, and what they have ended indirectly.
 pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
+    report::to_views(ctx)?;
+    write_changes(ctx)
+}
+
+/// Writes the changes of the current command as they are.
+pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let mut changed = std::mem::take(&mut ctx.changes);
     if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
         changed.clear();

@@ -24,19 +24,23 @@ use super::sweep;
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, RevokeWhere};
 use crate::context::Context;
+use crate::context::level::Level;
 use crate::context::subject_index::NameDigest;
 use crate::error::Error;
-use crate::family::index;
-use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
+use crate::family::{FamilyRow, index};
+use crate::ids::ip::without_port;
+use crate::ids::{ClientId, DeviceId, FamilyId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
+use crate::record::RecordRow;
 use crate::reply::{EventKind, Refusal, RevocationCause, RevocationView, RevokedBy, SweepProgress};
 use crate::revocation::roots::Roots;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, RowsResult};
+use crate::tables::{ReadTables, RowsResult, unmetered};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 
 /// A predicate and the progress of its sweep.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "PredicateRow")]
 pub(crate) struct Predicate {
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
@@ -50,6 +54,8 @@ pub(crate) struct Predicate {
     /// The current stage of the sweep, and the last visited key.
     pub(super) stage: Stage,
     pub(super) after: Option<Vec<u8>>,
+    /// Whether an address with a port can match. In older releases it couldn't.
+    ignores_ports: bool,
 }
 
 /// The stages of a sweep, in order.
@@ -82,8 +88,19 @@ impl MatchedFields<'_> {
 }
 
 impl Criteria {
+    /// Whether all criteria match, for a revocation that is made now.
+    pub(crate) fn matches_now(
+        &self,
+        rows: TenantRows<'_>,
+        facts: &MatchedFields<'_>,
+    ) -> RowsResult<bool> {
+        let ignores_ports = self.ip.is_some()
+            && unmetered(rows.tables, Level::in_force)? >= Level::OF_IGNORED_PORTS;
+        Ok(self.matches(facts, ignores_ports))
+    }
+
     /// Whether all criteria match.
-    pub(crate) fn matches(&self, facts: &MatchedFields<'_>) -> bool {
+    fn matches(&self, facts: &MatchedFields<'_>, ignores_ports: bool) -> bool {
         let fits = |named: &Option<_>, known| named.as_ref().is_none_or(|name| known == Some(name));
         self.subject.as_ref().is_none_or(|subject| subject == facts.subject)
             && self.client.as_ref().is_none_or(|client| facts.client == Some(client))
@@ -93,14 +110,19 @@ impl Criteria {
             && self.region.as_deref().is_none_or(|is| facts.attribute("region") == Some(is))
             && self.attributes.iter().all(|pair| facts.attributes.contains(pair))
             && self.ip.is_none_or(|range| {
-                facts.ip.or_else(|| facts.attribute("ip")).is_some_and(|ip| range.contains(ip))
+                let ip = facts.ip.or_else(|| facts.attribute("ip"));
+                ip.is_some_and(|ip| {
+                    range.contains(if ignores_ports { without_port(ip) } else { ip })
+                })
             })
     }
 }
 
 impl Predicate {
     fn hits(&self, facts: &MatchedFields<'_>, roots: &Roots<'_>) -> bool {
-        facts.written < self.position && self.matching.matches(facts) && !self.spared.spares(roots)
+        facts.written < self.position
+            && self.matching.matches(facts, self.ignores_ports)
+            && !self.spared.spares(roots)
     }
 
     pub(super) fn by(&self) -> RevokedBy {
@@ -155,11 +177,39 @@ pub(crate) fn hit_since(
     rows: TenantRows<'_>,
     facts: &MatchedFields<'_>,
 ) -> Result<Option<RevokedBy>, Error> {
-    let hits = |it: &Predicate| facts.created_at <= it.at && it.matching.matches(facts);
-    if let Some(active) = rows.tenant.active.iter().find(|it| hits(it)) {
+    let hits = |predicate: &Predicate| {
+        facts.created_at <= predicate.at
+            && predicate.matching.matches(facts, predicate.ignores_ports)
+    };
+    find(rows, Position::default(), &hits)
+}
+
+/// Refuses a new family if a predicate would have revoked it, had it been created with its code.
+pub(crate) fn check_code(
+    rows: TenantRows<'_>,
+    code: &RecordRow,
+    family: FamilyId,
+    row: &FamilyRow,
+) -> Result<(), Error> {
+    if rows.tenant.last_predicate <= Some(code.created) {
+        return Ok(());
+    }
+    let facts = MatchedFields { created_at: code.created_at, written: code.created, ..row.facts() };
+    let hit = find(rows, code.created, &|predicate| predicate.hits(&facts, &row.roots(family)))?;
+    hit.map_or(Ok(()), |by| Err(Refusal::Revoked(by).into()))
+}
+
+/// Returns a predicate for which `hits` is true: an active one, or a finished one from `first` on.
+fn find(
+    rows: TenantRows<'_>,
+    first: Position,
+    hits: &dyn Fn(&Predicate) -> bool,
+) -> Result<Option<RevokedBy>, Error> {
+    if let Some(active) = rows.tenant.active.iter().find(|predicate| hits(predicate)) {
         return Ok(Some(active.by()));
     }
-    let (mut from, to) = keys::all_of_tenant(kind::REVOCATION, rows.id());
+    let mut from = keys::revocation(rows.id(), first);
+    let (_, to) = keys::all_of_tenant(kind::REVOCATION, rows.id());
     while !rows.tables.is_spent() {
         let page = rows.tables.scan(&from, &to, limits::PREDICATES_MAX)?;
         for (_, row) in &page {
@@ -197,10 +247,14 @@ pub(super) fn begin(
         walk: None,
         stage: Stage::Families,
         after: None,
+        ignores_ports: command.matching.ip.is_some() && ctx.level >= Level::OF_IGNORED_PORTS,
     };
     ctx.put(keys::predicate(id, ctx.position), None, encode(&predicate));
-    let predicates = tenant.predicates + 1;
-    tenant::store(ctx, id, &TenantRow { predicates, ..tenant.row.clone() })?;
+    let mut changed = TenantRow { predicates: tenant.predicates + 1, ..tenant.row.clone() };
+    if ctx.level >= Level::OF_PREDICATES_ON_CODES {
+        changed.last_predicate = Some(ctx.position);
+    }
+    tenant::store(ctx, id, &changed)?;
     ctx.event(id, None, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
     Ok(())
 }

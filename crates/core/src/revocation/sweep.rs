@@ -12,9 +12,10 @@
 use bytes::Bytes;
 
 use super::predicate::{self, Predicate, Stage};
-use super::{ended, outliving};
+use super::{ended, outliving, report};
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, SweepRevocation};
+use crate::context::level::Level;
 use crate::context::{Context, expiry, subject_index};
 use crate::error::Outcome;
 use crate::family::{self, FamilyRow};
@@ -97,14 +98,18 @@ pub(crate) fn hits_sessions(matching: &Criteria) -> bool {
     matching.client.is_none()
 }
 
-/// Performs one step. Does nothing for any other predicate than the tenant's oldest active one.
+/// Performs one step of the tenant's reports, or of its oldest active predicate. Does nothing for
+/// any other predicate.
 pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> Outcome {
+    let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
+    if command.revocation == report::SWEPT_AS && ctx.level >= Level::OF_COMPLETE_FEED {
+        return report::sweep(ctx, &command.tenant, rows_max);
+    }
     let nothing = Done::Swept { visited: 0, reclaimed: 0, more: false };
     let Some(tenant) = ctx.tenant(&command.tenant)? else { return Ok(nothing) };
     if tenant.active.first().is_none_or(|oldest| oldest.position != command.revocation) {
         return Ok(nothing);
     }
-    let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let (visited, marked, done) = step(ctx, &tenant, command.revocation, rows_max)?;
     Ok(Done::Swept { visited, reclaimed: marked, more: !done })
 }
@@ -317,7 +322,8 @@ fn mark_session(
         let killed = killed.filter(|killed| killed.position < by.position);
         let no_token = tenant.tokens_end(row.idle_expires_at) <= by.at;
         if let Some(killed) = killed {
-            let clients_know = revocation::names(rows, &row.roots(&session), &killed)?;
+            let clients_know = ctx.level >= Level::OF_COMPLETE_FEED
+                || revocation::names(rows, &row.roots(&session), &killed)?;
             ended::was_over(ctx, id, clients_know);
         } else if no_token {
             ended::was_over(ctx, id, true);

@@ -3,7 +3,7 @@
 use super::predicate::Predicate;
 use super::spared::Spared;
 use super::sweep::{Candidates, hits_sessions};
-use super::{created, mask_of, replaced};
+use super::{created, mask_of, replaced, report};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
 use crate::error::Error;
@@ -85,7 +85,8 @@ fn cutoff(
 pub struct DueSweep {
     /// The predicate's tenant.
     pub tenant: TenantId,
-    /// Its position: the oldest active one of the tenant.
+    /// Its position: the oldest active one of the tenant. Without any, zero stands for the tenant's
+    /// unfinished reports of ended logins.
     pub revocation: Position,
     /// Whether [`limits::PREDICATES_CROWD`] or more predicates of the tenant are active. Then
     /// callers may be waiting for room.
@@ -102,10 +103,17 @@ pub fn next_revocation_sweep(
     after: Option<&TenantId>,
 ) -> Result<Option<DueSweep>, TablesError> {
     for after in [after, None] {
-        let (from, to) = keys::revocation::active_behind(after);
-        let first = tables.scan(&from, &to, 1)?;
-        let found = first.first().and_then(|(key, _)| keys::revocation::active_of(key));
-        let Some((tenant, revocation)) = found else { continue };
+        let first_key = |kind| -> RowsResult<_> {
+            let (from, to) = keys::revocation::behind_tenant(kind, after);
+            Ok(tables.scan(&from, &to, 1)?.pop().map(|(key, _)| key))
+        };
+        let predicate =
+            first_key(kind::PREDICATE)?.and_then(|key| keys::revocation::active_of(&key));
+        let reporting = first_key(kind::REPORT)?.and_then(|key| keys::tenant_of(&key));
+        let due = predicate.into_iter().chain(reporting.map(|id| (id, report::SWEPT_AS)));
+        let Some((tenant, revocation)) = due.min_by_key(|(id, _)| keys::tenant(id)) else {
+            continue;
+        };
         let (from, to) = keys::all_of_tenant(kind::PREDICATE, &tenant);
         let active = tables.scan(&from, &to, limits::PREDICATES_CROWD)?.len();
         let crowded = active >= limits::PREDICATES_CROWD;
@@ -119,6 +127,9 @@ pub fn next_revocation_sweep(
 /// # Errors
 /// [`TablesError`] if the store below failed.
 pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Option<UnixMs>> {
+    if due.revocation == report::SWEPT_AS {
+        return report::views_wait_since(tables, &due.tenant);
+    }
     let predicate = read_row::<Predicate>(tables, &keys::predicate(&due.tenant, due.revocation))?;
     Ok(predicate.map(|predicate| predicate.at))
 }
@@ -260,7 +271,7 @@ impl LoginWalk {
             let Some(loaded) = family::load(rows, family)? else { continue };
             let row = &loaded.row;
             let another = created.is_some_and(|created| created != row.created);
-            if another || !self.matching.matches(&row.facts()) {
+            if another || !self.matching.matches_now(rows, &row.facts())? {
                 continue;
             }
             let liveness = loaded.liveness(rows.now, rows.now);
@@ -290,7 +301,7 @@ impl LoginWalk {
         for name in names {
             let Some(loaded) = session::load(rows, &name)? else { continue };
             let row = &loaded.row;
-            if self.matching.matches(&row.facts(&name)) {
+            if self.matching.matches_now(rows, &row.facts(&name))? {
                 let lives = loaded.ended(rows.now).is_none();
                 self.add(&row.roots(&name), lives, loaded.revoked.as_ref(), row.idle_expires_at);
             }

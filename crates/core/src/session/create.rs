@@ -1,7 +1,7 @@
 //! `CreateSession`: starts a session after a user signed in.
 
-use super::index;
 use super::row::{SessionRow, next_visit};
+use super::{devices, index};
 use crate::command::CreateSession;
 use crate::context::{Context, expiry};
 use crate::error::Outcome;
@@ -31,11 +31,15 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     let bytes = ctx.tables.get(&key)?;
     let old = bytes.as_ref().map(|old| super::read(tenant, &command.session, old)).transpose()?;
     let ended_at = old.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
-    if old.is_some_and(|old| ctx.now < old.forgotten_at())
+    if old.as_ref().is_some_and(|old| ctx.now < old.forgotten_at())
         || outliving::is_taken(ctx, tenant, Root::Session(&command.session), ended_at)?
     {
         return Err(Refusal::AlreadyExists.into());
     }
+    if let Some(old) = &old {
+        devices::remove(ctx, &tenant.id, &command.session, old)?;
+    }
+    devices::insert(ctx, &tenant.id, &command.session, &row)?;
     expiry::put(ctx, key, bytes.as_ref(), &row, next_visit(&row, ctx.now))?;
     index::enter(ctx, index::of_subject(&tenant.id, &command.subject, &command.session), &row)?;
     Ok(Done::SessionCreated(SessionCreated {

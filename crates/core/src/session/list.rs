@@ -158,7 +158,9 @@ pub fn signed_in(
     session: &SessionId,
     client: &ClientId,
 ) -> Result<Option<SubjectId>, Error> {
-    let loaded = known(tables, now, tenant, session)?;
+    // A client that was away gets its logout long after the session's end.
+    let known = Tenant::known(tables, tenant)?;
+    let loaded = super::load(known.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
     let has = index::has_client(tables, tenant, session, loaded.row.created, client)?;
     Ok(has.then_some(loaded.row.subject))
 }

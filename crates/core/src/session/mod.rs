@@ -10,6 +10,7 @@
 //! row exists as long as any answer may need it.
 
 pub(crate) mod create;
+pub(crate) mod devices;
 pub(crate) mod end;
 mod index;
 pub(crate) mod list;
@@ -119,6 +120,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     }
     if ctx.now >= row.forgotten_at() {
         outliving::leave_denial(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
+        devices::remove(ctx, &id, &session, &row)?;
         return Ok(VisitResult::Remove);
     }
     let changed = tidy(&mut row, ctx.now).then(|| encode(&row));

@@ -8,7 +8,7 @@
 //!
 //! The events come from the feed (see [`crate::revocation::feed`]), so the store only keeps each
 //! receiver's progress. This is part of the replicated state, so any node can continue the
-//! delivery. A receiver that is unreachable for as long as the feed is kept costs only that row.
+//! delivery. The feed is kept longer for a receiver that is away: see `retention`.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,7 @@ use crate::revocation::suspension;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 
+pub use super::retention::has_missed_events;
 pub use crate::command::signals::stream::{
     AcknowledgeEvents, Acknowledged, Delivery, EventPosition, SetStream, Status, Stream,
 };

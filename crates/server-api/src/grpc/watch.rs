@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
-use jeton_core::feed::{FeedClock, Snapshot};
+use jeton_core::feed::{self, FeedClock, HorizonCursor, Snapshot};
 use jeton_core::ids::{Position, TenantId, UnixMs};
 use jeton_core::read;
 use jeton_core::reply::Refusal;
@@ -191,6 +191,7 @@ struct Watcher {
     out: Out<v1::WatchResponse>,
     /// Everything up to this position was sent. The time is the cluster's clock there.
     at: (Position, UnixMs),
+    horizon: HorizonCursor,
 }
 
 impl Watcher {
@@ -240,7 +241,8 @@ impl Watcher {
             return Err(compacted());
         }
         let started = place(&services, at.0, at.1);
-        let watcher = Self { services, caller, tenant, feed, out, at };
+        let horizon = HorizonCursor::default();
+        let watcher = Self { services, caller, tenant, feed, out, at, horizon };
         watcher.send(v1::watch_response::Response::Started(started)).await?;
         Ok(watcher)
     }
@@ -294,9 +296,25 @@ impl Watcher {
         self.services.admission.check_cluster()?;
         // Without a quorum there is no answer. So the watcher notices that its data gets stale.
         let Ok(point) = point else { return Ok(()) };
-        self.catch_up(point.position).await?;
-        let at = place(&self.services, self.at.0, self.at.1);
-        self.send(v1::watch_response::Response::Echo(v1::WatchEcho { nonce, at: Some(at) })).await
+        // This is read first, so that the last events of a finished sweep precede the echo.
+        let (incomplete, position) = read_state(&self.services.node, |tables, meta| {
+            Ok((feed::is_incomplete(tables, &self.tenant)?, meta.position))
+        })?;
+        self.catch_up(point.position.max(position)).await?;
+        let node = &self.services.node;
+        let (horizon, formed_at) = read_state(node, |tables, meta| {
+            let horizon = self.horizon.advance(tables, meta, &self.tenant, self.at.1)?;
+            Ok((horizon, node.token_horizon(tables, meta, &self.tenant)?))
+        })?;
+        let echo = v1::WatchEcho {
+            nonce,
+            at: Some(place(&self.services, self.at.0, self.at.1)),
+            horizon_unix_ms: horizon.issued_at.0,
+            formed_unix_ms: formed_at.0,
+            horizon_position: horizon.position.0,
+            incomplete,
+        };
+        self.send(v1::watch_response::Response::Echo(echo)).await
     }
 
     /// Sends all events that this node has applied, at least up to `seen`.

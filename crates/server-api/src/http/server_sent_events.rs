@@ -257,8 +257,8 @@ impl EventWatch {
         let first = responses.message().await?.and_then(|message| message.response);
         let Some(WatchReply::Started(place)) = first else { return Err(broken_off()) };
         let begun = Instant::now();
-        let probe_at = begun + FRESH_EVERY;
-        Ok((place, Self { requests, responses, begun, probe_at, has_sent: false }))
+        // A view can't judge tokens before its first echo, so the first probe is sent at once.
+        Ok((place, Self { requests, responses, begun, probe_at: begun, has_sent: true }))
     }
 
     fn elapsed_ms(&self) -> u64 {
@@ -293,6 +293,10 @@ impl EventWatch {
                     let mut data = position(place);
                     let age_ms = self.elapsed_ms().saturating_sub(echo.nonce);
                     data["ageMs"] = age_ms.to_string().into();
+                    data["horizonUnixMs"] = echo.horizon_unix_ms.to_string().into();
+                    data["horizonPosition"] = echo.horizon_position.to_string().into();
+                    data["formedUnixMs"] = echo.formed_unix_ms.to_string().into();
+                    data["incomplete"] = echo.incomplete.into();
                     message("fresh", Some(&id(place)), &data.to_string())
                 }
                 Some(WatchReply::Started(_)) | None => return Err(broken_off()),

@@ -312,13 +312,13 @@ impl EventConverter<'_> {
     }
 
     fn session(&self, session: &SessionId) -> Result<Value, TablesError> {
-        let view = known(read::session(self.tables, self.now, self.tenant, session))?;
-        let user = view.and_then(|view| self.user(&view.subject));
+        let subject = read::subject_of_session(self.tables, self.tenant, session)?;
+        let user = subject.and_then(|subject| self.user(&subject));
         Ok(self.complex([("user", user), ("session", Some(opaque(session.as_str())))]))
     }
 
     fn family(&self, family: FamilyId) -> Result<Value, TablesError> {
-        let view = known(read::family(self.tables, self.now, self.tenant, family))?;
+        let view = known(read::past_family(self.tables, self.now, self.tenant, family))?;
         let user = view.as_ref().and_then(|view| self.user(&view.subject));
         let client = view.map(|view| opaque(view.client.as_str()));
         let session = Some(opaque(&family.to_string()));

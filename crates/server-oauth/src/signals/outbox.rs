@@ -144,9 +144,15 @@ impl Outbox {
             {
                 stream.status = Status::Paused;
             }
-            Ok((found, issuer::of(rows, tenant)?, meta.clock))
+            let has_gap = match &found {
+                Some((_, done)) => stream::has_missed_events(rows, tenant, done, meta.clock)?,
+                None => false,
+            };
+            Ok((found, issuer::of(rows, tenant)?, meta.clock, has_gap))
         })?;
-        let (Some((kept, acknowledged)), Some(issuer), now) = found else { return Ok(None) };
+        let (Some((kept, acknowledged)), Some(issuer), now, has_gap) = found else {
+            return Ok(None);
+        };
         // Events that are acknowledged out of order are stored one by one: send no more than fit.
         let max = reach.most(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
         let client = match &kept.stream.delivery {
@@ -154,7 +160,7 @@ impl Outbox {
             _ => None,
         };
         let gets_all = client.is_none() && kept.stream.status == Status::Enabled;
-        let has_missed = gets_all && !feed::reaches_back_to(acknowledged.at, now);
+        let has_missed = gets_all && has_gap;
         let seen = (acknowledged.through, acknowledged.at);
         let mut outbox = Self {
             tenant: tenant.clone(),

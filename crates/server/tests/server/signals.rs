@@ -557,6 +557,28 @@ async fn one_suspended_login_is_no_disabled_account() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn revocations_of_a_device_and_of_everybody_send_logouts() {
+    let rig = start().await;
+    let (url, received) = receive(|_| (200, "")).await;
+    let stream = json!({ "tenant": "acme", "id": "web", "logoutUrl": url });
+    done(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
+    let criteria =
+        [("device", json!("phone")), ("wholeTenant", json!(true)), ("allUsers", json!(true))];
+    for (number, (name, value)) in criteria.into_iter().enumerate() {
+        let new = json!({ "tenant": "acme", "session": name, "subject": "bob", "device": "phone" });
+        done(&rig, "/v1/SessionService/CreateSession", new).await;
+        let noted = json!({ "tenant": "acme", "session": name, "client": "web" });
+        done(&rig, "/v1/SessionService/TouchSession", noted).await;
+        let cut = json!({ "tenant": "acme", name: value });
+        done(&rig, "/v1/RevocationService/RevokeWhere", cut).await;
+        let calls = called(&received, number + 1).await;
+        let (_, token) = calls[number].rsplit_once('=').expect("a form");
+        assert_eq!(claims(token)["sid"], name);
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_logout_that_failed_is_sent_again_after_the_others() {
     let rig = start().await;
     let sid = |body: &str| {

@@ -7,6 +7,7 @@ use futures::stream::{self, StreamExt as _};
 use jeton_wire::Failure;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
+use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -15,7 +16,7 @@ use tonic::{Status, Streaming};
 use v1::watch_response::Response;
 
 use crate::rig::{PATIENCE, Rig, TENANT, name, soon};
-use crate::web::get;
+use crate::web::{call, get};
 
 struct Watching {
     requests: mpsc::Sender<v1::WatchRequest>,
@@ -94,6 +95,29 @@ async fn events_come_as_they_happen_and_an_echo_comes_after_them() {
     for want in [first, second] {
         assert_eq!(position(&other.event().await), want, "every watcher receives every event");
     }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_echo_is_incomplete_until_the_events_of_a_predicate_are_sent() {
+    let rig = Rig::start().await;
+    let mut watching = try_watch(&rig, None).await.expect("watching");
+    let attributes = json!({ "region": "eu" });
+    let new = json!({ "tenant": TENANT, "session": "s", "subject": "a", "attributes": attributes });
+    assert_eq!(call(rig.addr, "/v1/SessionService/CreateSession", &new).await.status, 200);
+    let cut = json!({ "tenant": TENANT, "region": "eu" });
+    assert_eq!(call(rig.addr, "/v1/RevocationService/RevokeWhere", &cut).await.status, 200);
+    let mut events = 0;
+    watching.probe(1).await;
+    let echo = loop {
+        match watching.next().await {
+            Response::Echo(echo) if echo.incomplete => watching.probe(echo.nonce + 1).await,
+            Response::Echo(echo) => break echo,
+            _ => events += 1,
+        }
+    };
+    assert_eq!(events, 1);
+    assert!((1..echo.at.expect("a place").at_unix_ms).contains(&echo.horizon_unix_ms));
     rig.stop().await;
 }
 

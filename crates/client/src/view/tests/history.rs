@@ -100,9 +100,9 @@ pub(super) struct History {
     /// the feed.
     pub(super) expected: Vec<(Position, Change)>,
     pub(super) tokens: Vec<Token>,
-    machine: Machine,
-    tables: MemTables,
-    clock: DurationMs,
+    pub(super) machine: Machine,
+    pub(super) tables: MemTables,
+    pub(super) clock: DurationMs,
     sessions: Vec<Session>,
     families: Vec<Family>,
     /// Revoked access tokens, and until when they are denied.
@@ -119,7 +119,7 @@ impl History {
             ..TenantSettings::default()
         };
         let key = KeyMaterial([7; 32]);
-        let operation = Operation::CreateTenant(CreateTenant { settings, key });
+        let operation = Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false });
         let replies = history.enter(vec![operation]);
         assert!(replies[0].outcome.is_ok());
         history
@@ -135,7 +135,7 @@ impl History {
         }
     }
 
-    fn enter(&mut self, operations: Vec<Operation>) -> Vec<Reply> {
+    pub(super) fn enter(&mut self, operations: Vec<Operation>) -> Vec<Reply> {
         let commands = operations.into_iter().map(|operation| {
             let maintenance = matches!(operation, Operation::Sweep(_));
             self.names += 1;
@@ -165,7 +165,7 @@ impl History {
         SecretDigest(digest)
     }
 
-    fn operation(&mut self, act: Act) -> Operation {
+    pub(super) fn operation(&mut self, act: Act) -> Operation {
         let Act { what, who, pick } = act;
         let subject = SubjectId::new(["alice", "bob"][usize::from(who & 1)]).unwrap();
         let client = ClientId::new(["web", "app"][usize::from(who >> 1 & 1)]).unwrap();
@@ -248,6 +248,7 @@ impl History {
             10 => Operation::RevokeFamily(RevokeFamily { family: family_id, reason: None }),
             11 => Operation::EndSession(EndSession { session: session_id, reason: None }),
             12 | 13 => Operation::RevokeWhere(Box::new(RevokeWhere {
+                all_users: false,
                 matching: Criteria {
                     subject: (pick & 1 != 0).then_some(subject),
                     client: (pick & 2 != 0).then_some(client),
@@ -283,7 +284,7 @@ impl History {
     }
 
     /// Derives from a reply the events that watchers must receive, and the new access tokens.
-    fn learn(&mut self, operation: Operation, reply: &Reply) {
+    pub(super) fn learn(&mut self, operation: Operation, reply: &Reply) {
         let killed = |family, cause| Change::FamilyRevoked { family, cause };
         let change = match (operation, &reply.outcome) {
             (Operation::CreateSession(command), Ok(_)) => {

@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod agreement;
 mod history;
 
 use std::collections::BTreeMap;

@@ -19,7 +19,7 @@ use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::feed::FeedRow;
 use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
-use crate::session::SessionRow;
+use crate::session::{SessionRow, devices};
 use crate::signals::tracked::Tracked;
 use crate::tables::{ReadTables, RowsResult};
 
@@ -97,13 +97,16 @@ pub(crate) fn is_session_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResul
 }
 
 pub(crate) fn session_without_name(
-    ctx: &Context<'_>,
+    ctx: &mut Context<'_>,
     of: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
     let mut row: SessionRow = decode_row(of.bytes)?;
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
+    }
+    if let Some(session) = keys::session_of(of.key) {
+        devices::remove(ctx, of.id, &session, &row)?;
     }
     let dead = row.dead.take().map(|dead| RevokedBy { reason: None, ..dead });
     row.dead = Some(dead.unwrap_or_else(|| by_cutoff(ctx, cutoff)));

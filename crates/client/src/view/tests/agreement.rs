@@ -1,0 +1,253 @@
+//! Ends logins in random ways, and compares fresh views with `CheckAccess`. The tokens name no
+//! device, and are still presented after `access_ttl_max`.
+//!
+//! For a longer run: `JETON_VIEW_SEEDS=5000 cargo test --lib view::tests::agreement`.
+
+use std::collections::BTreeMap;
+
+use jeton_core::access::{self, Access, AccessClaims};
+use jeton_core::command::*;
+use jeton_core::feed::{self, FeedClock, HorizonCursor, Snapshot};
+use jeton_core::ids::*;
+use jeton_core::level::Level;
+use jeton_core::read;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::history::{Act, History, Token, tenant};
+use super::{Marks, sent};
+
+/// How often each situation has occurred.
+type Coverage = BTreeMap<&'static str, usize>;
+
+struct Scenario {
+    seed: u64,
+    draws: u64,
+    history: History,
+    access_ttl: DurationMs,
+}
+
+impl Scenario {
+    fn below(&mut self, bound: u64) -> u64 {
+        self.draws += 1;
+        xxh3_64_with_seed(&self.draws.to_le_bytes(), self.seed) % bound
+    }
+
+    fn apply(&mut self, operation: Operation) {
+        let known = self.history.tokens.len();
+        let reply = self.history.enter(vec![operation.clone()]).remove(0);
+        self.history.learn(operation, &reply);
+        for token in &mut self.history.tokens[known..] {
+            token.claims.device = None;
+            token.ends_at = reply.at.plus(self.access_ttl);
+        }
+    }
+
+    /// A random operation of one of the kinds in [`History::operation`].
+    fn operation(&mut self, what: u8) -> Operation {
+        let act = Act { what, who: self.below(256) as u8, pick: self.below(256) as u8 };
+        self.history.operation(act)
+    }
+
+    fn recent_family(&mut self) -> Option<FamilyId> {
+        let back = self.below(4) as usize;
+        self.history.tokens.iter().rev().filter_map(|token| token.claims.family).nth(back)
+    }
+
+    fn grant(&mut self) -> GrantId {
+        GrantId::new(&self.below(6).to_string()).unwrap()
+    }
+
+    fn login(&mut self, parent: Option<FamilyId>) {
+        let Operation::CreateFamily(mut login) = self.operation(2) else { unreachable!() };
+        login.parent = parent;
+        login.grant = (self.below(3) == 0).then(|| self.grant());
+        login.idle = (self.below(6) == 0).then_some(DurationMs::from_secs(60));
+        login.attributes = vec![("region".into(), self.below(4).to_string().into())];
+        if self.below(6) == 0 {
+            login.device = DeviceId::new("desk").ok();
+        }
+        self.apply(Operation::CreateFamily(login));
+    }
+
+    /// Exchanges one token more often than a revocation can report at once.
+    fn exchange_many(&mut self) {
+        let parent = self.recent_family();
+        for number in 0..270 {
+            let Operation::CreateFamily(login) = self.operation(2) else { unreachable!() };
+            let login = CreateFamily { parent, cap: None, session: None, ..*login }.into();
+            if number % 30 == 29 {
+                self.apply(login);
+            } else {
+                self.history.enter(vec![login]);
+            }
+        }
+    }
+
+    /// Takes one step of the sweep of revocations. Returns whether one was due.
+    fn sweep(&mut self) -> bool {
+        let due = read::next_revocation_sweep(&self.history.tables, None).unwrap();
+        let Some(read::DueSweep { tenant, revocation, .. }) = due else { return false };
+        let rows_max = 1 + self.below(80) as u32;
+        self.apply(Operation::SweepRevocation(SweepRevocation { tenant, revocation, rows_max }));
+        true
+    }
+
+    fn step(&mut self, suspended: &mut Vec<Suspendable>) {
+        self.history.clock.0 += self.below(10_000);
+        let operation = match self.below(32) {
+            0..=3 => return self.login(None),
+            4..=10 => {
+                let parent = self.recent_family();
+                return self.login(parent);
+            }
+            11 => Operation::RevokeGrant(RevokeGrant { grant: self.grant(), reason: None }),
+            12 => {
+                let Operation::RevokeWhere(mut cut) = self.operation(12) else { unreachable!() };
+                let region = Some(self.below(4).to_string().into());
+                cut.matching = Criteria { region, ..Criteria::default() };
+                Operation::RevokeWhere(cut)
+            }
+            13 => {
+                self.access_ttl = DurationMs::from_secs(20 + self.below(300));
+                self.ttl_change()
+            }
+            14 | 15 => match self.recent_family() {
+                Some(id) => {
+                    Operation::Suspend(Suspend { what: Suspendable::Family(id), reason: None })
+                }
+                None => return,
+            },
+            16..=19 if !suspended.is_empty() => {
+                let place = self.below(suspended.len() as u64) as usize;
+                Operation::Resume(Resume { what: suspended.swap_remove(place) })
+            }
+            _ => {
+                let kinds = [0, 0, 0, 7, 9, 10, 11, 12, 12, 12, 14, 15, 17, 17, 19];
+                let what = kinds[self.below(kinds.len() as u64) as usize];
+                self.operation(what)
+            }
+        };
+        if let Operation::Suspend(suspend) = &operation {
+            suspended.push(suspend.what.clone());
+        }
+        self.apply(operation);
+    }
+
+    fn ttl_change(&self) -> Operation {
+        let mut change = SetTenant { version: None, changes: Default::default() };
+        change.changes.access_ttl_max = Some(self.access_ttl);
+        Operation::SetTenant(change)
+    }
+}
+
+/// A view that receives what a node's watcher would send.
+struct FedView {
+    marks: Marks,
+    position: Position,
+    horizon: HorizonCursor,
+}
+
+impl FedView {
+    fn load(history: &History) -> Self {
+        let meta = history.machine.meta();
+        let mut snapshot = Snapshot::default();
+        let mut entries = Vec::new();
+        loop {
+            let (part, is_last) = snapshot.part(&history.tables, meta, &tenant(), 64).unwrap();
+            entries.extend(part.into_iter().map(sent));
+            if is_last {
+                let marks = Marks::of(7, &entries);
+                return Self { marks, position: meta.position, horizon: HorizonCursor::default() };
+            }
+        }
+    }
+
+    fn echo(&mut self, history: &History) {
+        let meta = history.machine.meta();
+        for entry in feed::entries(&history.tables, &tenant(), self.position, 10_000).unwrap() {
+            if let Some(grown) = self.marks.take(&sent(entry)) {
+                self.marks = grown;
+            }
+        }
+        self.position = meta.position;
+        let now = FeedClock::of(&history.tables, meta).unwrap().surely();
+        let horizon = self.horizon.advance(&history.tables, meta, &tenant(), now).unwrap();
+        self.marks.set_horizon(horizon, UnixMs(0));
+        if let Some(fewer) = self.marks.forget(now) {
+            self.marks = fewer;
+        }
+    }
+
+    /// Compares the view with the cluster, and returns the situation.
+    fn compare(&self, scenario: &Scenario, token: &Token, claims: AccessClaims) -> &'static str {
+        let Scenario { seed, history, .. } = scenario;
+        let now = history.machine.meta().clock;
+        let claims = [claims];
+        let cluster = read::check_access(&history.tables, now, &tenant(), &claims).unwrap()[0];
+        let claims = claims[0].as_claims();
+        let Ok(view) = access::check_claims(&self.marks, &claims);
+        match (view, cluster) {
+            (Access::Denied(_), Access::Denied(_)) => "denied",
+            (Access::Denied(_), Access::Active) if token.ends_at <= now => "expired",
+            // An ancestor's expiry can hide another ancestor's suspension from the cluster.
+            (Access::Denied(_), Access::Active) if has_ended(history, claims.family) => "expired",
+            (Access::Active, _) if !self.marks.can_judge(&claims) => {
+                assert!(token.ends_at <= now, "seed {seed}: {claims:?} is behind the horizon");
+                if cluster == Access::Active { "expired" } else { "revoked behind the horizon" }
+            }
+            (Access::Active, Access::Active) => "active",
+            _ => panic!("seed {seed}: {claims:?}: the view has {view:?}, the cluster {cluster:?}"),
+        }
+    }
+}
+
+fn has_ended(history: &History, family: Option<FamilyId>) -> bool {
+    let now = history.machine.meta().clock;
+    family
+        .is_some_and(|id| read::family(&history.tables, now, &tenant(), id).unwrap().dead.is_some())
+}
+
+fn run(seed: u64, coverage: &mut Coverage) {
+    let access_ttl = DurationMs::from_secs(120);
+    let mut scenario = Scenario { seed, draws: 0, history: History::new(), access_ttl };
+    let mut suspended = Vec::new();
+    scenario.apply(scenario.ttl_change());
+    scenario.apply(Operation::RaiseLevel(Level::RELEASE_0_3));
+    let mut running = FedView::load(&scenario.history);
+    if seed % 3 == 1 {
+        (0..20).for_each(|_| scenario.step(&mut suspended));
+    }
+    scenario.apply(Operation::RaiseLevel(Level::KNOWN));
+    while scenario.sweep() {}
+    for step in 0..80 {
+        if seed % 8 == 2 && step == 12 {
+            scenario.exchange_many();
+        }
+        scenario.step(&mut suspended);
+        while scenario.below(2) == 0 && scenario.sweep() {}
+        running.echo(&scenario.history);
+        if feed::is_incomplete(&scenario.history.tables, &tenant()).unwrap() {
+            *coverage.entry("incomplete").or_default() += 1;
+            continue;
+        }
+        if scenario.below(20) == 0 {
+            running = FedView::load(&scenario.history);
+            running.echo(&scenario.history);
+        }
+        for (number, token) in scenario.history.tokens.iter().enumerate() {
+            let issued_at = token.claims.issued_at.filter(|_| number % 4 != 3);
+            let claims = AccessClaims { issued_at, ..token.claims.clone() };
+            *coverage.entry(running.compare(&scenario, token, claims)).or_default() += 1;
+        }
+    }
+}
+
+#[test]
+fn a_fresh_view_admits_no_token_that_the_cluster_denies_and_all_valid_ones() {
+    let seeds = std::env::var("JETON_VIEW_SEEDS").map_or(32, |seeds| seeds.parse().unwrap());
+    let mut coverage = Coverage::new();
+    (0..seeds).for_each(|seed| run(seed, &mut coverage));
+    for situation in ["active", "denied", "incomplete", "revoked behind the horizon"] {
+        assert!(coverage.get(situation) > Some(&20), "too few of {situation}: {coverage:?}");
+    }
+}

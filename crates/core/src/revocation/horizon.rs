@@ -1,0 +1,128 @@
+//! The limits of a view: which tokens are too old for it, and whether events are missing.
+//!
+//! A view drops an entry when all access tokens that obey `access_ttl_max` and predate the entry
+//! have expired. It can't judge an older token from then on. So the *horizon* is the newest entry
+//! that has expired. Each entry has its own end, which follows from the settings of its time, so
+//! changes of the settings need no history. These ends rise with the entries' positions.
+
+use serde::{Deserialize, Serialize};
+
+use super::feed::{self, FeedEntry};
+use super::report;
+use crate::codec::read_row;
+use crate::context::Context;
+use crate::ids::{Position, TenantId, UnixMs};
+use crate::limits;
+use crate::rows::keys;
+use crate::rows::meta::Meta;
+use crate::tables::{ReadTables, RowsResult, TablesError};
+use crate::tenant::Tenant;
+
+/// What the sweep has removed from a tenant's feed. It is written together with each removal.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct FeedStart {
+    /// The position and the time of the newest removed entry.
+    pub(crate) removed: Position,
+    pub(crate) removed_at: UnixMs,
+    /// An earlier release may have removed entries from before this time without a trace.
+    pub(crate) recorded_since: UnixMs,
+    /// All streams had received the entries up to this position at `checked_at`.
+    pub(crate) delivered: Position,
+    pub(crate) checked_at: UnixMs,
+}
+
+impl FeedStart {
+    pub(crate) fn load(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Self> {
+        Ok(read_row(tables, &keys::feed_start(id))?.unwrap_or_default())
+    }
+}
+
+/// Notes that removals are recorded from now on, for a tenant of an earlier release.
+pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
+    let recorded_since = ctx.now.minus(limits::FEED_KEPT);
+    ctx.write(keys::feed_start(id), &FeedStart { recorded_since, ..FeedStart::default() })
+}
+
+/// Whether a revocation is in force whose events a sweep has yet to write.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, TablesError> {
+    let (from, to) = keys::all_of_tenant(keys::kind::PREDICATE, id);
+    Ok(!tables.scan(&from, &to, 1)?.is_empty() || report::views_wait_since(tables, id)?.is_some())
+}
+
+/// The oldest tokens that a view can judge.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Horizon {
+    /// The earliest `iat`.
+    pub issued_at: UnixMs,
+    /// The lowest `jpos` of a token without `iat`.
+    pub position: Position,
+}
+
+/// Follows the horizon for one watcher, and reads the feed only when an entry may have expired.
+/// It must be replaced when the clock is set back.
+#[derive(Debug, Default)]
+pub struct HorizonCursor {
+    horizon: Horizon,
+    search_at: UnixMs,
+}
+
+impl HorizonCursor {
+    /// Returns the horizon of a view that has dropped all entries that had expired by `now`.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below failed.
+    pub fn advance(
+        &mut self,
+        tables: &dyn ReadTables,
+        meta: &Meta,
+        id: &TenantId,
+        now: UnixMs,
+    ) -> Result<Horizon, TablesError> {
+        let start = FeedStart::load(tables, id)?;
+        self.pass(start.removed, start.removed_at);
+        if now >= self.search_at {
+            self.search(tables, id, meta.position, now)?;
+        }
+        // Revocations write no event for a login whose tokens should all have expired.
+        let ttl = Tenant::load(tables, id)?
+            .filter(|tenant| tenant.older_tokens_until <= now)
+            .map_or(limits::ACCESS_TTL_MAX, |tenant| tenant.settings.access_ttl_max);
+        let expired = now.minus(ttl).minus(limits::ACCESS_SKEW);
+        Ok(Horizon { issued_at: self.horizon.issued_at.max(expired), ..self.horizon })
+    }
+
+    fn pass(&mut self, position: Position, at: UnixMs) {
+        if position > self.horizon.position {
+            self.horizon = Horizon { issued_at: at.plus(limits::ACCESS_SKEW), position };
+        }
+    }
+
+    /// Passes the expired entries up to `last`, by bisection: a day's entries may be among them.
+    fn search(
+        &mut self,
+        tables: &dyn ReadTables,
+        id: &TenantId,
+        mut last: Position,
+        now: UnixMs,
+    ) -> RowsResult<()> {
+        let entry_after = |position| -> RowsResult<Option<FeedEntry>> {
+            Ok(feed::entries(tables, id, position, 1)?.pop())
+        };
+        while let Some(next) = entry_after(self.horizon.position)? {
+            if now < next.until {
+                self.search_at = next.until;
+                break;
+            }
+            self.pass(next.position, next.at);
+            let middle = Position(next.position.0.midpoint(last.0));
+            match entry_after(middle)?.filter(|entry| entry.until <= now) {
+                Some(entry) => self.pass(entry.position, entry.at),
+                None => last = middle,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,329 @@
+//! Reports: they write to the feed which logins a revocation has ended.
+//!
+//! A revocation writes one row, and the feed repeats what it names. That is not enough for a view,
+//! which knows neither the device of a login nor its ancestors. Nor is it enough for the receivers
+//! of logouts, which need the id of each session.
+//!
+//! A report walks through one index. It begins in the revoking command, and usually ends there. A
+//! longer one is saved with its progress, and the sweep of revocations continues it. A crash leaves
+//! each step either undone or done. A report never changes whether a login is active.
+
+mod visit;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::exchange::{self, AncestorRoot, Exchange};
+use super::feed::{self, Change};
+use super::horizon;
+use crate::budget::Work;
+use crate::codec::{decode_row, read_row};
+use crate::command::{Criteria, Suspendable};
+use crate::context::Context;
+use crate::context::level::Level;
+use crate::error::Outcome;
+use crate::ids::{KeyDigest, Position, TenantId, UnixMs};
+use crate::reply::{Done, EventKind};
+use crate::rows::keys::{self, SessionIndex, kind};
+use crate::tables::{Pages, ReadTables, RowsResult};
+use crate::tenant::Tenant;
+use crate::{family, session};
+
+/// Stands for a tenant's reports in `SweepRevocation`. No predicate has this position.
+pub(crate) const SWEPT_AS: Position = Position(0);
+/// Rows that the revoking command itself visits, for views and again for receivers.
+const FIRST_STEP_ROWS: usize = 256;
+/// Rows that are read at once. They may be large.
+const PAGE_ROWS: usize = 32;
+
+/// What a report is for. The sweep continues reports in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Purpose {
+    /// Ends that views can't derive from a token's claims. No view is fresh meanwhile.
+    Views,
+    /// Sessions for back-channel logouts.
+    Logouts,
+    /// Logouts, and the events that replace the event of a cutoff with exceptions.
+    Events,
+    /// Indexes the logins of earlier releases, and reports their ends to views.
+    Backfill,
+}
+
+/// The positions of the revocations whose ends are reported, both included.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct RevocationSpan {
+    first: Position,
+    last: Position,
+}
+
+/// A report and its progress.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PendingReport {
+    purpose: Purpose,
+    /// The prefix of the logins to visit, or of the index entries that lead to them.
+    prefix: Vec<u8>,
+    /// The last visited key.
+    after: Option<Vec<u8>>,
+    span: RevocationSpan,
+    /// Later revocations of the same logins. They share one more pass, so reports don't pile up.
+    next_span: Option<RevocationSpan>,
+    /// When the current pass began.
+    pub(crate) at: UnixMs,
+}
+
+impl PendingReport {
+    fn new(ctx: &Context<'_>, purpose: Purpose, prefix: Vec<u8>) -> Self {
+        let span = RevocationSpan { first: ctx.position, last: ctx.position };
+        Self { purpose, prefix, after: None, span, next_span: None, at: ctx.now }
+    }
+
+    fn key(&self, id: &TenantId) -> Vec<u8> {
+        let digest = *Sha256::digest(&self.prefix).first_chunk().expect("it has 32 bytes");
+        keys::report(id, self.purpose as u64, &KeyDigest(digest))
+    }
+
+    /// Whether it reports the ends of the revocation at this position.
+    fn covers(&self, revocation: Position) -> bool {
+        self.purpose == Purpose::Backfill
+            || (self.span.first..=self.span.last).contains(&revocation)
+    }
+
+    /// Visits the next rows, and deducts them from `rows_left`. Returns whether the pass has ended.
+    fn advance(
+        &mut self,
+        ctx: &mut Context<'_>,
+        tenant: &Tenant,
+        rows_left: &mut usize,
+    ) -> RowsResult<bool> {
+        loop {
+            let (first, to) = keys::range(self.prefix.clone());
+            let from = self.after.as_deref().map_or(first, keys::behind);
+            let page_rows = (*rows_left).clamp(1, PAGE_ROWS);
+            let page = ctx.tables.scan(&from, &to, page_rows)?;
+            for (key, _) in &page {
+                if *rows_left == 0 {
+                    return Ok(false);
+                }
+                visit::login(ctx, tenant, self, key)?;
+                self.after = Some(key.to_vec());
+                *rows_left = if has_done_a_step(ctx) { 0 } else { *rows_left - 1 };
+            }
+            if page.len() < page_rows {
+                return Ok(true);
+            }
+        }
+    }
+}
+
+fn has_done_a_step(ctx: &Context<'_>) -> bool {
+    ctx.tables.budget().is_some_and(|budget| budget.spent() > Work::STEP)
+}
+
+/// Begins a report for each prefix, and saves those that don't end at once.
+fn begin(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    purpose: Purpose,
+    prefixes: Vec<Vec<u8>>,
+) -> RowsResult<()> {
+    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    let mut rows_left = if has_done_a_step(ctx) { 0 } else { FIRST_STEP_ROWS };
+    for prefix in prefixes {
+        let mut report = PendingReport::new(ctx, purpose, prefix);
+        let key = report.key(id);
+        if let Some(mut running) = read_row::<PendingReport>(ctx.tables, &key)? {
+            running.next_span.get_or_insert(report.span).last = ctx.position;
+            ctx.write(key, &running)?;
+        } else if !report.advance(ctx, &tenant, &mut rows_left)? {
+            ctx.write(key, &report)?;
+        }
+    }
+    Ok(())
+}
+
+/// The shortest list that contains the sessions that a cutoff with these names can end.
+fn sessions_of(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
+    Some(match matching {
+        Criteria { client: Some(_), .. } => return None,
+        Criteria { session: Some(session), .. } => keys::session(id, session),
+        Criteria { subject: Some(subject), .. } => {
+            keys::session_index(id, SessionIndex::OfSubject, subject.as_str())
+        }
+        Criteria { device: Some(device), .. } => session::devices::prefix(id, device),
+        _ => keys::all_of_tenant(kind::SESSION, id).0,
+    })
+}
+
+/// The shortest list that contains the families that a cutoff with these names matches.
+fn families_of(id: &TenantId, matching: &Criteria) -> Vec<u8> {
+    let [subject, client, device, session] = matching.keys();
+    // Many users may call their devices by the same name.
+    let device = device.filter(|_| subject.is_none());
+    family::index::smallest(id, [subject, client, device, session])
+        .unwrap_or_else(|| keys::all_of_tenant(kind::FAMILY, id).0)
+}
+
+/// Reports to the receivers of streams what the cutoff of the current command has ended.
+pub(super) fn to_receivers(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    matching: &Criteria,
+    has_exceptions: bool,
+) -> RowsResult<()> {
+    let mut prefixes = Vec::from_iter(sessions_of(id, matching));
+    if prefixes.first().is_some_and(|prefix| prefix[0] == kind::DEVICE_SESSION) {
+        let all = keys::all_of_tenant(kind::SESSION, id).0;
+        let backfill = PendingReport::new(ctx, Purpose::Backfill, all);
+        if ctx.tables.get(&backfill.key(id))?.is_some() {
+            prefixes = vec![backfill.prefix];
+        }
+    }
+    if !has_exceptions {
+        return begin(ctx, id, Purpose::Logouts, prefixes);
+    }
+    prefixes.push(families_of(id, matching));
+    begin(ctx, id, Purpose::Events, prefixes)
+}
+
+/// Adds to the changes of the current command what views can't derive from them.
+pub(super) fn to_views(ctx: &mut Context<'_>) -> RowsResult<()> {
+    // A command revokes in only one tenant.
+    let Some((id, _)) = ctx.changes.first().filter(|_| ctx.level >= Level::OF_COMPLETE_FEED) else {
+        return Ok(());
+    };
+    let id = id.clone();
+    let has_exchanges = has_rows(ctx.tables, kind::EXCHANGE, &id)?;
+    let mut prefixes = Vec::new();
+    for (tenant, change) in std::mem::take(&mut ctx.changes) {
+        if let Change::Cutoff { subject, client, device: device @ Some(_), session, .. } = &change {
+            let matching = Criteria {
+                subject: subject.clone(),
+                client: client.clone(),
+                device: device.clone(),
+                session: session.clone(),
+                ..Criteria::default()
+            };
+            prefixes.extend(sessions_of(&id, &matching));
+            prefixes.push(families_of(&id, &matching));
+        }
+        if has_exchanges {
+            prefixes.extend(descendants_of(&id, &change));
+        }
+        if !stays_suspended(ctx.tables, &id, &change)? {
+            ctx.changes.push((tenant, change));
+        }
+    }
+    begin(ctx, &id, Purpose::Views, prefixes)
+}
+
+/// Whether a change resumes a family that is also suspended with an ancestor. A view has one mark
+/// for both suspensions, so it must not receive that change.
+fn stays_suspended(tables: &dyn ReadTables, id: &TenantId, change: &Change) -> RowsResult<bool> {
+    let Change::Resumed { what: Suspendable::Family(family) } = change else { return Ok(false) };
+    let exchange = read_row::<Exchange>(tables, &exchange::key(id, *family))?;
+    Ok(exchange.is_some_and(|exchange| exchange.is_suspended))
+}
+
+/// The lists that contain the exchanged families whose ancestors a change can affect.
+fn descendants_of(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
+    let root = match change {
+        Change::FamilyRevoked { family, .. } => AncestorRoot::Family(*family),
+        Change::SessionEnded { session } | Change::Cutoff { session: Some(session), .. } => {
+            AncestorRoot::Session(session)
+        }
+        Change::Reauthentication { subject } | Change::Cutoff { subject: Some(subject), .. } => {
+            AncestorRoot::Subject(subject)
+        }
+        Change::Cutoff { device: Some(device), .. } => AncestorRoot::Device(device),
+        Change::Cutoff { client: Some(client), .. } => AncestorRoot::Client(client),
+        // It denies every token, except those of the sessions that it spares.
+        Change::Cutoff { except, .. } => {
+            let names = except.sessions.iter().map(|session| [session.as_str()]);
+            return names.map(|name| keys::family_index(id, keys::index::SESSION, &name)).collect();
+        }
+        Change::Suspended { what } | Change::Resumed { what } => match what {
+            Suspendable::Subject(subject) => AncestorRoot::Subject(subject),
+            Suspendable::Client(client) => AncestorRoot::Client(client),
+            Suspendable::Family(family) => AncestorRoot::Family(*family),
+            Suspendable::Tenant => return Vec::new(),
+        },
+        Change::AccessTokenRevoked { .. }
+        | Change::Signal(_)
+        | Change::Ended(_)
+        | Change::WasOver { .. } => return Vec::new(),
+    };
+    vec![root.prefix(id)]
+}
+
+fn has_rows(tables: &dyn ReadTables, kind: u8, id: &TenantId) -> RowsResult<bool> {
+    let (from, to) = keys::all_of_tenant(kind, id);
+    Ok(!tables.scan(&from, &to, 1)?.is_empty())
+}
+
+/// Prepares the tenants of earlier releases, when [`Level::OF_COMPLETE_FEED`] comes into force.
+pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
+    let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE_ROWS);
+    while let Some(page) = tenants.next(ctx.tables)? {
+        for id in page.iter().filter_map(|(key, _)| keys::tenant_of(key)) {
+            // The rows of the indexes are small, unlike those of the logins.
+            for (logins, index) in
+                [(kind::FAMILY, kind::FAMILY_INDEX), (kind::SESSION, kind::SESSION_INDEX)]
+            {
+                if has_rows(ctx.tables, index, &id)? {
+                    let all = keys::all_of_tenant(logins, &id).0;
+                    let report = PendingReport::new(ctx, Purpose::Backfill, all);
+                    ctx.write(report.key(&id), &report)?;
+                }
+            }
+            if has_rows(ctx.tables, kind::STREAM, &id)? {
+                horizon::begin_recording(ctx, &id)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the report that the sweep continues next.
+fn next(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<PendingReport>> {
+    let (from, to) = keys::all_of_tenant(kind::REPORT, id);
+    tables.scan(&from, &to, 1)?.first().map(|(_, row)| decode_row(row)).transpose()
+}
+
+/// Returns since when views have been waiting for a report; `None` if they aren't.
+pub(super) fn views_wait_since(
+    tables: &dyn ReadTables,
+    id: &TenantId,
+) -> RowsResult<Option<UnixMs>> {
+    let for_views = next(tables, id)?.filter(|report| report.purpose == Purpose::Views);
+    Ok(for_views.map(|report| report.at))
+}
+
+/// Performs one step of the tenant's saved reports.
+pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outcome {
+    let tenant = ctx.tenant(id)?;
+    let mut rows_left = rows_max as usize;
+    while rows_left > 0
+        && let Some(mut report) = next(ctx.tables, id)?
+    {
+        let key = report.key(id);
+        // The reports of a deleted tenant are only removed.
+        if let Some(tenant) = &tenant
+            && !report.advance(ctx, tenant, &mut rows_left)?
+        {
+            ctx.write(key, &report)?;
+        } else if let Some(span) = report.next_span.take() {
+            ctx.write(key, &PendingReport { span, after: None, at: ctx.now, ..report })?;
+        } else {
+            ctx.remove(&key)?;
+        }
+        rows_left = rows_left.saturating_sub(1);
+    }
+    if !ctx.changes.is_empty() {
+        ctx.event(id, None, EventKind::EndsReported);
+    }
+    // These changes need no reports of their own: the index lists all descendants of a root.
+    feed::write_changes(ctx)?;
+    // Fewer rows than requested make the leader pause longer, as large rows require.
+    let visited = rows_max - (rows_left as u32).max(u32::from(has_done_a_step(ctx)));
+    Ok(Done::Swept { visited, reclaimed: 0, more: next(ctx.tables, id)?.is_some() })
+}

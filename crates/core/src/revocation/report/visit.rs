@@ -1,0 +1,227 @@
+//! What a report does with one login. It reads the login's current state, so an outdated index
+//! entry never reports an active login as ended.
+
+use super::{PendingReport, Purpose};
+use crate::codec::read_row;
+use crate::command::Suspendable;
+use crate::context::{Context, clock};
+use crate::family::{self, FamilyRow};
+use crate::ids::{FamilyId, SessionId, TenantId, UnixMs};
+use crate::reply::RevokedBy;
+use crate::revocation::exchange::{self, Exchange};
+use crate::revocation::feed::Change;
+use crate::revocation::roots::Roots;
+use crate::revocation::{self, Ended, ended};
+use crate::rows::keys::{self, kind};
+use crate::tables::RowsResult;
+use crate::tenant::{Tenant, TenantRows};
+use crate::{limits, session};
+
+/// Visits the login that has this key, or to which the index entry with this key leads.
+pub(super) fn login(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    report: &PendingReport,
+    key: &[u8],
+) -> RowsResult<()> {
+    let is_for_views = matches!(report.purpose, Purpose::Views | Purpose::Backfill);
+    let session = match key[0] {
+        kind::SESSION => keys::session_of(key),
+        kind::SESSION_INDEX | kind::DEVICE_SESSION => {
+            keys::session_entry_of(&report.prefix, key).and_then(|name| SessionId::new(name).ok())
+        }
+        _ => {
+            let family = FamilyId(*key.last_chunk().expect("these keys end with a family"));
+            let visit = if is_for_views { family_for_views } else { family_for_receivers };
+            return visit(ctx, tenant, report, family);
+        }
+    };
+    let visit = if is_for_views { session_for_views } else { session_for_receivers };
+    session.map_or(Ok(()), |session| visit(ctx, tenant, report, session))
+}
+
+/// Whether a cutoff has ended a login by a name that all its access tokens contain.
+fn is_cut_by_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsResult<bool> {
+    Ok(revocation::cut_by(rows, &Roots { device: None, grant: None, ..roots })?.is_some())
+}
+
+/// Whether the backfill has found an end so old that the login's access tokens have expired.
+fn is_outdated(
+    ctx: &Context<'_>,
+    tenant: &Tenant,
+    report: &PendingReport,
+    ended_at: UnixMs,
+) -> RowsResult<bool> {
+    let tokens_end = tenant.tokens_end(ended_at.plus(limits::REQUEST_TTL));
+    Ok(report.purpose == Purpose::Backfill && tokens_end <= clock::earliest(ctx)?)
+}
+
+/// Adds a change to the feed. Receivers get no event for it if they already have one.
+fn push(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    change: Change,
+    receivers_know: bool,
+) -> RowsResult<()> {
+    if receivers_know && ended::wants_to_know(ctx, id)? {
+        ended::was_over(ctx, id, true);
+    }
+    ctx.changes.push((id.clone(), change));
+    Ok(())
+}
+
+fn session_for_views(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    report: &PendingReport,
+    session: SessionId,
+) -> RowsResult<()> {
+    let key = keys::session(&tenant.id, &session);
+    let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
+    let mut row = session::read(tenant, &session, &bytes)?;
+    if row.dead.is_some() || row.device.is_none() {
+        return Ok(());
+    }
+    if report.purpose == Purpose::Backfill {
+        session::devices::insert(ctx, &tenant.id, &session, &row)?;
+    }
+    let rows = ctx.rows_of(tenant);
+    let Some(by) = revocation::cut_by(rows, &row.roots(&session))? else { return Ok(()) };
+    if !report.covers(by.position)
+        || is_cut_by_claims(rows, row.roots(&session))?
+        || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
+    {
+        return Ok(());
+    }
+    // The mark keeps the id of an expired session taken while views deny it.
+    if row.idle_expires_at < by.at {
+        row.dead = Some(by);
+        ctx.write(key, &row)?;
+    }
+    push(ctx, &tenant.id, Change::SessionEnded { session }, true)
+}
+
+fn family_for_views(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    report: &PendingReport,
+    family: FamilyId,
+) -> RowsResult<()> {
+    let id = &tenant.id;
+    let key = keys::family(id, family);
+    let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
+    let mut row = family::read(tenant, family, &bytes)?;
+    if row.dead.is_some() || (row.device.is_none() && row.links.parent.is_none()) {
+        return exchange::remove(ctx, id, family, &row);
+    }
+    if report.purpose == Purpose::Backfill {
+        exchange::insert(ctx, id, family, &row)?;
+    }
+    let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(id, family))?;
+    let Some(by) = family::killed(ctx.rows_of(tenant), family)? else {
+        return exchange.map_or(Ok(()), |found| suspension(ctx, tenant, family, &row, found));
+    };
+    let is_exchanged = row.links.parent.is_some();
+    let is_new = if is_exchanged { exchange.is_some() } else { report.covers(by.position) };
+    exchange::remove(ctx, id, family, &row)?;
+    let rows = ctx.rows_of(tenant);
+    if !is_new
+        || is_cut_by_claims(rows, row.roots(family))?
+        || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
+    {
+        return Ok(());
+    }
+    // The feed reports the end of its session, which its tokens name.
+    if let Some(session) = &row.session
+        && session::killed(rows, session, row.created)?.is_some()
+    {
+        return Ok(());
+    }
+    let receivers_know = revocation::cut_by(rows, &row.roots(family))?.is_some();
+    let change = Change::FamilyRevoked { family, cause: by.cause };
+    // The mark keeps the id of an expired family taken while views deny it.
+    if row.idle_expires_at < by.at {
+        row.die(by);
+        ctx.put(key, Some(&bytes), row.encode());
+    }
+    push(ctx, id, change, receivers_know)
+}
+
+/// Reports that an exchanged family is suspended with an ancestor, or is no longer.
+fn suspension(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    family: FamilyId,
+    row: &FamilyRow,
+    mut exchange: Exchange,
+) -> RowsResult<()> {
+    let id = &tenant.id;
+    let was_suspended = exchange.is_suspended;
+    exchange.is_suspended = exchange::has_suspended_ancestor(ctx.tables, id, row)?;
+    if exchange.is_suspended != was_suspended {
+        ctx.write(exchange::key(id, family), &exchange)?;
+    }
+    let what = Suspendable::Family(family);
+    if exchange.is_suspended {
+        // This may repeat an event: the family can have issued tokens between two suspensions.
+        push(ctx, id, Change::Suspended { what }, was_suspended)?;
+    } else if was_suspended && row.suspended.is_none() {
+        push(ctx, id, Change::Resumed { what }, false)?;
+    }
+    Ok(())
+}
+
+/// Whether the first end of a login belongs into a report. Its own mark has an event of its own.
+fn is_reported(report: &PendingReport, end: Option<RevokedBy>, mark: Option<&RevokedBy>) -> bool {
+    end.is_some_and(|by| {
+        by.is_for_ever()
+            && report.covers(by.position)
+            && mark.is_none_or(|mark| mark.position != by.position)
+    })
+}
+
+fn session_for_receivers(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    report: &PendingReport,
+    session: SessionId,
+) -> RowsResult<()> {
+    let Some(loaded) = session::load(ctx.rows_of(tenant), &session)? else { return Ok(()) };
+    if is_reported(report, loaded.ended(ctx.now), loaded.row.dead.as_ref()) {
+        list(ctx, &tenant.id, report, |ended| ended.sessions.push(session));
+    }
+    Ok(())
+}
+
+fn family_for_receivers(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    report: &PendingReport,
+    family: FamilyId,
+) -> RowsResult<()> {
+    let Some(loaded) = family::load(ctx.rows_of(tenant), family)? else { return Ok(()) };
+    let end = loaded.revoked.filter(|by| by.at < loaded.row.idle_expires_at);
+    if is_reported(report, end, loaded.row.dead.as_ref()) {
+        list(ctx, &tenant.id, report, |ended| ended.families.push(family));
+    }
+    Ok(())
+}
+
+/// Adds a login to the command's last list for receivers, or to a new list.
+fn list(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    report: &PendingReport,
+    add: impl FnOnce(&mut Ended),
+) {
+    let but_for_some = report.purpose == Purpose::Events;
+    if let Some((_, Change::Ended(last))) = ctx.changes.last_mut()
+        && last.but_for_some == but_for_some
+        && last.sessions.len() + last.families.len() < limits::ENDED_MAX
+    {
+        return add(last);
+    }
+    let mut ended = Ended { but_for_some, ..Ended::default() };
+    add(&mut ended);
+    ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));
+}

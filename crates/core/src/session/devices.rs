@@ -1,0 +1,42 @@
+//! The index of sessions by device. An entry is written and removed in the same command as the
+//! device in its session's row, so it needs no expiry of its own.
+
+use super::SessionRow;
+use crate::context::Context;
+use crate::context::level::Level;
+use crate::ids::{DeviceId, SessionId, TenantId};
+use crate::rows::keys;
+use crate::tables::RowsResult;
+
+/// The prefix of the entries of a device.
+pub(crate) fn prefix(id: &TenantId, device: &DeviceId) -> Vec<u8> {
+    let mut key = keys::device_session(id, device.as_str(), "");
+    // The empty name has left only its length.
+    key.truncate(key.len() - size_of::<u16>());
+    key
+}
+
+fn key(level: Level, id: &TenantId, session: &SessionId, row: &SessionRow) -> Option<Vec<u8>> {
+    let device = row.device.as_ref().filter(|_| level >= Level::OF_COMPLETE_FEED)?;
+    Some(keys::device_session(id, device.as_str(), session.as_str()))
+}
+
+/// Adds a session to the index if it has a device.
+pub(crate) fn insert(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    session: &SessionId,
+    row: &SessionRow,
+) -> RowsResult<()> {
+    key(ctx.level, id, session, row).map_or(Ok(()), |key| ctx.write(key, &()))
+}
+
+/// Removes a session from the index, if the index contains it.
+pub(crate) fn remove(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    session: &SessionId,
+    row: &SessionRow,
+) -> RowsResult<()> {
+    key(ctx.level, id, session, row).map_or(Ok(()), |key| ctx.remove(&key))
+}

@@ -1,0 +1,235 @@
+//! Large revocations reach receivers and views in steps, and the feed waits for absent receivers.
+
+use jeton_core::command::*;
+use jeton_core::feed::{self, Change, HorizonCursor};
+use jeton_core::ids::*;
+use jeton_core::level::Level;
+use jeton_core::stream::{self, Delivery, Status, Stream};
+use jeton_core::{inspect, read};
+
+use crate::fixture::{State, T0, acme, family, number};
+
+const MANY: u64 = 300;
+
+fn upgraded() -> State {
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    state
+}
+
+fn add_stream(state: &mut State) -> StreamId {
+    let id = StreamId::new("rp").unwrap();
+    let stream = Stream {
+        owner: "rp".into(),
+        audience: "rp".into(),
+        delivery: Delivery::Poll,
+        events: Vec::new(),
+        description: "".into(),
+        status: Status::Enabled,
+        reason: "".into(),
+        pairwise: false,
+        opaque_subjects: false,
+        redirected: false,
+    };
+    let set = SetStream { tenant: acme(), id: id.clone(), stream: Some(stream), version: 0 };
+    state.ask(Operation::SetStream(Box::new(set))).unwrap();
+    id
+}
+
+fn session(name: u64) -> Operation {
+    Operation::CreateSession(Box::new(CreateSession {
+        session: SessionId::new(&name.to_string()).unwrap(),
+        subject: SubjectId::new("alice").unwrap(),
+        device: DeviceId::new("phone").ok(),
+        attributes: Vec::new(),
+        payload: Default::default(),
+        lifetime: None,
+        idle: None,
+        authenticated_at: None,
+        proof: None,
+    }))
+}
+
+fn alice() -> Criteria {
+    Criteria { subject: SubjectId::new("alice").ok(), ..Criteria::default() }
+}
+
+fn phone() -> Criteria {
+    Criteria { device: DeviceId::new("phone").ok(), ..Criteria::default() }
+}
+
+fn revoke(state: &mut State, matching: Criteria) {
+    let cut = RevokeWhere { matching, ..RevokeWhere::default() };
+    state.ask(Operation::RevokeWhere(Box::new(cut))).unwrap();
+}
+
+fn finish_sweeps(state: &mut State) {
+    while let Some(due) = read::next_revocation_sweep(&state.tables, None).unwrap() {
+        let step = SweepRevocation { tenant: due.tenant, revocation: due.revocation, rows_max: 40 };
+        state.ask(Operation::SweepRevocation(step)).unwrap();
+    }
+}
+
+/// Lets time pass in steps that are no jumps of the clock, and sweeps every hour.
+fn pass_hours(state: &mut State, hours: u64) {
+    for _ in 0..hours {
+        for _ in 0..60 {
+            state.now = state.now.plus(DurationMs::from_secs(60));
+            state.enter(Vec::new());
+        }
+        state.ask(Operation::Sweep(Sweep { rows_max: 1_000 })).unwrap();
+    }
+}
+
+fn changes(state: &State) -> Vec<Change> {
+    let entries = feed::entries(&state.tables, &acme(), Position(0), 1_000).unwrap();
+    entries.into_iter().flat_map(|entry| entry.changes).collect()
+}
+
+fn logouts(state: &State) -> Vec<u64> {
+    let mut names = Vec::new();
+    for change in changes(state) {
+        if let Change::Ended(ended) = change {
+            assert!(!ended.more);
+            names.extend(ended.sessions.iter().map(|name| name.as_str().parse::<u64>().unwrap()));
+        }
+    }
+    names.sort_unstable();
+    names
+}
+
+fn count_rows(state: &State, kind: &str) -> usize {
+    state.tables.rows().filter(|(key, _)| inspect::kind_name(key) == kind).count()
+}
+
+#[test]
+fn each_ended_session_gets_one_logout_and_spared_or_later_ones_get_none() {
+    let except = Except { sessions: vec![SessionId::new("0").unwrap()], families: Vec::new() };
+    for cut in [
+        RevokeWhere::default(),
+        RevokeWhere { all_users: true, ..RevokeWhere::default() },
+        RevokeWhere { matching: phone(), ..RevokeWhere::default() },
+        RevokeWhere { matching: alice(), ..RevokeWhere::default() },
+        RevokeWhere { matching: alice(), except, ..RevokeWhere::default() },
+    ] {
+        let mut state = upgraded();
+        add_stream(&mut state);
+        state.ask_all((0..MANY).map(session).collect());
+        state.ask(Operation::RevokeWhere(Box::new(cut.clone()))).unwrap();
+        let views_wait = feed::is_incomplete(&state.tables, &acme()).unwrap();
+        assert_eq!(views_wait, cut.matching.device.is_some(), "{cut:?}");
+        state.ask(session(MANY)).unwrap();
+        finish_sweeps(&mut state);
+        let first = cut.except.sessions.len() as u64;
+        assert_eq!(logouts(&state), Vec::from_iter(first..MANY), "{cut:?}");
+    }
+}
+
+#[test]
+fn repeated_revocations_share_one_report_that_misses_no_session() {
+    let mut state = upgraded();
+    add_stream(&mut state);
+    state.ask_all((5..MANY).map(session).collect());
+    for name in 0..5 {
+        state.ask(session(name)).unwrap();
+        revoke(&mut state, Criteria::default());
+    }
+    assert_eq!(count_rows(&state, "report"), 1);
+    finish_sweeps(&mut state);
+    assert_eq!(logouts(&state), Vec::from_iter(0..MANY));
+}
+
+#[test]
+fn a_session_of_an_earlier_release_ends_with_its_device_before_and_after_the_backfill() {
+    for is_indexed in [false, true] {
+        let mut state = State::new();
+        state.ask(Operation::RaiseLevel(Level::RELEASE_0_3)).unwrap();
+        add_stream(&mut state);
+        state.ask(session(7)).unwrap();
+        state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        assert!(!feed::is_incomplete(&state.tables, &acme()).unwrap());
+        if is_indexed {
+            finish_sweeps(&mut state);
+        }
+        revoke(&mut state, phone());
+        finish_sweeps(&mut state);
+        assert_eq!(logouts(&state), [7]);
+        let session = SessionId::new("7").unwrap();
+        assert!(changes(&state).contains(&Change::SessionEnded { session }));
+    }
+}
+
+/// A state with a session on a device, and an exchanged family, that all end within an hour.
+fn with_indexed_logins() -> State {
+    let mut state = upgraded();
+    let lifetime = Some(DurationMs::from_secs(3_600));
+    let Operation::CreateSession(mut short) = session(0) else { unreachable!() };
+    short.lifetime = lifetime;
+    state.ask(Operation::CreateSession(short)).unwrap();
+    state.ask(family(|parent| parent.lifetime = lifetime)).unwrap();
+    let child = family(|child| {
+        child.parent = Some(child.family);
+        child.family = FamilyId(number(1));
+    });
+    state.ask(child).unwrap();
+    state
+}
+
+/// A state with each kind of rows that only the feed needs.
+pub fn with_all_rows() -> State {
+    let mut state = with_indexed_logins();
+    revoke(&mut state, Criteria { client: ClientId::new("other").ok(), ..Criteria::default() });
+    pass_hours(&mut state, 25);
+    state.ask_all((1..MANY).map(session).collect());
+    revoke(&mut state, phone());
+    state
+}
+
+#[test]
+fn index_entries_are_removed_with_expired_and_with_erased_logins() {
+    let entries = |state: &State| {
+        ["exchange", "exchange_index", "device_session"].map(|kind| count_rows(state, kind))
+    };
+    let mut state = with_indexed_logins();
+    assert_eq!(entries(&state), [1, 3, 1]);
+    pass_hours(&mut state, 27);
+    assert_eq!(entries(&state), [0; 3]);
+
+    let mut state = with_indexed_logins();
+    let subject = SubjectId::new("alice").unwrap();
+    let erase = EraseSubject { tenant: acme(), subject, place: None, rows_max: 1_000 };
+    state.ask(Operation::EraseSubject(Box::new(erase))).unwrap();
+    assert_eq!(entries(&state), [0; 3]);
+}
+
+#[test]
+fn events_wait_a_week_for_a_receiver_that_is_away() {
+    let mut state = upgraded();
+    let id = add_stream(&mut state);
+    let has_missed = |state: &State| {
+        let (_, progress) = stream::of(&state.tables, &acme(), &id).unwrap().unwrap();
+        stream::has_missed_events(&state.tables, &acme(), &progress, state.now).unwrap()
+    };
+    revoke(&mut state, alice());
+    pass_hours(&mut state, 7 * 24 - 1);
+    assert_eq!((changes(&state).len(), has_missed(&state)), (1, false));
+    pass_hours(&mut state, 1);
+    assert_eq!((changes(&state).len(), has_missed(&state)), (0, true));
+}
+
+#[test]
+fn a_raised_access_ttl_leaves_the_horizon_at_the_last_removed_event() {
+    let mut state = upgraded();
+    revoke(&mut state, alice());
+    let revoked = state.machine.meta().position;
+    // It doesn't need events from before its creation.
+    add_stream(&mut state);
+    pass_hours(&mut state, 25);
+    assert_eq!(changes(&state), []);
+    let mut raise = SetTenant { version: None, changes: Default::default() };
+    raise.changes.access_ttl_max = Some(DurationMs::from_secs(7 * 24 * 3_600));
+    state.ask(Operation::SetTenant(raise)).unwrap();
+    let mut cursor = HorizonCursor::default();
+    let horizon = cursor.advance(&state.tables, state.machine.meta(), &acme(), state.now).unwrap();
+    assert_eq!((horizon.position, horizon.issued_at), (revoked, T0.plus(DurationMs(5_000))));
+}
