@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use futures::future::{join_all, try_join3};
 use jeton_client::admin::{ClusterStatus, SettingsChange};
 use jeton_client::{Client, Config, Reach, Tenant};
+use jeton_core::level::Level;
 use jeton_harness::plays::{KINDS, Setup, play_with};
 use rand::Rng;
 use tokio::time::sleep;
@@ -83,6 +84,9 @@ impl Callers {
 
     /// Everything, from the first call to the last verdict.
     pub async fn perform(&self) -> Result<()> {
+        if self.cluster.only_outages {
+            return invariants::outages::holds(self).await;
+        }
         if self.cluster.local_checks {
             return tokio::select! {
                 biased;
@@ -106,6 +110,10 @@ impl Callers {
         invariants::late_copies::holds(self).await?;
         invariants::latency::holds(self).await?;
         invariants::acknowledged::holds(self).await?;
+        let is_long = self.cluster.operations > 0;
+        if is_long && self.of_leader().await?.1.level >= Level::OF_INTERRUPTED_GRACE.0 {
+            invariants::outages::holds(self).await?;
+        }
         invariants::replicas::holds(self).await
     }
 

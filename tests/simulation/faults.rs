@@ -197,16 +197,21 @@ impl Faults {
             Some(Order::Delay(node)) => self.cut(sim, vec![Cut::Both(CALLERS, node)]),
             Some(Order::StandStill(node)) => self.stand_still(sim, node, Duration::MAX),
             Some(Order::Stall(node)) => self.machine(node).set_slowness(work::STALLED_MS),
-            Some(Order::PowerFailsBeside(spared)) => {
-                let up = self.machines.iter().filter(|it| it.number != spared && !it.is_down.get());
-                for node in up.map(|it| it.number).collect::<Vec<_>>() {
-                    self.lose(sim, node, Loss::Unsynced);
-                    self.ends.push((now(), End::Start(node)));
-                }
-            }
+            Some(Order::PowerFailsBeside(spared)) => self.cut_power(sim, Some(spared), now()),
+            Some(Order::OutageBeside(spared)) => self.cut_power(sim, spared, Duration::MAX),
         }
         self.stage.done();
         Ok(())
+    }
+
+    /// All running nodes but the spared one lose their power until then.
+    fn cut_power(&mut self, sim: &mut Sim<'_>, spared: Option<usize>, until: Duration) {
+        for node in 1..=self.machines.len() {
+            if Some(node) != spared && !self.machine(node).is_down.get() {
+                self.lose(sim, node, Loss::Unsynced);
+                self.ends.push((until, End::Start(node)));
+            }
+        }
     }
 
     /// These nodes can't talk to the others.

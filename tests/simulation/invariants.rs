@@ -7,6 +7,7 @@ pub mod latency;
 pub mod listings;
 pub mod liveness;
 pub mod local_checks;
+pub mod outages;
 pub mod replicas;
 pub mod rivals;
 pub mod times;

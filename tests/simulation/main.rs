@@ -44,6 +44,8 @@ const FAULT: &str = "JETON_SIMULATION_FAULT";
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 /// The same for local checks and their faults.
 const LOCAL_SEEDS: [u64; 3] = [1_000_014, 1_000_000, 1_000_001];
+/// Seeds that the tests run for long outages and their faults.
+const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
 /// The faults that the first seed doesn't find, each with the seed to try first.
 const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::DivergentReplica, 11),
@@ -148,7 +150,7 @@ fn tests() -> Result<Vec<Test>> {
         check: Check::Planted(*fault),
         is_scheduled: LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
     });
-    let seeds = SEEDS.iter().chain(&found).chain(&LOCAL_SEEDS).enumerate();
+    let seeds = SEEDS.iter().chain(&found).chain(&LOCAL_SEEDS).chain(&OUTAGE_SEEDS).enumerate();
     let seeds = seeds.map(|(at, &seed)| Test {
         check: Check::Seed { seed, repeat: at < REPEATED },
         is_scheduled: earlier_found.contains(&seed),
@@ -185,6 +187,7 @@ impl Check {
                     | Fault::UnlistedEnd
                     | Fault::ForgottenMember
                     | Fault::ForgottenSetting => &LOCAL_SEEDS,
+                    Fault::UnnoticedOutage | Fault::MissingPulse => &OUTAGE_SEEDS,
                     _ => &SEEDS,
                 };
                 let mut seeds = seeds.to_vec();

@@ -58,6 +58,8 @@ pub struct Cluster {
     pub keys: bool,
     /// Whether callers test local checks, instead of the plays.
     pub local_checks: bool,
+    /// Whether callers only test long outages, on nodes that write neither sweeps nor digests.
+    pub only_outages: bool,
     /// Calls of the plays, at least. Each kind of play has one object or more.
     pub operations: usize,
 }
@@ -181,6 +183,10 @@ impl Machine {
             config.join = (1..=cluster.voters).map(|it| peer_address(it).to_string()).collect();
         } else {
             config.bootstrap_expect = 0;
+        }
+        if cluster.only_outages {
+            config.sweep_every_ms = 0;
+            config.digest_every_ms = 0;
         }
         config.consensus_threads = 0;
         config.state_memory_bytes = 64 << 20;

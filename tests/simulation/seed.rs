@@ -27,6 +27,8 @@ const QUIET: Duration = Duration::from_secs(3);
 const SHORT: u64 = 100;
 /// Seeds from this on test local checks.
 const LOCAL_CHECKS: u64 = 1_000_000;
+/// Seeds from this on only test outages that outlast the grace.
+const OUTAGES: u64 = 2_000_000;
 /// A simulation that takes longer hangs.
 const LONGEST: Duration = Duration::from_secs(1_800);
 /// Futures of unoptimized servers are large.
@@ -82,12 +84,13 @@ fn simulate(seed: u64) -> Result<Report> {
         regions: None,
         changes: chance(25),
         keys: true,
-        local_checks: seed >= LOCAL_CHECKS,
+        local_checks: (LOCAL_CHECKS..OUTAGES).contains(&seed),
+        only_outages: seed >= OUTAGES,
         operations: if seed < SHORT { 0 } else { 2_000 },
     };
     // Some members may run an older release.
     let older = Level(choose(|rng| rng.random_range(0..Level::KNOWN.0)));
-    let old_percent = if chance(30) && !cluster.local_checks { 50 } else { 0 };
+    let old_percent = if chance(30) && seed < LOCAL_CHECKS { 50 } else { 0 };
     cluster.keys = old_percent == 0 || older >= Level::OF_KEYS;
     cluster.regions = has_regions.then(Regions::chosen);
     let tick_ms = if has_regions { 2 } else { (delay_ms / 5).clamp(1, 5) };

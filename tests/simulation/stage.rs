@@ -23,6 +23,8 @@ pub enum Order {
     Stall(usize),
     /// All nodes but this one lose their power, and start again.
     PowerFailsBeside(usize),
+    /// All nodes, or all but this one, are without power until the cluster is calm again.
+    OutageBeside(Option<usize>),
 }
 
 #[derive(Default)]

@@ -35,6 +35,7 @@ use the Redis protocol, one fault follows another. Each proves its effect, or th
 
   kill       SIGKILL to the leader, another node, or all at once
   pause      nodes stand still, and go on as if no time had passed
+  outage     no majority runs for longer than the grace: apps stay logged in, thieves are caught
   clock      a node's clock is up to a day wrong
   member     a node loses its disk, and is replaced by a new member
   bit        bits flip in a node's files: each must be reported

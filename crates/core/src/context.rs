@@ -7,6 +7,7 @@
 pub mod clock;
 pub(crate) mod expiry;
 pub mod level;
+pub mod outages;
 pub(crate) mod subject_index;
 
 use std::collections::BTreeMap;

@@ -411,6 +411,8 @@ impl Run<'_> {
             // Every second fault is an upgrade, until all nodes are upgraded.
             let fault = match round.pop() {
                 _ if last != Some(Fault::Upgrade) && !injector.old.is_empty() => Fault::Upgrade,
+                // In older releases, the grace runs during an outage.
+                Some(Fault::Outage) if !injector.old.is_empty() => Fault::Upgrade,
                 Some(fault) => fault,
                 None => {
                     injector.rest(cluster).await?;

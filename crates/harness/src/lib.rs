@@ -34,6 +34,7 @@ pub mod survey;
 
 // What callers do.
 pub mod checked_login;
+pub mod outage_logins;
 pub mod plays;
 pub mod redis_apps;
 mod redis_caller;

@@ -18,7 +18,8 @@ use crate::pb::admin_v1 as pb;
 /// [`Violation`] names the field.
 pub fn create_tenant(r: &pb::CreateTenantRequest, key: KeyMaterial) -> Result<Command, Violation> {
     let settings = r.settings.as_ref().map(settings).transpose()?.unwrap_or_default();
-    let operation = Operation::CreateTenant(CreateTenant { settings, key });
+    let reuse_name = r.reuse_name;
+    let operation = Operation::CreateTenant(CreateTenant { settings, key, reuse_name });
     command(&r.tenant, &r.request_id, r.age_ms, operation)
 }
 
@@ -63,14 +64,19 @@ pub fn mark_key_compromised(r: &pb::MarkKeyCompromisedRequest) -> Result<Command
 pub fn set_record_kind(r: &pb::SetRecordKindRequest) -> Result<Command, Violation> {
     let pb = check::required("kind", r.kind.as_ref())?;
     let (kind, settings) = record_kind_from(pb)?;
-    let operation = Operation::SetRecordKind(SetRecordKind { kind, settings });
+    let operation = Operation::SetRecordKind(SetRecordKind { kind, settings, logins: pb.logins });
     command(&r.tenant, &r.request_id, r.age_ms, operation)
 }
 
 /// Encodes the settings of a kind of records.
 #[must_use]
-pub fn record_kind(kind: &RecordKind, settings: &RecordKindSettings) -> pb::RecordKind {
+pub fn record_kind(
+    kind: &RecordKind,
+    settings: &RecordKindSettings,
+    logins: Option<bool>,
+) -> pb::RecordKind {
     pb::RecordKind {
+        logins,
         kind: kind.as_str().to_owned(),
         keep_expired: settings.on_expiry == OnExpiry::Keep,
         attempts: settings.attempts.map(|it| pb::AttemptLimits {
@@ -126,6 +132,7 @@ pub fn settings_change(changes: &pb::TenantSettings) -> Result<SettingsChange, V
         shadow: changes.shadow,
         families_max_soft: changes.families_max_soft,
         ancestors_max: changes.ancestors_max,
+        grace_until_used: changes.grace_until_used,
     };
     change.check()?;
     Ok(change)
@@ -149,6 +156,7 @@ pub fn settings_to_pb(settings: &TenantSettings) -> pb::TenantSettings {
         shadow: Some(settings.shadow),
         families_max_soft: Some(settings.families_max_soft),
         ancestors_max: Some(settings.ancestors_max),
+        grace_until_used: Some(settings.grace_until_used),
     }
 }
 

@@ -1,4 +1,5 @@
 //! A late copy of an answered refresh logs nobody out and gets no token. Real reuse still revokes.
+//! A logout that has waited past its deadline at a node that stood still ends nothing.
 
 use std::time::Duration;
 
@@ -48,11 +49,14 @@ async fn refresh(
     let own = || RotateContext::new("web");
     let new = NewFamily::new("dave", "web").grace(GRACE);
     let first = tenant.create_family(new, PATIENCE).await?.token;
-    // As a proxy does, this keeps the connection open.
-    let mut connection = TcpStream::connect(client_address(node)).await?;
-    connection.write_all(b"GET /readyz HTTP/1.1\r\nHost: jeton\r\n\r\n").await?;
-    ensure!(connection.read(&mut [0; 4_096]).await? > 0, "node {node} closes a new connection");
+    let mut connection = connect(node).await?;
+    let mut logout = connect(node).await?;
     callers.stage.order(delay).await;
+    let stands_still = matches!(delay, Order::StandStill(_));
+    if stands_still {
+        let body = json!({ "tenant": TENANT, "subject": "dave" });
+        logout.write_all(post("RevocationService/RevokeWhere", GRACE, &body).as_bytes()).await?;
+    }
     connection.write_all(copy(&first).as_bytes()).await?;
 
     if sibling_is_first {
@@ -68,6 +72,9 @@ async fn refresh(
     timeout(PATIENCE, connection.read_to_string(&mut answer)).await??;
     ensure!(answer.contains("HTTP/1.1"), "after {delay:?}, the copy has no answer");
     ensure!(!answer.contains("jrt_"), "after {delay:?}, a late copy gets a token");
+    if stands_still {
+        timeout(PATIENCE, logout.read_to_end(&mut Vec::new())).await??;
+    }
     let last = tenant.rotate(&token, own(), PATIENCE).await?;
     let is_active = matches!(last, Rotation::Rotated(_) | Rotation::Replayed(_));
     ensure!(is_active, "after {delay:?}, a late copy logs its user out: {last:?}");
@@ -76,6 +83,14 @@ async fn refresh(
     let is_caught = matches!(theft, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
     ensure!(is_caught, "after {delay:?}, a stolen token is excused: {theft:?}");
     Ok(())
+}
+
+/// Opens a connection and keeps it open, as a proxy does.
+async fn connect(node: usize) -> Result<TcpStream> {
+    let mut connection = TcpStream::connect(client_address(node)).await?;
+    connection.write_all(b"GET /readyz HTTP/1.1\r\nHost: jeton\r\n\r\n").await?;
+    ensure!(connection.read(&mut [0; 4_096]).await? > 0, "node {node} closes a new connection");
+    Ok(connection)
 }
 
 async fn rotate(tenant: &Tenant, token: &RefreshToken, by: RotateContext) -> Result<RefreshToken> {
@@ -93,10 +108,17 @@ fn copy(token: &RefreshToken) -> String {
         "token": { "text": token.expose().expose() },
         "client": "web",
     });
+    // Its deadline outlasts the delay, so only the end of its grace shows that it is late.
+    post("TokenService/Rotate", GRACE * 10, &body)
+}
+
+fn post(method: &str, deadline: Duration, body: &serde_json::Value) -> String {
     let body = body.to_string();
     format!(
-        "POST /v1/TokenService/Rotate HTTP/1.1\r\nHost: jeton\r\nConnection: close\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        "POST /v1/{method} HTTP/1.1\r\nHost: jeton\r\nConnection: close\r\n\
+         Jeton-Deadline-Ms: {}\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        deadline.as_millis(),
         body.len()
     )
 }

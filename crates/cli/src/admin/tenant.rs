@@ -24,6 +24,10 @@ pub enum TenantCommand {
         /// The tenant's name: 1 to 256 bytes.
         #[arg(value_name = "TENANT")]
         tenant: String,
+        /// Allow the name of a deleted tenant. The new tenant is empty, and denies all older
+        /// tokens.
+        #[arg(long)]
+        reuse_name: bool,
         /// Settings that differ from the defaults.
         #[command(flatten)]
         settings: SettingsFlags,
@@ -49,7 +53,7 @@ pub enum TenantCommand {
         #[command(flatten)]
         settings: SettingsFlags,
     },
-    /// Delete a tenant with all of its data. Its name can never be used again.
+    /// Delete a tenant with all of its data. Only create --reuse-name can use its name again.
     Delete {
         /// The tenant's name.
         #[arg(value_name = "TENANT")]
@@ -79,6 +83,10 @@ pub struct SettingsFlags {
     /// their own. Default 30s, at most 1h.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub grace: Option<Duration>,
+    /// Whether that grace also lasts until the successor is first used, for new families. Default
+    /// false.
+    #[arg(long, value_name = "BOOL")]
+    pub grace_until_used: Option<bool>,
     /// Longest absolute lifetime of a family. Default and most 400d.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub lifetime_max: Option<Duration>,
@@ -112,6 +120,7 @@ impl SettingsFlags {
         with!(
             SettingsChange::new(),
             grace_default = self.grace,
+            grace_until_used = self.grace_until_used,
             family_lifetime_max = self.lifetime_max,
             idle_default = self.idle,
             access_ttl_max = self.access_ttl_max,
@@ -130,7 +139,10 @@ pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Resu
     let timeout = args.connection.timeout;
     let done = match args.command {
         TenantCommand::List => list(&admin, timeout).await?,
-        TenantCommand::Create { tenant, settings } => {
+        TenantCommand::Create { tenant, settings, reuse_name: true } => {
+            printout(admin.create_tenant_reusing_name(&tenant, settings.change(), timeout).await?)
+        }
+        TenantCommand::Create { tenant, settings, .. } => {
             printout(admin.create_tenant(&tenant, settings.change(), timeout).await?)
         }
         TenantCommand::Show { tenant } => printout(admin.get_tenant(&tenant, timeout).await?),
@@ -159,13 +171,16 @@ pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Resu
 }
 
 async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
-    let mut tenants = Vec::new();
+    let mut tenants: Vec<TenantView> = Vec::new();
     let mut next: Option<String> = None;
     loop {
         let page = admin.list_tenants(PAGE_ROWS, next.as_deref(), timeout).await?;
-        tenants.extend(page.tenants.into_iter().map(printout));
+        tenants.extend(page.tenants);
         next = page.next;
         if next.is_none() {
+            // The cluster returns shorter names first.
+            tenants.sort_by(|one, other| one.tenant.as_str().cmp(other.tenant.as_str()));
+            let tenants: Vec<_> = tenants.into_iter().map(printout).collect();
             let headings =
                 ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
             return Ok(Printout::listing("tenants", headings, tenants).legend(&[
@@ -197,6 +212,7 @@ fn printout(view: TenantView) -> Printout {
         .labelled("kid", "key id", view.kid.0)
         .json("compromised_kids", compromised)
         .duration("grace_default_ms", "grace by default", settings.grace_default.0)
+        .fact("grace_until_used", settings.grace_until_used)
         .duration("family_lifetime_max_ms", "longest login", settings.family_lifetime_max.0)
         .duration("idle_default_ms", "idle lifetime", settings.idle_default.0)
         .duration("access_ttl_max_ms", "longest access token", settings.access_ttl_max.0)

@@ -63,8 +63,9 @@ async fn a_stolen_token_kills_its_family() {
 async fn settings_change_only_where_they_are_named() {
     let cluster = cluster(1).await;
     let at = cluster.endpoints().join(",");
-    let (made, _) = json("tenant create acme --grace 10s", &at).await;
+    let (made, _) = json("tenant create acme --grace 10s --grace-until-used true", &at).await;
     let (set, exit) = json("tenant set acme --shadow true", &at).await;
+    assert_eq!(set["grace_until_used"], true);
     assert_eq!(exit, 0);
     assert_eq!(set["grace_default_ms"], 10_000);
     assert_eq!((made["shadow"].as_bool(), set["shadow"].as_bool()), (Some(false), Some(true)));
@@ -74,7 +75,9 @@ async fn settings_change_only_where_they_are_named() {
     assert_eq!(code(&jeton("tenant set acme", &at).await), 2, "nothing to change");
     let (key, _) = json("tenant rotate-key acme", &at).await;
     assert_ne!(key["kid"], made["kid"]);
+    json("tenant create zoo", &at).await;
     let (list, _) = json("tenant list", &at).await;
+    assert_eq!(list["tenants"][1]["tenant"], "zoo", "sorted by name, not by its length");
     assert_eq!(list["tenants"][0]["kid"], key["kid"]);
 }
 

@@ -27,6 +27,10 @@ setters!(self: SettingsChange {
     /// Sets the grace of families that name none. Default 30 s, at most one hour.
     pub fn grace_default(grace: Duration) => self.0.grace_default_ms = Some(millis(grace).0);
 
+    /// Lets the grace of new families that name none also last until the successor is first used.
+    /// Default off. Nodes before release 0.4.0 ignore it, so check the returned settings.
+    pub fn grace_until_used(until_used: bool) => self.0.grace_until_used = Some(until_used);
+
     /// Sets the longest absolute lifetime of a family. Default and most 400 days.
     pub fn family_lifetime_max(lifetime: Duration) =>
         self.0.family_lifetime_max_ms = Some(millis(lifetime).0);

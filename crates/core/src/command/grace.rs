@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::TenantSettings;
 use crate::ids::DurationMs;
 
 /// The time if a caller only asks to wait for the successor's use: siblings need some time, too.
@@ -28,6 +29,11 @@ impl Grace {
             true => Some(Self::until_used(time.unwrap_or(TIME_BESIDE))),
             false => time.map(Self::from),
         }
+    }
+
+    /// The grace of a tenant's families that set none.
+    pub(crate) fn default_of(settings: &TenantSettings) -> Self {
+        Self { until_used: settings.grace_until_used, ..settings.grace_default.into() }
     }
 
     /// Lasts for this time, and beyond it until the successor is first used.

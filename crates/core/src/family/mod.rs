@@ -7,6 +7,7 @@
 
 pub(crate) mod cap;
 pub(crate) mod create;
+mod grace;
 pub(crate) mod import;
 pub(crate) mod index;
 pub(crate) mod list;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{FamilyRow, index, trail};
+use super::{FamilyRow, grace, index, trail};
 use crate::context::Context;
 use crate::context::expiry::VisitResult;
 use crate::ids::UnixMs;
@@ -27,13 +27,17 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     if row.ends_at().passed(limits::RETENTION, ctx.now) {
         index::retire(ctx, &id, family, &row)?;
     }
-    let changed = tidy(&mut row, ctx.now).then(|| row.encode());
+    let mut has_changed = tidy(&mut row, ctx.now);
+    if let Some(tenant) = ctx.tenant(&id)? {
+        has_changed |= grace::erase_old_seal(ctx.rows_of(&tenant), family, &mut row)?;
+    }
+    let changed = has_changed.then(|| row.encode());
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
 /// Removes data that no answer contains any more. Returns whether it removed anything.
 fn tidy(row: &mut FamilyRow, now: UnixMs) -> bool {
-    let mut changed = row.erase_old_seal(now) | trail::erase_old(row, now);
+    let mut changed = trail::erase_old(row, now);
     if row.ends_at().passed(limits::RETENTION, now) {
         changed |= row.head.seal.take().is_some();
         changed |= !row.payload.is_empty() || !row.attributes.is_empty();
@@ -48,7 +52,9 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
     let mut due = row.forgotten_at();
     let ended = row.ends_at() <= now;
     if row.head.seal.is_some() {
-        due = due.min(row.seal_ends_at());
+        // An outage or a suspension may keep the seal beyond its usual end.
+        let usual_end = row.seal_ends_at(row.head.made_at);
+        due = due.min(if now < usual_end { usual_end } else { now.plus(limits::SEAL_VISIT_EVERY) });
     }
     if !ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
         // A rotation may add a seal at any time, without an entry in the expiry index. And the

@@ -10,7 +10,8 @@
 //! RFC 9700 §4.14.2 allows this for clients that lose replies. After grace, the first spent token
 //! that is presented again revokes the family, whether the client or the thief has the head. If a
 //! family's grace lasts until the successor is used, this applies only to the direct predecessor,
-//! in addition to the usual time.
+//! in addition to the usual time. The same holds for the time that outages and suspensions add
+//! ([`grace`]).
 //!
 //! Native and opaque tokens follow the same table, with three differences. Opaque tokens are looked
 //! up by digest (`opaque`). An opaque successor must be new to the store. A loser may have its own
@@ -20,7 +21,7 @@ use bytes::Bytes;
 
 use super::opaque::{self, Ancestor};
 use super::row::{ChainPlace, Spent};
-use super::{LoadedFamily, trail};
+use super::{LoadedFamily, grace, trail};
 use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
 use crate::context::level::Level;
 use crate::context::{Context, clock};
@@ -59,6 +60,8 @@ pub(crate) struct RotationCase {
     taken: Option<Ancestor>,
     /// Whether the token is older than the ring, and this same request rotated it.
     is_late_copy: bool,
+    /// From when the token's grace counts, if it is the head's direct predecessor.
+    grace_start: UnixMs,
 }
 
 impl RotationCase {
@@ -147,7 +150,7 @@ pub(crate) fn apply_table(
         ChainPlace::Older | ChainPlace::Foreign => None,
     };
     if let Some((index, spent)) = ring {
-        let seal = row.answerable_seal(shown.now).filter(|_| index == 0);
+        let seal = row.answerable_seal(case.grace_start, shown.now).filter(|_| index == 0);
         // 7: a retry, which is allowed even after the grace window.
         if is_retry(spent, shown) {
             return match seal {
@@ -156,7 +159,9 @@ pub(crate) fn apply_table(
             };
         }
         let settled = row.head.confirmed_at.is_some_and(|used| used.passed(limits::SETTLE, at));
-        let awaited = row.grace.is_until_used() && index == 0 && !settled;
+        let awaited = index == 0
+            && !settled
+            && (row.grace.is_until_used() || !case.grace_start.passed(row.grace.time(), at));
         let begun = match Fault::SlidingGrace.is_planted() {
             true => row.head.made_at,
             false => spent.rotated_at,
@@ -289,7 +294,7 @@ pub(crate) fn decide(
         _ => false,
     };
     if has_expired
-        && let Some(now) = clock::without_doubted_jump(rows.tables, rows.now)?
+        && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)?
         && let theft @ (_, RotationDecision::Reuse(_)) =
             decide_at(rows.tenant.rows(rows.tables, now), &Presentation { now, ..*shown })?
     {
@@ -313,7 +318,13 @@ fn decide_at(
     let taken = taken.map(|(ancestor, _)| ancestor);
     let is_late_copy =
         trail::contains(rows, token.family, &loaded.row, token.generation, shown.request.id)?;
-    let case = RotationCase { loaded, token, taken, is_late_copy };
+    let head = &loaded.row.head;
+    let grace_start = if head.generation.0.checked_sub(1) == Some(token.generation.0) {
+        grace::start(rows, token.family, &loaded.row)?
+    } else {
+        head.made_at
+    };
+    let case = RotationCase { loaded, token, taken, is_late_copy, grace_start };
     let decision = apply_table(&case, rows.tenant, shown);
     Ok((Some(case), decision))
 }

@@ -283,32 +283,23 @@ impl FamilyRow {
         }
     }
 
-    /// The head's seal, as long as a reply may contain it.
-    pub(crate) fn answerable_seal(&self, now: UnixMs) -> Option<&Bytes> {
-        self.head.seal.as_ref().filter(|_| now < self.seal_ends_at())
+    /// The head's seal, as long as a reply may contain it. The grace counts from `grace_start`.
+    pub(crate) fn answerable_seal(&self, grace_start: UnixMs, now: UnixMs) -> Option<&Bytes> {
+        self.head.seal.as_ref().filter(|_| now < self.seal_ends_at(grace_start))
     }
 
     /// From when on no reply may contain the head's seal. A request that waited longer than that is
     /// answered with `Superseded`.
-    pub(super) fn seal_ends_at(&self) -> UnixMs {
+    pub(super) fn seal_ends_at(&self, grace_start: UnixMs) -> UnixMs {
         let time = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
         let window = match self.grace.is_until_used() {
             true => self.expires_at,
-            false => self.head.made_at.plus(DurationMs(time)),
+            false => grace_start.plus(DurationMs(time)),
         };
         match self.head.confirmed_at {
             Some(confirmed_at) => window.min(confirmed_at.plus(limits::SETTLE)),
             None => window,
         }
-    }
-
-    /// Erases the seal if no reply may contain it any more. Returns whether it erased one.
-    pub(crate) fn erase_old_seal(&mut self, now: UnixMs) -> bool {
-        let old = self.head.seal.is_some() && now >= self.seal_ends_at();
-        if old {
-            self.head.seal = None;
-        }
-        old
     }
 
     /// Marks the family as revoked, and erases its seal.
@@ -417,7 +408,7 @@ pub(super) fn new(
         authenticated_at,
         expires_at,
         idle,
-        grace: command.grace.unwrap_or(settings.grace_default.into()),
+        grace: command.grace.unwrap_or_else(|| Grace::default_of(settings)),
         attributes: command.attributes.clone(),
         payload: command.payload.clone(),
         links: Links { grant: command.grant.clone(), parent: command.parent, trail: Bytes::new() },

@@ -12,7 +12,7 @@ use crate::limits;
 use crate::reply::{Done, EventKind, Refusal};
 use crate::tenant::Tenant;
 
-use super::{ChainPlace, opaque};
+use super::{ChainPlace, grace, opaque};
 
 pub(crate) fn touch(
     ctx: &mut Context<'_>,
@@ -35,7 +35,7 @@ pub(crate) fn touch(
         ChainPlace::Head => {
             if loaded.row.head.confirmed_at.is_none() {
                 loaded.row.head.confirmed_at = Some(ctx.now);
-                loaded.row.erase_old_seal(ctx.now);
+                grace::erase_old_seal(ctx.rows_of(tenant), token.family, &mut loaded.row)?;
                 ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
             }
             Ok(Done::Touched)

@@ -21,7 +21,7 @@ pub(crate) fn update(
     let row = &mut loaded.row;
     Refusal::check_version(Some(command.version), row.version)?;
     // Before the grace changes: a longer one must not make an ended seal valid again.
-    row.erase_old_seal(ctx.now);
+    super::grace::erase_old_seal(ctx.rows_of(tenant), command.family, row)?;
     row.version += 1;
     row.updated = ctx.position;
     if let Some(attributes) = &command.attributes {

@@ -108,6 +108,18 @@ impl fmt::Display for IpRange {
     }
 }
 
+/// Removes the port from `10.0.0.1:443` or `[::1]:443`. Other texts stay as they are.
+pub(crate) fn without_port(address: &str) -> &str {
+    if let Some((host, _)) = address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        return host;
+    }
+    // Without brackets, only the dots of an IPv4 address tell a port from a part of the address.
+    match address.rsplit_once(':') {
+        Some((host, port)) if host.contains('.') && port.parse::<u16>().is_ok() => host,
+        _ => address,
+    }
+}
+
 /// Adds missing brackets to an IPv6 address with a port: `::1:7402` becomes `[::1]:7402`. `None` if
 /// no brackets are missing.
 #[must_use]
@@ -159,6 +171,16 @@ mod tests {
         }
         assert_eq!(why("::/129"), IpRangeError::Prefix { max: 128 });
         assert_eq!(why("10.1.0.0/8"), IpRangeError::Ambiguous { meant: range("10.0.0.0/8") });
+    }
+
+    #[test]
+    fn a_port_is_removed_but_no_part_of_an_address() {
+        assert_eq!(without_port("10.0.0.1:443"), "10.0.0.1");
+        assert_eq!(without_port("[fe80::1%eth0]:443"), "fe80::1%eth0");
+        assert_eq!(without_port("::ffff:10.0.0.1:443"), "::ffff:10.0.0.1");
+        for address in ["10.0.0.1", "::ffff:10.0.0.1", "::1", "2001:db8::1:443", ""] {
+            assert_eq!(without_port(address), address);
+        }
     }
 
     #[test]

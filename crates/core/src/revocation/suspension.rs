@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{encode, read_row};
+use crate::codec::{decode_row, encode, read_row};
 use crate::command::{Resume, Suspend, Suspendable};
 use crate::context::Context;
 use crate::error::Outcome;
 use crate::family;
 use crate::ids::{ClientId, FamilyId, Position, SubjectId, TenantId, UnixMs};
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
-use crate::revocation::roots;
+use crate::revocation::{resumed, roots};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
@@ -97,6 +97,7 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
         return Ok(Done::Resumed { already: true });
     };
     ctx.delete(&key, &old);
+    resumed::note(ctx, &tenant.id, &command.what, decode_row::<Suspended>(&old)?.at)?;
     ctx.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
     Ok(Done::Resumed { already: false })
 }
@@ -118,7 +119,7 @@ pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, what: &Suspendable) ->
 }
 
 /// The kind and key of a root whose suspension has a row of its own.
-fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
+pub(super) fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
     let (kind, name) = match what {
         Suspendable::Subject(subject) => (SUBJECT, subject.as_str()),
         Suspendable::Client(client) => (CLIENT, client.as_str()),
@@ -152,6 +153,9 @@ fn change_family(
     let (already, suspends) =
         (loaded.row.suspended.is_some() == suspended.is_some(), suspended.is_some());
     if !already {
+        if let Some(ended) = &loaded.row.suspended {
+            resumed::note(ctx, &tenant.id, what, ended.at)?;
+        }
         loaded.row.suspended = suspended;
         ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
         let what = what.clone();

@@ -18,6 +18,7 @@ use jeton_core::codec;
 use jeton_core::command::*;
 use jeton_core::error::Error;
 use jeton_core::ids::*;
+use jeton_core::level::Level;
 use jeton_core::limits;
 use jeton_core::machine::Machine;
 use jeton_core::read::{self, DecodedTenants, FamilyView, RotationRead};
@@ -141,7 +142,8 @@ impl Default for World {
         for tenant in 0..2 {
             let settings = TenantSettings { rotations_per_s: 0, ..settings() };
             let key = KeyMaterial([tenant; 32]);
-            let operation = Operation::CreateTenant(CreateTenant { settings, key });
+            let operation =
+                Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false });
             let command = world.command(&Step { tenant, ..Step::calm() }, operation);
             world.enter(vec![Arc::new(command)]);
         }
@@ -277,7 +279,9 @@ impl World {
                 let known = read::tenant(&self.tables, &tenant_id(step.tenant)).unwrap().unwrap();
                 let version = (step.back & 4 == 0).then_some(known.version);
                 match step.what {
-                    What::Tenant => Operation::CreateTenant(CreateTenant { settings, key }),
+                    What::Tenant => {
+                        Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false })
+                    }
                     _ => Operation::SetTenant(SetTenant { changes, version }),
                 }
             }
@@ -410,6 +414,12 @@ impl World {
     }
 
     fn judge_and_enter(&mut self, step: &Step, command: &Arc<Command>) -> Reply {
+        // A pause counts as an outage, which the next entry records, whatever else it does.
+        if matches!(command.operation, Operation::Rotate(_))
+            && Level::in_force(&self.tables).unwrap() >= Level::OF_INTERRUPTED_GRACE
+        {
+            self.maintain(Operation::DigestAt);
+        }
         let judged = self.judged(command);
         let (before, events) = (self.tables.clone(), self.said.events.len());
         self.enter(vec![Arc::clone(command)]);

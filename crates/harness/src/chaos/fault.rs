@@ -9,6 +9,8 @@ pub enum Fault {
     Kill,
     /// Nodes stand still, and go on as if no time had passed.
     Pause,
+    /// No majority runs for longer than the grace of logins that are being refreshed.
+    Outage,
     /// A node's clock is up to a day wrong.
     Clock,
     /// A node loses its disk, and is replaced by a new member.
@@ -42,9 +44,10 @@ pub(super) enum Needs {
 
 impl Fault {
     /// All kinds.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Kill,
         Self::Pause,
+        Self::Outage,
         Self::Clock,
         Self::Member,
         Self::Bit,
@@ -60,6 +63,7 @@ impl Fault {
         match self {
             Self::Kill => "kill",
             Self::Pause => "pause",
+            Self::Outage => "outage",
             Self::Clock => "clock",
             Self::Member => "member",
             Self::Bit => "bit",
@@ -84,7 +88,9 @@ impl Fault {
 
     pub(super) fn needs(self) -> Needs {
         match self {
-            Self::Kill | Self::Pause | Self::Clock | Self::Member | Self::Bit => Needs::Nothing,
+            Self::Kill | Self::Pause | Self::Outage | Self::Clock | Self::Member | Self::Bit => {
+                Needs::Nothing
+            }
             Self::Upgrade => Needs::Release,
             Self::Partition => Needs::Network,
             Self::FullDisk | Self::SlowDisk | Self::Power => Needs::Disks,

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::future::try_join;
+use jeton_client::Client;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -23,7 +25,9 @@ use super::Machines;
 use super::fault::Fault;
 use super::tool::ToolFailed;
 use crate::cluster::Cluster;
+use crate::outage_logins::OutageLogins;
 use crate::recorder::Recorder;
+use crate::workload::TENANTS;
 
 /// Time limit for a cluster to heal.
 pub(super) const HEALED_WITHIN: Duration = Duration::from_secs(60);
@@ -32,6 +36,10 @@ const POLL: Duration = Duration::from_millis(25);
 const CLOCK_OFFSETS_MS: [i64; 6] = [1_000, -1_500, 60_000, -600_000, 86_400_000, -86_400_000];
 /// Time for all threads of a process to stop after SIGSTOP.
 const STOPPED_AFTER: Duration = Duration::from_millis(50);
+/// The grace of the logins in an outage. On a busy machine, apps need seconds to reconnect.
+const OUTAGE_GRACE: Duration = Duration::from_secs(8);
+/// The unit in which the time with successful writes is counted.
+const SERVING_STEP: Duration = Duration::from_millis(500);
 /// Bits that flip one after the other.
 const BITS: u64 = 10;
 /// Lines of the log of a node that has ended.
@@ -69,6 +77,7 @@ impl Injector<'_> {
         match fault {
             Fault::Kill => self.kill(cluster).await,
             Fault::Pause => self.pause(cluster).await,
+            Fault::Outage => self.outage(cluster).await,
             Fault::Clock => self.set_clock(cluster).await,
             Fault::Member => self.replace_member(cluster).await,
             Fault::Bit => self.flip_bit(cluster).await,
@@ -108,6 +117,31 @@ impl Injector<'_> {
         }
         self.serve(cluster).await?;
         Ok(Done::on(nodes, format!("no CPU time for {still} ms")))
+    }
+
+    /// Kills all nodes, or all but the leader, while apps refresh their logins.
+    async fn outage(&mut self, cluster: &mut Cluster) -> Result<Done> {
+        super::wait_for_level(cluster).await?;
+        let leader = cluster.leader(HEALED_WITHIN).await?;
+        let survivor = self.rng.random_bool(0.5).then_some(leader);
+        let nodes: Vec<_> = (0..cluster.len()).filter(|node| Some(*node) != survivor).collect();
+        let mut endpoints = cluster.endpoints();
+        endpoints.swap(0, leader);
+        let client = Client::connect(cluster.config(endpoints)).await?;
+        let mut logins = OutageLogins::new(client.tenant(TENANTS[0].name)?, OUTAGE_GRACE).await?;
+        kill(cluster, &nodes).await?;
+        logins.fail().await?;
+        try_join(self.start(cluster, &nodes), logins.retry()).await?;
+        // A slow machine may cause another outage, so only time with writes counts.
+        for _ in 0..logins.graces_end().as_millis() / SERVING_STEP.as_millis() {
+            self.wait_for_write().await?;
+            sleep(SERVING_STEP).await;
+        }
+        let honest = logins.check().await?;
+        let proof = format!(
+            "{honest} logins outlasted their grace of {OUTAGE_GRACE:?}, and all thieves were caught"
+        );
+        Ok(Done::on(nodes, proof))
     }
 
     async fn set_clock(&mut self, cluster: &mut Cluster) -> Result<Done> {
@@ -311,14 +345,20 @@ impl Injector<'_> {
         Ok(())
     }
 
-    /// Lets callers work for a moment. Returns the longest time without a write since the last
-    /// fault ended, or longer ones from before.
-    pub async fn rest(&mut self, cluster: &mut Cluster) -> Result<Duration> {
+    /// Waits until one more rotation has succeeded.
+    async fn wait_for_write(&self) -> Result<()> {
         let (before, deadline) = (self.recorder.totals().rotated, Instant::now() + HEALED_WITHIN);
         while self.recorder.totals().rotated == before {
             ensure!(Instant::now() < deadline, "no write succeeded for {HEALED_WITHIN:?}");
             sleep(POLL).await;
         }
+        Ok(())
+    }
+
+    /// Lets callers work for a moment. Returns the longest time without a write since the last
+    /// fault ended, or longer ones from before.
+    pub async fn rest(&mut self, cluster: &mut Cluster) -> Result<Duration> {
+        self.wait_for_write().await?;
         self.hold(500..1_500).await;
         for node in 0..cluster.len() {
             let name = cluster.name(node).to_owned();

@@ -1,6 +1,7 @@
 //! A caller: it owns some families and plays scenes with them until the workload stops.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::family::Held;
-use super::plan::{REST, TENANTS};
+use super::plan::{REST, SHORT_GRACE, TENANTS};
 use super::{Workload, present};
 use crate::history::{self, RotationSeen, Target};
 
@@ -24,6 +25,11 @@ const LOGOUTS: u32 = 2;
 /// Longest time after which a reply is treated as lost.
 const LOST_AFTER_MS_MAX: u64 = 12;
 
+/// If two rotations take longer than this together, the cluster may have noted an outage.
+const UNINTERRUPTED_MAX: Duration = Duration::from_secs(2);
+/// After serving for this long, the cluster has ended even a grace that an outage has restarted.
+const GRACES_END: Duration = SHORT_GRACE.saturating_mul(4);
+
 pub(crate) struct Caller {
     workload: Arc<Workload>,
     number: usize,
@@ -32,6 +38,8 @@ pub(crate) struct Caller {
     /// Families that are not used until a thief presents one of their tokens, in order of that
     /// time.
     victims: VecDeque<(Instant, Held)>,
+    /// The latest time in which this caller's rotations prove that there was no outage.
+    served: Range<Instant>,
 }
 
 /// The state of a family after a scene.
@@ -44,15 +52,16 @@ impl Caller {
     pub(crate) fn new(workload: Arc<Workload>, number: usize, families: Vec<Held>) -> Self {
         let seed = workload.plan.seed ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let rng = StdRng::seed_from_u64(seed);
-        Self { workload, number, rng, families, victims: VecDeque::new() }
+        let now = Instant::now();
+        Self { workload, number, rng, families, victims: VecDeque::new(), served: now..now }
     }
 
     /// Plays until the workload stops. Returns the families that are considered active.
     pub(crate) async fn run(mut self) -> Vec<Held> {
         while !self.workload.stopped() {
             if self.victims.front().is_some_and(|(due, _)| *due <= Instant::now()) {
-                if let Some((_, victim)) = self.victims.pop_front() {
-                    self.rob(victim).await;
+                if let Some((due, victim)) = self.victims.pop_front() {
+                    self.rob(victim, due - REST).await;
                 }
                 continue;
             }
@@ -98,7 +107,14 @@ impl Caller {
     }
 
     async fn rotate(&mut self, held: &mut Held) -> Fate {
+        let invoked = Instant::now();
         let (seen, token) = self.present(held).await;
+        if token.is_some() {
+            if self.served.end.elapsed() > UNINTERRUPTED_MAX {
+                self.served.start = Instant::now();
+            }
+            self.served.end = invoked;
+        }
         after(held, seen, token)
     }
 
@@ -140,8 +156,14 @@ impl Caller {
 
     /// A thief presents a spent token of an unused family. In half of the cases, its owner rotates
     /// at the same time.
-    async fn rob(&mut self, mut held: Held) {
-        let stolen = self.rng.random_range(0..held.spent.len());
+    async fn rob(&mut self, mut held: Held, unused_since: Instant) {
+        // After an outage, the token that was spent last may be within its grace again.
+        let may_have_grace = self.served.end < self.served.start.max(unused_since) + GRACES_END;
+        let beyond_grace = held.spent.len() - usize::from(may_have_grace);
+        if beyond_grace == 0 {
+            return self.families.push(held);
+        }
+        let stolen = self.rng.random_range(0..beyond_grace);
         let Some(stolen) = held.spent.get(stolen).cloned() else { return };
         let owner_too = self.rng.random_bool(0.5);
         let (thief, owner) = (RequestId(self.rng.random()), RequestId(self.rng.random()));

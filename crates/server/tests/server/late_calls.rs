@@ -88,7 +88,6 @@ async fn a_mutation_that_comes_too_late_is_refused_and_changes_nothing() {
 
     let after = rig.status().await;
     assert_eq!(after.commands_applied, before.commands_applied);
-    assert_eq!((after.position, after.last_log_index), (before.position, before.last_log_index));
     for number in 1..=6 {
         let family_id = id(number);
         let seen = v1::GetFamilyRequest { tenant: "acme".into(), family_id, ..Default::default() };

@@ -72,7 +72,7 @@ async fn a_retry_and_a_sibling_get_the_identical_successor() {
 async fn a_forged_token_is_refused_without_an_entry_and_hurts_nobody() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
-    let before = rig.status().await.last_log_index;
+    let before = rig.status().await.commands_applied;
 
     let mut forged = holder.clone();
     forged.token.mac = id(0);
@@ -87,7 +87,7 @@ async fn a_forged_token_is_refused_without_an_entry_and_hurts_nobody() {
     ahead.token.generation = u64::MAX;
     assert_eq!(refused(rotate(&rig, ahead.rotate(12)).await).code(), Code::NotFound);
 
-    assert_eq!(rig.status().await.last_log_index, before, "no forgery entered the log");
+    assert_eq!(rig.status().await.commands_applied, before, "no forgery entered the log");
     rotated(rotate(&rig, holder.rotate(13)).await);
     rig.stop().await;
 }

@@ -110,7 +110,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
 async fn a_forged_token_stops_it_before_the_log_and_hurts_nobody() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
-    let before = rig.status().await.last_log_index;
+    let before = rig.status().await.commands_applied;
     let mut forged = holder.clone();
     forged.token.mac = id(0);
     let mut other_key = holder.clone();
@@ -126,7 +126,7 @@ async fn a_forged_token_stops_it_before_the_log_and_hurts_nobody() {
             assert_eq!(refusal.code(), Code::NotFound);
         }
     }
-    assert_eq!(rig.status().await.last_log_index, before, "no forgery entered the log");
+    assert_eq!(rig.status().await.commands_applied, before, "no forgery entered the log");
     assert!(is_active(&rig, &holder).await);
     rig.stop().await;
 }

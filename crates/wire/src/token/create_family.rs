@@ -25,14 +25,17 @@ pub struct Created {
     pub over_soft_quota: bool,
 }
 
-request!(CreateFamily = CreateFamilyRequest, checked by not_minted);
+request!(CreateFamily = CreateFamilyRequest, checked by check_request);
 
 /// Rejects a request that still asks the node to mint. Outside transactions the node has done so by
-/// now, and inside one it can't.
-fn not_minted(r: &v1::CreateFamilyRequest) -> Result<(), Violation> {
+/// now, and inside one it can't. Also rejects the id zero, which the Go client reads as no family.
+fn check_request(r: &v1::CreateFamilyRequest) -> Result<(), Violation> {
     if r.mint {
         let problem = "is not allowed in a transaction: create the family in a call of its own";
         return Err(Violation::new("mint", problem));
+    }
+    if r.family_id[..] == [0_u8; 16] {
+        return Err(Violation::new("family_id", "has only zeros: choose 16 random bytes"));
     }
     Ok(())
 }

@@ -1,0 +1,79 @@
+//! Records when the cluster didn't serve, so that this time doesn't count against a grace.
+//!
+//! A leader writes an empty entry after each idle [`PULSE`], and appends nothing once it has been
+//! without a majority for an election timeout. So a longer gap between two stamps is an outage. The
+//! first entry after the gap records it, before its own commands are applied.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::read_row;
+use crate::context::Context;
+use crate::context::level::Level;
+use crate::ids::{DurationMs, UnixMs};
+use crate::planted::Fault;
+use crate::rows::keys;
+use crate::tables::{ReadTables, RowsResult};
+
+/// How long a leader waits for other entries before it writes one only to show that it serves.
+pub const PULSE: DurationMs = DurationMs::from_secs(1);
+
+/// A longer gap between two stamps is an outage. It leaves room for a pulse that is late.
+const GAP_MAX: DurationMs = DurationMs::from_secs(3);
+
+/// How many interruptions one row remembers.
+const INTERRUPTIONS_MAX: usize = 64;
+
+/// A time in which no refresh could succeed.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Interruption {
+    pub(crate) from: UnixMs,
+    pub(crate) to: UnixMs,
+}
+
+/// The latest outages of the cluster, or the latest suspensions of one root.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Interruptions {
+    /// Oldest first.
+    pub(crate) periods: Vec<Interruption>,
+}
+
+impl Interruptions {
+    /// Adds an interruption that has just ended. If there is no room, it forgets the oldest.
+    pub(crate) fn push(&mut self, ended: Interruption) {
+        match self.periods.last_mut() {
+            Some(last) if last.to == ended.from => last.to = ended.to,
+            _ => self.periods.push(ended),
+        }
+        if self.periods.len() > INTERRUPTIONS_MAX {
+            self.periods.remove(0);
+        }
+    }
+
+    /// Passes all instants to a correction of the clock. Returns whether it has changed any.
+    pub(crate) fn correct(&mut self, correct: impl Fn(&mut UnixMs) -> bool) -> bool {
+        let mut has_changed = false;
+        for period in &mut self.periods {
+            has_changed |= correct(&mut period.from);
+            has_changed |= correct(&mut period.to);
+        }
+        has_changed
+    }
+}
+
+/// Returns the latest outages.
+pub(crate) fn latest(tables: &dyn ReadTables) -> RowsResult<Interruptions> {
+    Ok(read_row(tables, &keys::outages())?.unwrap_or_default())
+}
+
+/// Records an outage if the entry of `ctx` comes long after the previous one.
+pub(crate) fn note_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<()> {
+    if ctx.now.since(previous) <= GAP_MAX
+        || ctx.level < Level::OF_INTERRUPTED_GRACE
+        || Fault::UnnoticedOutage.is_planted()
+    {
+        return Ok(());
+    }
+    let mut outages = latest(ctx.tables)?;
+    outages.push(Interruption { from: previous, to: ctx.now });
+    ctx.write(keys::outages().to_vec(), &outages)
+}

@@ -1,0 +1,139 @@
+//! The grace doesn't run while no caller can retry: during an outage or a suspension.
+//!
+//! A grace that was running when such an interruption began starts again at its end, because
+//! callers need time to notice that end. However many interruptions follow, a spent token is
+//! accepted for at most two graces of uninterrupted time. A grace that has ended never returns.
+//!
+//! ```text
+//!   rotation ──10 s──┤ outage ├──25 s──┤ suspension ├──25 s──┤ theft       (a grace of 30 s)
+//! ```
+//!
+//! This applies only to the head's direct predecessor, and only while the head is unused. Families'
+//! rows know nothing of it, and the rotation of a head never reads the interruptions.
+
+use super::FamilyRow;
+use crate::command::Suspendable;
+use crate::context::level::Level;
+use crate::context::outages::{self, Interruption};
+use crate::ids::{DurationMs, FamilyId, UnixMs};
+use crate::limits;
+use crate::revocation::resumed;
+use crate::rows::keys;
+use crate::tables::{RowsResult, unmetered};
+use crate::tenant::TenantRows;
+
+/// Returns the instant from which the grace of the head's predecessor counts, and with it the
+/// lifetime of the seal. Without an interruption, that is the time of the rotation.
+pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> RowsResult<UnixMs> {
+    let rotated_at = row.head.made_at;
+    // Below the level, a command must count the same work as in older releases.
+    if !rotated_at.passed(row.grace.time(), rows.now)
+        || unmetered(rows.tables, Level::in_force)? < Level::OF_INTERRUPTED_GRACE
+    {
+        return Ok(rotated_at);
+    }
+    let mut interruptions = outages::latest(rows.tables)?.periods;
+    interruptions.extend(suspensions(rows, family, row)?);
+    // A rotation is also judged by the time without a doubted jump, which is then no outage.
+    interruptions.retain(|period| period.to <= rows.now);
+    Ok(start_after(rotated_at, row.grace.time(), interruptions))
+}
+
+/// Erases the seal if no reply may contain it any more. Returns whether it erased one.
+pub(super) fn erase_old_seal(
+    rows: TenantRows<'_>,
+    family: FamilyId,
+    row: &mut FamilyRow,
+) -> RowsResult<bool> {
+    let is_old = row.head.seal.is_some()
+        && rows.now >= row.seal_ends_at(row.head.made_at)
+        && rows.now >= row.seal_ends_at(start(rows, family, row)?);
+    if is_old {
+        row.head.seal = None;
+    }
+    Ok(is_old)
+}
+
+/// The recent suspensions of everything that the family depends on, including its parents.
+fn suspensions(
+    rows: TenantRows<'_>,
+    family: FamilyId,
+    row: &FamilyRow,
+) -> RowsResult<Vec<Interruption>> {
+    let mut periods = resumed::periods(rows, &Suspendable::Tenant)?;
+    periods.extend(own_suspensions(rows, family, row)?);
+    let mut next = row.links.parent;
+    for _ in 0..limits::PARENTS_MAX {
+        let Some(parent) = next else { break };
+        let Some(bytes) = rows.tables.get(&keys::family(rows.id(), parent))? else { break };
+        let row = FamilyRow::decode(&bytes)?;
+        periods.extend(own_suspensions(rows, parent, &row)?);
+        next = row.links.parent;
+    }
+    Ok(periods)
+}
+
+/// The recent suspensions of one family, its subject and its client.
+fn own_suspensions(
+    rows: TenantRows<'_>,
+    family: FamilyId,
+    row: &FamilyRow,
+) -> RowsResult<Vec<Interruption>> {
+    let mut periods = resumed::periods(rows, &Suspendable::Family(family))?;
+    if let Some(suspended) = &row.suspended {
+        periods.push(Interruption { from: suspended.at, to: rows.now });
+    }
+    periods.extend(resumed::periods(rows, &Suspendable::Subject(row.subject.clone()))?);
+    periods.extend(resumed::periods(rows, &Suspendable::Client(row.client.clone()))?);
+    Ok(periods)
+}
+
+/// The instant from which a grace counts after these interruptions, which may overlap.
+fn start_after(
+    rotated_at: UnixMs,
+    grace: DurationMs,
+    mut interruptions: Vec<Interruption>,
+) -> UnixMs {
+    interruptions.sort_by_key(|period| period.from);
+    let mut start = rotated_at;
+    let mut serving_since = rotated_at;
+    let mut served_ms: u64 = 0;
+    for period in interruptions {
+        if period.to <= serving_since {
+            continue;
+        }
+        if period.from.max(serving_since) >= start.plus(grace) {
+            break;
+        }
+        served_ms += period.from.since(serving_since).0;
+        serving_since = period.to;
+        start = period.to.minus(DurationMs(served_ms.saturating_sub(grace.0)));
+    }
+    start
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_spent_token_is_accepted_for_one_to_two_graces_of_uninterrupted_time(
+            grace_ms in 0_u64..30,
+            periods in prop::collection::vec((0_u64..200, 0_u64..40), 0..12),
+        ) {
+            let rotated_at = UnixMs(20);
+            let periods: Vec<_> = periods
+                .into_iter()
+                .map(|(from, span)| Interruption { from: UnixMs(from), to: UnixMs(from + span) })
+                .collect();
+            let end = start_after(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
+            let is_served =
+                |at: &u64| !periods.iter().any(|period| (period.from.0..period.to.0).contains(at));
+            let served_ms = (rotated_at.0..end).filter(is_served).count() as u64;
+            prop_assert!((grace_ms..=2 * grace_ms).contains(&served_ms));
+        }
+    }
+}
