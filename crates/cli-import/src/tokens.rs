@@ -22,7 +22,9 @@ use anyhow::Context as _;
 use clap::Args;
 use futures::{StreamExt as _, stream};
 use jeton_client::{Consistency, Error, KeyDigest, NewRecord, Refusal, Tenant, UnixMs};
+use jeton_core::ids::millis;
 use jeton_core::level::Level;
+use jeton_core::limits::FAMILY_LIFETIME_MAX;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
@@ -90,6 +92,10 @@ pub struct ImportArgs {
     /// The lifetime of tokens without an expiry, from their time of issue; or "unlimited".
     #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
     pub lifetime: Option<Duration>,
+    /// Let each refresh start a new lifetime of this length. Without it, a token's expiry also ends
+    /// all its successors.
+    #[arg(long, value_name = "DURATION", value_parser = parse_idle)]
+    pub idle: Option<Duration>,
     /// Say what a column means, as in expires_at=good_for. Repeat it for several columns.
     #[arg(long, value_name = "FIELD=COLUMN", value_parser = parse_column)]
     pub column: Vec<(Field, String)>,
@@ -118,6 +124,15 @@ pub struct ImportArgs {
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
     if text == "unlimited" { Ok(Duration::MAX) } else { duration::parse(text) }
+}
+
+fn parse_idle(text: &str) -> Result<Duration, String> {
+    let idle = duration::parse(text)?;
+    if (1..=FAMILY_LIFETIME_MAX.0).contains(&millis(idle)) {
+        Ok(idle)
+    } else {
+        Err("write a duration above 0 and of at most 400d".to_owned())
+    }
 }
 
 fn parse_column(text: &str) -> Result<(Field, String), String> {
@@ -163,6 +178,7 @@ async fn import(
             knows_issue_times: status.level >= Level::OF_ISSUE_TIMES.0,
             clock: (status.clock, asked),
             lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
+            idle: args.idle,
             timeout: timeout.max(PATIENCE),
         })
     };
@@ -252,6 +268,7 @@ impl ExportFile<'_> {
             columns: survey.decide(&args.choices()).map_err(|why| args.refuse(why))?,
             client: args.client.clone(),
             lifetime: args.lifetime,
+            is_sliding: args.idle.is_some(),
             issued_at: args.issued_at,
             utc: args.utc,
             date_order: args.date_order,
@@ -293,6 +310,7 @@ impl ExportFile<'_> {
             let (line, content) = row?;
             if let Ok(RowContent::Active(entry)) = &content {
                 report.shortened += usize::from(entry.expires_at.is_some_and(|end| end > end_max));
+                report.ends_successors |= !reading.is_sliding && entry.expires_at.is_some();
             }
             report.add_row(line, content.as_ref().map_err(String::clone));
         }

@@ -27,6 +27,8 @@ pub struct Reading {
     pub client: Option<String>,
     /// For tokens without an expiry.
     pub lifetime: Option<Duration>,
+    /// Whether each refresh starts a new lifetime, so that an expiry doesn't end the family.
+    pub is_sliding: bool,
     /// For tokens without an issue time.
     pub issued_at: Option<UnixMs>,
     /// Whether times without a time zone are UTC.
@@ -48,7 +50,7 @@ pub struct Entry {
     pub attributes: Vec<(String, String)>,
     /// The earliest time at which it may have been issued, if known.
     pub issued_at: Option<UnixMs>,
-    /// `None`: it has no end of its own.
+    /// When its family ends. `None`: at the tenant's maximum lifetime.
     pub expires_at: Option<UnixMs>,
 }
 
@@ -116,6 +118,7 @@ impl Reading {
                 self.lifetime.is_none() || filled(&cells, &Field::ExpiresAt).count() > 0;
             return Ok(RowContent::LeftOut(LeftOut::Expired, is_stated.then_some(entry.digest)));
         }
+        let end = if self.is_sliding { self.scheduled_revocation(cells)? } else { end };
         entry.expires_at = Some(end).filter(|end| *end != NEVER);
         entry.issued_at = issued_at.map(|(_, at)| self.earliest(at));
         Ok(RowContent::Active(Box::new(entry)))
@@ -179,6 +182,12 @@ impl Reading {
         }
         let ends = states.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(Ok(ends.into_iter().flatten().min().unwrap_or(NEVER)))
+    }
+
+    /// When a revocation that was set ahead ends an active token.
+    fn scheduled_revocation(&self, mut cells: Vec<Cell<'_>>) -> Result<UnixMs, String> {
+        cells.retain(|cell| *cell.field != Field::Expired);
+        Ok(self.end_by_state(&cells)?.unwrap_or(self.now))
     }
 
     fn state(&self, cell: Cell<'_>) -> Result<Result<UnixMs, LeftOut>, String> {

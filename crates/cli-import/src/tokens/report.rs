@@ -52,6 +52,8 @@ pub struct ImportReport {
     ended: usize,
     /// Active tokens that end sooner than in the file, because of the tenant's limit.
     pub shortened: usize,
+    /// Whether an expiry in the file becomes the end of a whole family.
+    pub ends_successors: bool,
     pub wrong: usize,
     problems: Vec<Problem>,
     reasons: BTreeMap<String, usize>,
@@ -243,6 +245,12 @@ impl ImportReport {
             self.has_half_digests,
             "The digests have 16 bytes, and are read as the first half of a SHA-256. If they are \
              MD5, none of these tokens works: try one with jeton token validate."
+                .to_owned(),
+        );
+        note(
+            self.ends_successors && self.imported > 0,
+            "Each token's expiry also ends its successors. If a refresh starts a new lifetime, \
+             import with --idle."
                 .to_owned(),
         );
         let shortened = &self.shortened;

@@ -57,6 +57,15 @@ fn with(column: &str, value: &str, flags: &str) -> String {
 const ENDLESS: &str = "7 at web until never";
 
 #[test]
+fn with_an_idle_lifetime_only_a_revocation_ends_the_successors() {
+    for column in ["expires_at", "expired_at"] {
+        assert_eq!(with(column, "2030-01-01", "--idle 30d"), ENDLESS);
+        assert_eq!(with(column, "2020-01-01", "--idle 30d"), "Expired");
+    }
+    assert_eq!(with("revoked_at", "2030-01-01", "--idle 30d"), "7 at web until 2030-01-01");
+}
+
+#[test]
 fn a_column_of_state_decides() {
     for (column, active, ended) in [
         ("revoked", "f;0;false;;NULL;None;\\0;FALSCH", "t;1;TRUE;yes;\u{1};2026-12-02 10:00:00+00"),

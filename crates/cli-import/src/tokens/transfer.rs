@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::entry::{Entry, RowContent};
+use super::values::LeftOut;
 use jeton_cli_base::output::refusal::reason;
 
 /// What has become of a token, or would.
@@ -40,6 +41,8 @@ pub struct Transfer {
     /// The cluster's clock at an instant.
     pub clock: (UnixMs, Instant),
     pub lifetime_max: Duration,
+    /// The lifetime that each refresh starts. `None`: the tenant's default.
+    pub idle: Option<Duration>,
     pub timeout: Duration,
 }
 
@@ -51,7 +54,7 @@ impl Transfer {
     ) -> anyhow::Result<(usize, Option<TokenOutcome>)> {
         Ok(match row? {
             (line, RowContent::Active(entry)) => (line, Some(self.import(&entry).await?)),
-            (line, RowContent::LeftOut(_, Some(digest))) => (line, self.end(digest).await?),
+            (line, RowContent::LeftOut(why, Some(digest))) => (line, self.end(digest, why).await?),
             (line, RowContent::LeftOut(_, None)) => (line, None),
         })
     }
@@ -97,6 +100,9 @@ impl Transfer {
         for (name, value) in &entry.attributes {
             new = new.attribute(name, value);
         }
+        if let Some(idle) = self.idle {
+            new = new.idle(idle);
+        }
         if let Some(end) = entry.expires_at {
             let (then, since) = self.clock;
             let left = Duration::from_millis(end.since(then).0).saturating_sub(since.elapsed());
@@ -135,8 +141,14 @@ impl Transfer {
     }
 
     /// Revokes the family of a token that the file shows as ended, if an earlier import made one.
-    async fn end(&self, digest: OpaqueDigest) -> anyhow::Result<Option<TokenOutcome>> {
-        if self.family(digest).await.map_err(interrupted)?.is_none_or(|it| has_ended(&it)) {
+    async fn end(
+        &self,
+        digest: OpaqueDigest,
+        why: LeftOut,
+    ) -> anyhow::Result<Option<TokenOutcome>> {
+        let Some(family) = self.family(digest).await.map_err(interrupted)? else { return Ok(None) };
+        let is_renewed = self.idle.is_some() && family.generation.0 > 0;
+        if has_ended(&family) || why == LeftOut::Expired && is_renewed {
             return Ok(None);
         }
         if !self.is_dry {

@@ -144,6 +144,25 @@ async fn an_import_revives_nothing_and_a_second_export_ends_what_was_revoked_in_
 }
 
 #[tokio::test]
+async fn with_an_idle_lifetime_a_successor_outlasts_the_imported_expiry() {
+    const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    jeton("tenant create default", &at).await;
+    let import = "token import - --client web --idle 90d --lifetime 1d -o json";
+    let table = |end: &str| format!("token,sub,exp\n{},a,{end}\n{},b,{end}\n", token(0), token(1));
+    assert_eq!(parsed(&jeton_with(import, &at, &table("")).await)["imported"], 2);
+    let rotated = parsed(&jeton_with("token rotate --client web - -o json", &at, &token(0)).await);
+    let day = |name: &str| rotated[name].as_u64().expect("a time") / DAY_MS;
+    let days_between = day("expires_at_unix_ms") - day("idle_expires_at_unix_ms");
+    assert!(days_between.abs_diff(400 - 90) <= 1, "{rotated}");
+
+    // Both tokens have expired in the old store, but only one was unused.
+    assert_eq!(parsed(&jeton_with(import, &at, &table("2020-01-01")).await)["ended"], 1);
+    assert_eq!(json("token count --subject a", &at).await.0["families"], 1);
+}
+
+#[tokio::test]
 async fn result_and_exit_code_tell_whether_anything_was_imported() {
     let cluster = cluster(1).await;
     let at = cluster.endpoints().join(",");
