@@ -16,7 +16,6 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use jeton_client::UnixMs;
-use jeton_core::reply::RedisAnswer;
 use tokio::time::{Instant, timeout};
 
 mod address;
@@ -159,8 +158,7 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
         let mut journal =
             Journal::read(tenant, db, &place, target.clock().await?, outage_max).await?;
         // A rehearsal ends with an empty database.
-        if journal.has_unmet_keys() && target.ask(&[vec!["RANDOMKEY"]]).await? == [RedisAnswer::Nil]
-        {
+        if journal.has_unmet_keys() && !target.has_any_key().await? {
             say("The database is empty, so what earlier runs have copied is copied again.");
             journal.clear().await?;
         }
@@ -211,7 +209,7 @@ async fn copy(
     }
     say("Copying the last changes.");
     copy_all(copier, &mut all, &mut signals).await?;
-    // A suspension may have hidden some at first.
+    // Nodes before release 0.4.0 hide the keys of users who were suspended at first.
     copier.find_vanished(args.delete_vanished, &mut all).await?;
     Ok(all)
 }

@@ -18,6 +18,8 @@ use crate::story::redis::{parse, show};
 
 const PLAIN: &[&str] = &["id"];
 const PREFIXED: &[&str] = &["prefix=s id"];
+const UNIQUE: &[&str] = &["prefix=s names=unique id"];
+pub const ADOPT: &str = "JETON.ADOPT s 1000";
 const DAY: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 fn alice() -> SubjectId {
@@ -308,6 +310,113 @@ fn logouts_under_a_name_do_not_displace_its_revoked_session() {
 }
 
 #[test]
+fn every_kind_of_logout_closes_a_unique_name_for_an_hour() {
+    for logout in [
+        "DEL s",
+        "GETDEL s",
+        "EXPIRE s 0",
+        "EXPIRE s 5",
+        "RENAME s s2",
+        "SET s {}",
+        // Passport saves the session without its user first.
+        "SET s {} ; DEL s",
+    ] {
+        // The session may be older than the option.
+        for entries in [UNIQUE, PREFIXED] {
+            let mut app = App::new(entries);
+            app.run("SET s @alice");
+            app.configure(UNIQUE);
+            for line in logout.split(" ; ") {
+                app.run(line);
+            }
+            app.state.now = app.state.now.plus(DurationMs::from_secs(20));
+            assert_eq!(app.run("SET s @alice").late, 1, "{logout}, before the sweep");
+            app.wait(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
+            assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
+            assert_eq!(app.run("SET s {} ; SET s3 @alice").late, 0, "{logout}");
+            app.wait(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
+            assert_eq!(app.rows("redis_ended"), [], "{logout}");
+        }
+    }
+}
+
+#[test]
+fn a_late_change_does_not_bring_back_parts_of_a_deleted_hash() {
+    let mut app = App::new(UNIQUE);
+    app.run("HSET s id alice");
+    app.run("DEL s");
+    assert_eq!((app.run("HSET s seen 1").late, app.owner("s")), (1, "gone".into()));
+}
+
+#[test]
+fn a_flush_an_impersonation_and_a_corrected_entry_leave_a_unique_name_open() {
+    for (line, entries) in [("FLUSHDB", UNIQUE), ("SET s @bob", UNIQUE), ("DEL s", PREFIXED)] {
+        for sweeps in [false, true] {
+            let mut app = App::new(UNIQUE);
+            app.run("SET s @alice EX 5");
+            app.run(line);
+            app.configure(entries);
+            app.state.now = app.state.now.plus(DurationMs::from_secs(6));
+            if sweeps {
+                app.wait(DurationMs(1));
+            }
+            app.run("SET s @alice");
+            assert_eq!(app.owner("s"), "alice", "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_logout_of_all_users_ends_their_sessions_and_keeps_other_keys() {
+    let mut app = App::new(UNIQUE);
+    app.run("MSET s1 @alice s2 @bob s3 {} denied @alice");
+    let revoke = RevokeWhere { all_users: true, ..RevokeWhere::default() };
+    app.state.ask(Operation::RevokeWhere(Box::new(revoke))).unwrap();
+    app.run("MSET s1 @alice s4 @alice");
+    let owners = ["s1", "s2", "s3", "denied", "s4"].map(|name| app.owner(name));
+    assert_eq!(owners, ["gone", "gone", "nobody", "nobody", "alice"]);
+}
+
+#[test]
+fn a_unique_name_may_contain_its_user() {
+    let mut app = App::new(UNIQUE);
+    app.run("SET s:alice:7f3a @alice");
+    app.revoke();
+    app.wait(DAY);
+    assert_eq!(app.run("SET s:alice:7f3a @alice").late, 1);
+}
+
+#[test]
+fn an_adopted_key_gets_its_user_or_ends_if_that_user_was_revoked_since() {
+    let mut app = App::new(&[]);
+    app.run("MSET s1 @alice s2 @alice s3 @bob s4 {}");
+    app.revoke();
+    app.configure(UNIQUE);
+    app.run(&format!("JETON.ADOPT s2 {}", app.state.now.0 + 1));
+    let micros = app.state.now.0 * 1_000;
+    assert!(app.answers(&format!("JETON.ADOPT s1 {micros}"))[0].contains("in the future"));
+    let names = ["s1", "s2", "s3", "s4", "s5"];
+    for name in names {
+        assert_eq!(app.answers(&format!("JETON.ADOPT {name} 0")), ["OK"]);
+    }
+    assert_eq!(names.map(|name| app.owner(name)), ["gone", "alice", "bob", "nobody", "gone"]);
+}
+
+#[test]
+fn closed_names_keep_their_bytes() {
+    let mut app = App::new(UNIQUE);
+    app.run("MSET s1 @alice s2 @bob");
+    app.run("DEL s1");
+    let command = app.command(ADOPT, false);
+    let mut lines = vec![("command".to_owned(), hex::encode(&codec::encode(&command)))];
+    let rows = [app.rows("redis_key"), app.rows("redis_ended")].concat();
+    lines.extend(rows.iter().map(|(key, row)| (hex::encode(key), hex::encode(row))));
+    let kept = golden("closed-names-1.txt", &lines);
+    let bytes = hex::decode(&kept[0].1).unwrap();
+    assert_eq!(codec::decode::<RunKeys>(&bytes, 1_000).unwrap(), command);
+}
+
+#[test]
 fn a_logout_alone_does_not_close_the_name() {
     let mut app = App::new(PREFIXED);
     app.revoke();
@@ -373,7 +482,9 @@ fn the_mark_outlasts_an_erasure_without_personal_data_and_is_removed_in_the_end(
     app.run("SET secret @alice");
     app.erase();
     app.run("SET secret @alice");
-    app.wait(DurationMs(20 * DAY.0));
+    // The erasure's event in the feed outlasts the latest jump of the clock.
+    app.wait(DurationMs(10 * DAY.0));
+    app.wait(DurationMs(10 * DAY.0));
     let report = owner::report(&app.state.tables, app.state.now, &acme(), 0, b"secret", &app.rules);
     assert_eq!(report.unwrap(), OwnerReport::Ended);
     assert_eq!((app.rows("cutoff").len(), app.rows("redis_ended").len()), (0, 1));

@@ -153,7 +153,8 @@ fn run(steps: Vec<RedisCommand>) -> Operation {
 fn commands_and_keys_keep_their_bytes() {
     for spec in RedisCommandSpec::all() {
         let named = |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spec.name;
-        let mut all = LINES.iter().chain(crate::collections::NEWER_LINES);
+        let newer = crate::collections::NEWER_LINES.iter().chain([&crate::key_owners::ADOPT]);
+        let mut all = LINES.iter().chain(newer);
         assert!(all.any(|line| named(&line)), "{} is not in the list", spec.name);
     }
     let all: Vec<_> = LINES.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();

@@ -114,13 +114,24 @@ proptest! {
 fn entries_of_the_setting_are_parsed_or_explained() {
     let (tenant, rule) = OwnerRule::parse("tenant=acme  prefix=s: names=reused a.b").unwrap();
     assert_eq!(tenant, Some(crate::fixture::acme()));
-    assert_eq!(rule, OwnerRule { prefix: "s:".into(), place: "a.b".into(), reuses_names: true });
-    let plain = OwnerRule { prefix: "".into(), place: "user id".into(), reuses_names: false };
+    assert_eq!((&*rule.prefix, &*rule.place), ("s:", "a.b"));
+    assert!(rule.reuses_names && !rule.closes_names);
+    let unique = OwnerRule { reuses_names: false, closes_names: true, ..rule };
+    assert_eq!(unique.to_string(), "prefix=s: names=unique a.b");
+    assert_eq!(OwnerRule::parse(&unique.to_string()), Ok((None, unique)));
+    let plain = OwnerRule {
+        prefix: "".into(),
+        place: "user id".into(),
+        reuses_names: false,
+        closes_names: false,
+    };
     assert_eq!(OwnerRule::parse("user id"), Ok((None, plain)));
     let option = |word: &str| OwnerRuleError::Option(word.to_owned());
     for (entry, error) in [
         ("prefix=s:", OwnerRuleError::NoPlace),
         ("tenant=acme .", OwnerRuleError::NoPrefix),
+        ("names=unique id", OwnerRuleError::UniqueWithoutPrefix),
+        ("prefix=s: names=unique names=reused id", option("names=reused")),
         ("prefx=s: id", option("prefx=s:")),
         ("prefix= id", option("prefix=")),
         ("prefix=a prefix=b id", option("prefix=b")),

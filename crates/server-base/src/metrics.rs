@@ -43,6 +43,12 @@ pub(crate) use redis::RedisCommands;
 pub(crate) use tally::Tally;
 pub(crate) use watching::Watching;
 
+const UNKNOWN_REDIS_USER: (&str, &str) = (
+    "redis_user",
+    "a Redis client's user name is no tenant, so its sessions are in the tenant \"default\", where \
+     other tenants' logouts miss them (correct its URL; the node's log has its address)",
+);
+
 const UNCHECKED_PASSWORD: (&str, &str) = (
     "redis_password",
     "a Redis client has sent a password, but this node accepts any password, or none (set \
@@ -126,6 +132,8 @@ pub struct Metrics {
     pub spans_lost: Arc<AtomicU64>,
     /// Whether a Redis client has sent a password although nothing checks it.
     pub has_unchecked_password: AtomicBool,
+    /// Whether a Redis client has got the default tenant because its user name is no tenant.
+    pub has_unknown_redis_user: AtomicBool,
     /// The node's settings without secrets. Set at the start.
     pub settings: OnceLock<String>,
 }
@@ -135,7 +143,21 @@ impl Metrics {
     pub fn missing_protections(&self) -> Vec<(&'static str, &'static str)> {
         let of_settings = self.protection.get().into_iter().flat_map(|it| &it.missing).copied();
         let is_unchecked = self.has_unchecked_password.load(Ordering::Relaxed);
-        of_settings.chain(is_unchecked.then_some(UNCHECKED_PASSWORD)).collect()
+        let is_unknown = self.has_unknown_redis_user.load(Ordering::Relaxed);
+        of_settings
+            .chain(is_unchecked.then_some(UNCHECKED_PASSWORD))
+            .chain(is_unknown.then_some(UNKNOWN_REDIS_USER))
+            .collect()
+    }
+
+    /// Reports that a Redis client's user name is no tenant. The name isn't logged, because a URL
+    /// that lacks its colon has the password in that place.
+    pub fn note_unknown_redis_user(&self, from: Option<std::net::SocketAddr>) {
+        if !self.has_unknown_redis_user.swap(true, Ordering::Relaxed) {
+            let (what, words) = UNKNOWN_REDIS_USER;
+            let from = from.map(tracing::field::display);
+            tracing::warn!(what, from, "not protected: {words}");
+        }
     }
 
     /// Reports that a Redis client relies on a password, although any password is accepted.

@@ -87,6 +87,8 @@ pub(super) struct Session {
     /// Whether the connection is closed after the current answer.
     pub(super) ends: bool,
     pub(super) departure: Departure,
+    /// When the current requests were read.
+    received: Instant,
     /// The permits of the next scripts of a pipeline: each counts once towards the limits.
     admitted: Vec<Permit>,
     /// `None`: it has no subscription.
@@ -111,6 +113,7 @@ impl Session {
             watched: Watched::default(),
             ends: false,
             departure: Departure::default(),
+            received: Instant::now(),
             admitted: Vec::new(),
             subscriber: None,
         }
@@ -165,6 +168,7 @@ impl Session {
                     read = out.connection.read_buf(&mut arrived) => read,
                     () = self.news() => continue,
                 };
+                self.received = Instant::now();
                 match read {
                     Ok(1..) => continue,
                     _ => return,
@@ -411,6 +415,9 @@ impl Session {
                 Ok((was_deleted || jeton_core::read::tenant(rows, &id)?.is_some()).then_some(id))
             });
             let known = known.map_err(error_of)?;
+            if known.is_none() && !user.is_empty() && user != TENANT.as_bytes() {
+                self.server.services()?.metrics.note_unknown_redis_user(self.slot.remote.from);
+            }
             let tenant = known.unwrap_or_else(default_tenant);
             self.tenant = Some(tenant.clone());
             return Ok(tenant);

@@ -9,7 +9,7 @@ use jeton_core::level::Level;
 use jeton_core::reply::{Done, RedisAnswer, Reply};
 use jeton_raft::{Node, ProposeError};
 use jeton_server_base::admission::Permit;
-use jeton_server_base::calls::failures;
+use jeton_server_base::calls::{deadline, failures};
 use jeton_server_base::resources::random;
 use jeton_server_base::services::Services;
 use tokio::time::{Instant, sleep};
@@ -50,14 +50,19 @@ pub(crate) async fn propose(
             Ok(reply) => return answers(services, tenant, reply),
             Err(error) => error,
         };
-        // There is no leader for a moment, or a new cluster has not agreed on its level yet.
-        let soon =
-            matches!(error, ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. });
+        // A new cluster has not agreed on its level yet.
+        let soon = matches!(error, ProposeError::BeyondLevel { .. });
         if !soon || Instant::now() + PAUSE >= until {
             return Err(error_of(failures::of_proposal(&error, failures::leader(node))));
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Fails if a command that was read at `received` may have waited for all of [`PATIENCE`] while
+/// this node stood still. The time that earlier commands of its pipeline took doesn't count.
+pub(crate) fn check_in_time(node: &Node, received: Instant) -> Result<(), RedisError> {
+    deadline::of_write(node, received, Instant::now() + PATIENCE).map(drop).map_err(error_of)
 }
 
 fn answers(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResult {

@@ -30,15 +30,23 @@ impl SessionSubjects {
         RedisAnswer::List(self.rules_of(tenant).iter().map(entry).collect())
     }
 
-    /// Adds the tenant's rules to a command, if the level allows that.
+    /// Whether an entry with `names=unique` is for this name, in any tenant.
+    pub(crate) fn may_close(&self, name: &[u8]) -> bool {
+        self.0.iter().any(|(_, rule)| rule.closes_names && name.starts_with(rule.prefix.as_bytes()))
+    }
+
+    /// Adds the tenant's rules to a command, as far as the level allows that.
     pub(crate) fn add_to(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
-        let rules = self.rules_of(tenant);
+        let mut rules = self.rules_of(tenant);
+        if rules.is_empty() {
+            return;
+        }
         // If the level can't be read, rules are right: a lower level refuses them.
-        let is_older = || {
-            let level = node.ask(|rows, _| Ok(Level::in_force(rows)?));
-            matches!(level, Ok(Ok(level)) if level < Level::OF_OWNER_RULES)
-        };
-        if !rules.is_empty() && is_older() {
+        let level = node.view(|rows, _| Level::in_force(rows)).unwrap_or(Level::KNOWN);
+        for rule in &mut rules {
+            rule.closes_names &= level >= Level::OF_CLOSED_NAMES;
+        }
+        if level < Level::OF_OWNER_RULES {
             name_owners(run, &rules);
         } else {
             run.owner_rules = rules;

@@ -339,15 +339,29 @@ class Move(unittest.TestCase):
         self.assertEqual(sorted(self.new.keys()), sorted(old.keys()))
         self.assertLess(self.new.ttl("sess:0"), HOUR * 0.6)
 
-    def test_a_logout_between_two_runs_is_found_once_its_user_is_resumed(self):
+    def test_sessions_of_a_suspended_user_are_copied_unless_the_user_was_also_revoked(self) -> None:
+        old = self.server()
+        self.jeton("revoke", "--tenant", self.tenant, "--subject", "bob")
+        for user in ("ann", "bob"):
+            old.set(f"sess:{user}1", session(user))
+            old.hset(f"sess:{user}2", "user", user)
+            self.jeton("suspend", "--tenant", self.tenant, "--subject", user)
+        self.assertEqual(self.ends(self.begin(old, "--once"), "IMPORTED")["in_jeton"], 2)
+        self.assertEqual(self.new.keys(), [])
+        for user in ("ann", "bob"):
+            self.jeton("resume", "--tenant", self.tenant, "--subject", user)
+        self.assertEqual(sorted(self.new.keys()), [b"sess:ann1", b"sess:ann2"])
+
+    def test_a_logout_between_two_runs_is_found_while_its_user_is_suspended(self):
         old, user = self.server(), ("--tenant", self.tenant, "--subject", "user1")
-        fill(old, 2)
+        old.mset({"sess:0": session("user1"), "sess:1": session("user1")})
         self.ends(self.begin(old, "--once"), "IMPORTED")
         old.delete("sess:1")
         self.jeton("suspend", *user)
-        run = self.follow(old)
+        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["vanished"], 1)
+        self.ends(self.begin(old, "--once", "--delete-vanished"), "IMPORTED")
         self.jeton("resume", *user)
-        self.assertEqual(self.ends(run, "UNCERTAIN", stop=True)["vanished"], 1)
+        self.assertEqual(self.new.keys(), [b"sess:0"])
 
     def test_neither_a_rehearsal_nor_another_redis_hinders_an_import(self):
         old, other = self.server(), self.server()
@@ -440,7 +454,7 @@ def run_test(test):
 def main():
     with Sandbox(Path(tempfile.gettempdir())) as box:
         flags = ["--listen", f"127.0.0.1:{NODE}", "--data-dir", box.path / "node"]
-        box.start(JETON, "dev", *flags, "--set", "redis_subjects=prefix=sess: user")
+        box.start(JETON, "dev", *flags, "--set", "redis_subjects=prefix=sess: names=unique user")
         until(lambda: connect(NODE).dbsize() == 0)
         # The tests mostly wait for the import's next pass.
         with ThreadPoolExecutor(3) as pool:

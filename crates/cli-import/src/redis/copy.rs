@@ -35,7 +35,7 @@ use super::report::{Comparison, Counts};
 use super::scan::{Page, Scan, Selection};
 use super::source::{Counters, RedisSource};
 use super::target::ClusterTarget;
-use super::write::{millis_until, words, write};
+use super::write::{adopting, millis_until, words, write};
 use jeton_cli_base::runtime::progress::Progress;
 
 /// Times of the same end may differ, since they are measured from here. An end has moved if it is
@@ -296,6 +296,11 @@ impl<'a> Copier<'a> {
         }
     }
 
+    /// The earliest time of the login in a key that is new, or that has got another user.
+    fn login_time(&self, old: &KnownKey) -> UnixMs {
+        if old.state == CopyState::Missing { old.since } else { self.earlier.1 }
+    }
+
     /// Removes the changes that would undo a logout or a login in the cluster.
     async fn leave_out_logouts(
         &mut self,
@@ -310,7 +315,7 @@ impl<'a> Copier<'a> {
                 .filter(|it| is_new || old.subject != Some(user_hash(&key.name, it.as_str())))
             {
                 new.push(place);
-                logins.push((subject, if is_new { old.since } else { self.earlier.1 }));
+                logins.push((subject, self.login_time(old)));
             }
             if !is_new && !self.owners.rules.is_empty() {
                 saved.push(place);
@@ -355,18 +360,38 @@ impl<'a> Copier<'a> {
         }
     }
 
-    async fn write(&mut self, changes: &[Change<'_>], counts: &mut Counts) -> Result<()> {
+    /// Writes the values, and returns one answer for each.
+    async fn send(&mut self, changes: &[Change<'_>]) -> Result<Vec<RedisAnswer>> {
         let (mut commands, mut last_ones) = (Vec::new(), Vec::new());
         for Change { key, old, .. } in changes {
             let again = old.state != CopyState::Missing;
-            commands.extend(key.value.iter().flat_map(|it| write(&key.name, it, key.ends, again)));
+            if let Ok(value) = &key.value {
+                commands.extend(write(&key.name, value, key.ends, self.login_time(old), again));
+            }
             last_ones.push(commands.len() - 1);
         }
-        let (answers, mut extensions) = (self.target.ask(&commands).await?, Vec::new());
+        let mut answers = self.target.ask(&commands).await?;
+        let mut refused = Vec::new();
+        let mut retries = Vec::new();
+        for (change, &last) in changes.iter().zip(&last_ones) {
+            if matches!(answers[last], RedisAnswer::Error(_)) && commands[last][0] == "SET" {
+                refused.push(last);
+                retries.push(adopting(&commands[last], self.login_time(&change.old)));
+            }
+        }
+        for (last, answer) in refused.into_iter().zip(self.target.ask(&retries).await?) {
+            answers[last] = answer;
+        }
+        Ok(last_ones.into_iter().map(|last| answers[last].clone()).collect())
+    }
+
+    async fn write(&mut self, changes: &[Change<'_>], counts: &mut Counts) -> Result<()> {
+        let answers = self.send(changes).await?;
+        let mut extensions = Vec::new();
         let ended = RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
-        for (change, last) in changes.iter().zip(last_ones) {
+        for (change, answer) in changes.iter().zip(&answers) {
             let (key, is_new) = (change.key, change.old.state == CopyState::Missing);
-            let answer = match &answers[last] {
+            let answer = match answer {
                 RedisAnswer::List(executed) => executed.last().unwrap_or(&RedisAnswer::NilList),
                 answer => answer,
             };
@@ -454,9 +479,10 @@ impl<'a> Copier<'a> {
         while names.peek().is_some() {
             let batch: Vec<_> = names.by_ref().take(BATCH).collect();
             let kept = batch.iter().filter(|(name, _)| name.len() <= KEY_NAME_BYTES_MAX);
-            let questions: Vec<_> = kept.map(|(name, _)| command("EXISTS", name)).collect();
+            let kept: Vec<&Bytes> = kept.map(|(name, _)| *name).collect();
             comparison.in_redis += batch.len() as u64;
-            comparison.in_jeton += self.target.numbers(&questions).await?.iter().sum::<u64>();
+            comparison.in_jeton +=
+                self.target.has_keys(&kept).await?.into_iter().map(u64::from).sum::<u64>();
         }
         Ok(comparison)
     }

@@ -193,7 +193,8 @@ async fn ask_each(
     answers.into_iter().zip(commands).map(check).collect()
 }
 
-fn texts(answer: RedisAnswer) -> Option<Vec<Bytes>> {
+/// The parts of an answer that is a list of texts.
+pub fn texts(answer: RedisAnswer) -> Option<Vec<Bytes>> {
     let RedisAnswer::List(parts) = answer else { return None };
     let text = |part| if let RedisAnswer::Text(text) = part { Some(text) } else { None };
     parts.into_iter().map(text).collect()

@@ -66,7 +66,7 @@ impl Owners {
             // A local check could miss a logout that is under way.
             let newest = Consistency::Bounded(Duration::ZERO);
             let read = self.tenant.check_access(&claims, newest, self.timeout);
-            // The cluster refuses the sessions of suspended users itself, until they are resumed.
+            // A suspension hides revocations here. `JETON.ADOPT` compares such a session with them.
             let is_revoked = |it| matches!(it, Access::Denied(by) if by.basis != Basis::Suspension);
             answers.extend(read.await?.value.into_iter().map(is_revoked));
         }

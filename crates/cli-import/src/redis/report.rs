@@ -102,7 +102,7 @@ impl Counts {
         let notes = [
             (
                 self.ended,
-                "copies of an earlier run have ended in Jeton, or are suspended, and stay so. If \
+                "copies of an earlier run have ended in Jeton, and stay ended. If \
                  that run was a rehearsal, add --again",
             ),
             (
@@ -151,7 +151,7 @@ impl Counts {
         } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.there == 0 {
             ("UNCERTAIN", format!("{compared}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
-            ("IMPORTED", format!("{compared}. The others have ended in Jeton, or are suspended."))
+            ("IMPORTED", format!("{compared}. The others have ended in Jeton."))
         } else {
             ("IMPORTED", format!("{compared}."))
         };

@@ -5,10 +5,12 @@ use std::time::Duration;
 use anyhow::bail;
 use bytes::Bytes;
 use jeton_client::{Config, RedisConnection, TenantId, UnixMs};
+use jeton_core::command::RedisError;
 use jeton_core::reply::RedisAnswer;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clock::ClusterClock;
+use super::keys::{command, texts};
 
 /// Pause before commands are sent again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -78,6 +80,52 @@ impl ClusterTarget {
             other => bail!("the node answered {other:?}"),
         };
         self.ask(commands).await?.into_iter().map(number).collect()
+    }
+
+    /// For each name: whether the tenant has the key, even if a suspension hides it.
+    pub async fn has_keys(&mut self, names: &[&Bytes]) -> anyhow::Result<Vec<bool>> {
+        let questions: Vec<_> = names.iter().map(|name| command("EXISTS", name)).collect();
+        let counts = self.numbers(&questions).await?;
+        let mut found: Vec<bool> = counts.into_iter().map(|count| count > 0).collect();
+        let missing: Vec<usize> = (0..names.len()).filter(|&index| !found[index]).collect();
+        let questions: Vec<_> =
+            missing.iter().map(|&index| command("JETON.OWNER", names[index])).collect();
+        let suspended = RedisAnswer::Text("SUSPENDED".into());
+        for (index, answer) in missing.into_iter().zip(self.ask(&questions).await?) {
+            found[index] =
+                matches!(answer, RedisAnswer::List(fields) if fields.get(1) == Some(&suspended));
+        }
+        Ok(found)
+    }
+
+    /// Lists the next names, including those that a suspension hides. Returns the next cursor,
+    /// unless this was the last page.
+    pub async fn scan(&mut self, cursor: &Bytes) -> anyhow::Result<(Option<Bytes>, Vec<Bytes>)> {
+        let mut answers = self.ask(&[command("SCAN COUNT 200 INCLUDE SUSPENDED", cursor)]).await?;
+        // Nodes before release 0.4.0 don't know that option.
+        if answers == [RedisAnswer::from(RedisError::new(&RedisError::Syntax.to_string()))] {
+            answers = self.ask(&[command("SCAN COUNT 200", cursor)]).await?;
+        }
+        let [RedisAnswer::List(page)] = &answers[..] else { bail!("SCAN failed: {answers:?}") };
+        if let [RedisAnswer::Text(next), names] = &page[..]
+            && let Some(names) = texts(names.clone())
+        {
+            return Ok(((next != "0").then(|| next.clone()), names));
+        }
+        bail!("the node doesn't list its keys")
+    }
+
+    /// Whether the database has any key, even if a suspension hides it.
+    pub async fn has_any_key(&mut self) -> anyhow::Result<bool> {
+        let mut cursor = Some(Bytes::from("0"));
+        while let Some(at) = cursor {
+            let (next, names) = self.scan(&at).await?;
+            if !names.is_empty() {
+                return Ok(true);
+            }
+            cursor = next;
+        }
+        Ok(false)
     }
 
     async fn try_once<W: AsRef<[u8]>>(

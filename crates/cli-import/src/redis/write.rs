@@ -1,6 +1,7 @@
 //! The commands that write a key to the cluster: all of it, or nothing.
 
 use bytes::Bytes;
+use jeton_client::UnixMs;
 use jeton_core::redis::KeyValue;
 use tokio::time::Instant;
 
@@ -14,14 +15,27 @@ const DRAFT: &str = "jeton:import:draft";
 /// Replaces a key by the draft, if that is complete and the key's existence is as expected.
 const REPLACE: &str = "\
     local draft, is_expected = KEYS[2], redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) \
-    local added = redis.pcall(ARGV[5], draft, unpack(ARGV, 6)) \
+    local added = redis.pcall(ARGV[6], draft, unpack(ARGV, 7)) \
     if is_expected and redis.call(ARGV[3], draft) == tonumber(ARGV[4]) then \
       if ARGV[2] ~= '' then redis.call('PEXPIRE', draft, ARGV[2]) end \
+      redis.pcall('JETON.ADOPT', KEYS[1], ARGV[5]) \
       return redis.call('RENAME', draft, KEYS[1]) \
     end \
     redis.call('DEL', draft) \
     if not is_expected then return false end \
     return type(added) == 'table' and added or redis.error_reply('ERR the copy is incomplete')";
+
+/// Runs a command on an adopted key. A cluster that can't adopt keys runs only the command.
+const ADOPT: &str =
+    "redis.pcall('JETON.ADOPT', KEYS[1], ARGV[1]) return redis.call(unpack(ARGV, 2))";
+
+/// Wraps the `SET` of [`write`], so that it also works for a suspended user, and under a name that
+/// an earlier copy has closed. That is slower, so it is only for strings that were refused.
+pub fn adopting(set: &[Bytes], since: UnixMs) -> Vec<Bytes> {
+    let script: [Bytes; 5] =
+        ["EVAL".into(), ADOPT.into(), "1".into(), set[1].clone(), since.0.to_string().into()];
+    [&script[..], set].concat()
+}
 
 /// The time until an end, as an argument.
 pub fn millis_until(end: Instant) -> Bytes {
@@ -46,11 +60,13 @@ pub fn words(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
 }
 
 /// Returns the commands that write a key: if the tenant doesn't have it, or, with `again`, if it
-/// still does. The last answer is `OK` or nil, or a list that ends with that.
+/// still does. The last answer is `OK` or nil, or a list that ends with that. A session in the key
+/// is not older than `since`.
 pub fn write(
     name: &Bytes,
     value: &KeyValue,
     ends: Option<Instant>,
+    since: UnixMs,
     again: bool,
 ) -> Vec<Vec<Bytes>> {
     let ((add, words), left) = (words(value), ends.map(millis_until));
@@ -66,7 +82,8 @@ pub fn write(
     let mut parts: Vec<&[Bytes]> = words.chunks(WORDS_MAX).collect();
     let mut script: Vec<Bytes> = vec!["EVAL".into(), REPLACE.into(), "2".into(), name.clone()];
     script.extend([DRAFT.into(), u8::from(again).to_string().into(), left.unwrap_or_default()]);
-    script.extend([commands(value.kind()).0.into(), count.to_string().into(), add.into()]);
+    script.extend([commands(value.kind()).0.into(), count.to_string().into()]);
+    script.extend([since.0.to_string().into(), add.into()]);
     script.extend_from_slice(parts.pop().unwrap_or_default());
     if parts.is_empty() {
         return vec![script];

@@ -84,6 +84,10 @@ impl AnyCommand {
             Self::Publish { message, receivers } => {
                 RedisAnswer::count(*receivers as usize + keys.publish(message)?)
             }
+            Self::Adopt { name, since } => {
+                keys.adopt(name, *since)?;
+                RedisAnswer::Ok
+            }
             Self::Flush { all } => {
                 keys.flush(*all);
                 RedisAnswer::Ok

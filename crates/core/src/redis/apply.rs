@@ -43,7 +43,7 @@ pub(crate) fn run(
     }
     let ran = match planned {
         Ok(Plan { answers, notices, changes: OwnedChanges { keys, unreadable, late }, .. }) => {
-            write::all(ctx, &tenant.id, command.db, keys)?;
+            write::all(ctx, &tenant.id, command.db, &command.owner_rules, keys)?;
             notices.into_iter().for_each(|it| ctx.replies.key_notice(&tenant.id, command.db, it));
             KeysRan { answers: Some(answers), unreadable, late, refused: None }
         }
@@ -109,8 +109,10 @@ fn plan(
             return Ok(Plan { answers, flushed, changes, notices });
         }
         let (position, former) = (ctx.position, draft.former_owners());
+        let adopted = std::mem::take(&mut draft.adopted);
         let (flushed, keys) = draft.into_changes();
-        let assignment = Assignment { rows, command, steps, former, position, budget: &budget };
+        let assignment =
+            Assignment { rows, command, steps, former, adopted, position, budget: &budget };
         let assigned = assignment.run(keys);
         *work = budget.spent().max(*work);
         // Only the step that causes a refusal gets it: the steps before it are tried without it.

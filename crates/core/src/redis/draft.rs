@@ -96,6 +96,8 @@ pub struct Draft<'a> {
     empty: Option<Collection>,
     /// What it may cost to search its hashes for their users, if the rules do that.
     pub(super) searches: Option<Work>,
+    /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
+    pub(super) adopted: BTreeMap<Bytes, UnixMs>,
 }
 
 /// The answers to the first of some commands.
@@ -159,6 +161,7 @@ impl<'a> Draft<'a> {
             notices,
             empty,
             searches,
+            adopted: BTreeMap::new(),
         }
     }
 
@@ -259,6 +262,14 @@ impl<'a> Draft<'a> {
             !touched.is_changed || was_absent && touched.key.is_none()
         };
         self.flushed.is_none() && self.notices.is_empty() && self.touched.values().all(is_same)
+    }
+
+    /// Whether the commands have changed a session whose logout closes its name.
+    #[must_use]
+    pub fn may_close_a_name(&self) -> bool {
+        self.touched.values().any(|touched| {
+            touched.is_changed && touched.owner.as_ref().is_some_and(|(owner, _)| owner.closes_name)
+        })
     }
 
     /// The time by which keys end.
@@ -390,6 +401,21 @@ impl<'a> Draft<'a> {
         Ok(taken)
     }
 
+    /// Notes when a session began. A key without an owner counts as changed, so that it gets one.
+    pub(super) fn adopt(&mut self, name: &Bytes, since: UnixMs) -> Result<(), Stop> {
+        if since > self.now.plus(limits::ACCESS_SKEW) {
+            let words = "ERR the time is in the future: give it in Unix milliseconds";
+            return Err(RedisError::new(words).into());
+        }
+        let touched = self.touch(name)?;
+        if touched.key.is_some() && touched.owner.is_none() {
+            let writing = touched.change(name);
+            self.pay(writing)?;
+        }
+        self.adopted.insert(name.clone(), since);
+        Ok(())
+    }
+
     /// Publishes a message, and returns how many subscribers the source knows of.
     pub(super) fn publish(&mut self, message: &ChannelMessage) -> Result<usize, Stop> {
         self.pay(Work::rows(4) + Work::written(message.channel.len() + message.text.len()))?;
@@ -488,8 +514,7 @@ impl<'a> Draft<'a> {
                 is_same && owner.subject == *subject
             });
             let since = since.map_or(self.position, |(owner, _)| owner.since);
-            let owner = KeyOwner { subject: subject.clone(), since, has_unique_name: false };
-            key.owner = Some(owner);
+            key.owner = Some(KeyOwner::new(subject.clone(), since));
         }
     }
 }

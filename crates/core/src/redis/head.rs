@@ -115,7 +115,7 @@ mod tests {
         ] {
             let end = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
             let subject = SubjectId::new("alice").unwrap();
-            let owner = Some(KeyOwner { subject, since: Position(3), has_unique_name: true });
+            let owner = Some(KeyOwner { closes_name: true, ..KeyOwner::new(subject, Position(3)) });
             let (changed, due, long_name) = (Position(7), Some(UnixMs(9)), Some("long".into()));
             let row = StoredKey { value, end, changed, owner, due, pages: None, long_name };
             let head = KeyHead::decode(&MemTables::new(), &encode(&row)).unwrap();

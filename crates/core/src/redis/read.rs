@@ -43,6 +43,10 @@ impl<'a> DatabaseRows<'a> {
         self.state_of(head.changed, head.ends_at(), head.owner.as_ref())
     }
 
+    pub(super) fn is_flushed(&self, head: &KeyHead) -> bool {
+        head.changed < self.flushed
+    }
+
     /// The head of a key's row, even if the key doesn't exist any more.
     pub(super) fn head(&self, name: &[u8]) -> RowsResult<Option<KeyHead>> {
         let row = self.rows.tables.get(&keys::redis::key(self.rows.id(), self.db, name))?;
@@ -267,6 +271,7 @@ pub fn page(
     db: u8,
     cursor: u64,
     rows_max: usize,
+    includes_suspended: bool,
 ) -> Result<KeyPage, Error> {
     let known = Tenant::known(tables, tenant)?;
     let rows = DatabaseRows::open(known.rows(tables, now), db)?;
@@ -285,7 +290,9 @@ pub fn page(
     }
     for (key, bytes) in &found {
         let Some(RedisKey { name, .. }) = RedisKey::of(key) else { continue };
-        if let Some(head) = rows.existing(bytes)? {
+        let head = KeyHead::decode(tables, bytes)?;
+        let state = rows.state_of_head(&head)?;
+        if state == KeyState::Exists || includes_suspended && state == KeyState::Suspended {
             // A part of the key would keep all that was read with it in memory.
             page.keys.push((Bytes::copy_from_slice(head.name(name)), head.kind()));
             page.ending += usize::from(head.end.is_some());

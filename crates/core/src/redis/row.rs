@@ -243,9 +243,16 @@ pub struct KeyOwner {
     pub since: Position,
     /// Whether no later login uses the key's name.
     pub has_unique_name: bool,
+    /// Whether its rule had `names=unique`. The sweep, which removes expired keys, has no rules.
+    pub closes_name: bool,
 }
 
 impl KeyOwner {
+    /// The owner of a key whose name later logins may use.
+    pub(super) fn new(subject: SubjectId, since: Position) -> Self {
+        Self { subject, since, has_unique_name: false, closes_name: false }
+    }
+
     /// The name under which the index by subject lists the key.
     pub(crate) fn name(&self) -> NameDigest {
         NameDigest::of_subject(&self.subject)

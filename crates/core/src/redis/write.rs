@@ -12,11 +12,12 @@ use super::draft::Stop;
 use super::flush;
 use super::head::KeyHead;
 use super::key::Key;
-use super::owner::mark_if_ended;
+use super::owner::{KeyRules, mark_if_ended};
 use super::read::DatabaseRows;
 use super::row::{KeyEnd, KeyOwner, KeyState, StoredKey};
 use crate::budget::{Budget, Work};
 use crate::codec::{decode_row, encode};
+use crate::command::OwnerRule;
 use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
 use crate::context::{Context, subject_index};
@@ -44,6 +45,7 @@ pub(super) fn all(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
     db: u8,
+    rules: &[OwnerRule],
     changes: Vec<(Bytes, Option<Key>)>,
 ) -> RowsResult<()> {
     let kept_pages = changes.iter().filter_map(|(_, key)| Some(key.as_ref()?.origin()?.id));
@@ -58,6 +60,15 @@ pub(super) fn all(
             }
             was.pages.take_if(|pages| kept_pages.contains(&pages.id));
             drop_pages(ctx, &at, was)?;
+            if let Some(old_owner) = &mut was.owner {
+                match key.as_ref().and_then(|key| key.owner.as_ref()) {
+                    // The row may be older than the option.
+                    None => old_owner.closes_name |= KeyRules::of(rules, &name).closes_name(),
+                    // This is no logout: a user who impersonates another one switches back later.
+                    Some(owner) if *owner != *old_owner => old_owner.closes_name = false,
+                    Some(_) => {}
+                }
+            }
         }
         let Some(Key { value, collection, end, owner }) = key else {
             old.zip(was).map_or(Ok(()), |(old, was)| remove_row(ctx, &at, &old, &was))?;

@@ -228,7 +228,7 @@ metrics! {
     /// What anyone who reaches this node can use: 1 for each of client_tls, peer_tls and
     /// access_control that is off while the node listens beyond its machine, and for redis_password
     /// once a Redis client has sent a password that nothing checks. Alert on it unless the network
-    /// is yours alone.
+    /// is yours alone. Also 1 for redis_user once a Redis client's user name was no tenant.
     Gauge UNPROTECTED = "jeton_unprotected", ["what"], "none";
     /// When the certificate of a port expires, as Unix time. The problem certificate_ends reports
     /// when to renew it.

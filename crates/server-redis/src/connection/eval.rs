@@ -12,7 +12,7 @@ use super::{CommandResult, Session};
 use crate::command_table::{self, lower};
 use crate::lua::{Script, sha1};
 use crate::pinned_memory::{bytes_of, copies};
-use crate::proposal::GuardedResult;
+use crate::proposal::{GuardedResult, check_in_time};
 use crate::scripts::{Item, Job, shebang};
 
 /// The commands that run a script.
@@ -55,6 +55,7 @@ impl Session {
             0 => commands,
             admitted => commands.get(..admitted)?,
         };
+        check_in_time(&self.server.services().ok()?.node, self.received).ok()?;
         let (begun, tenant) = (Instant::now(), self.authorize().await.ok()?);
         let (mut memory, mut jobs) = (self.server.pinned.claim(Some(&tenant)), Vec::new());
         for (place, words) in commands.iter().enumerate() {
@@ -163,6 +164,7 @@ impl Session {
         items: Vec<Item>,
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
+        check_in_time(&self.server.services()?.node, self.received)?;
         let job = Job::new(items, guards, self.departure.clone(), permit.clone());
         let mut ran =
             self.server.scripts.run(self.server.services()?, tenant, self.db, vec![job]).await;

@@ -134,7 +134,7 @@ impl Session {
             let counted = reader.read_rows(|rows, now| {
                 let (mut keys, mut ending, mut cursor) = (0, 0, 0);
                 loop {
-                    let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS)?;
+                    let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, false)?;
                     (keys, ending, cursor) =
                         (keys + page.keys.len(), ending + page.ending, page.next);
                     let spent = rows.budget().map_or(Work::NONE, Budget::spent);

@@ -1,5 +1,6 @@
 //! Runs commands on keys: as one linearizable read if all of them only read, or else as one entry.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
@@ -18,7 +19,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Output, Session};
 use crate::errors::{by_state, count_refusal, error_of};
-use crate::proposal::{GuardedResult, METHOD, PATIENCE, check_level, propose, random};
+use crate::proposal::{
+    GuardedResult, METHOD, PATIENCE, check_in_time, check_level, propose, random,
+};
 
 /// Commands that run together.
 const STEPS_MAX: usize = 1_000;
@@ -40,6 +43,8 @@ pub(crate) struct CommandGroup {
     permits: Vec<Permit>,
     /// When the refusals of limits may be sent.
     held_until: Option<Instant>,
+    /// The keys under `names=unique` that its steps may log out.
+    sessions: BTreeSet<Bytes>,
 }
 
 impl CommandGroup {
@@ -71,9 +76,18 @@ impl Session {
         };
         // A flush is an entry of its own, so that its line in the audit log has its outcome.
         let flushes = step.flushes();
-        if flushes {
+        // Owners follow from the values at the end of an entry. An app's requests share one
+        // connection, so a late save in the entry of its logout would hide that logout.
+        let may_close = |name: &&Bytes| spoken.writes && self.server.subjects.may_close(name);
+        let sessions: Vec<Bytes> = spoken.names(words).filter(may_close).cloned().collect();
+        let may_save = !matches!(
+            step,
+            RedisCommand::Any(AnyCommand::SetEnd { .. } | AnyCommand::Delete { .. })
+        );
+        if flushes || may_save && sessions.iter().any(|name| group.sessions.contains(name)) {
             self.run_group(group, out).await?;
         }
+        group.sessions.extend(sessions);
         let tenant = match &mut group.tenant {
             Some(tenant) => tenant,
             unchecked => unchecked.insert(self.authorize().await),
@@ -247,6 +261,7 @@ impl Session {
         let services = self.server.services()?;
         let as_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
         if writes {
+            check_in_time(&services.node, self.received)?;
             for step in &mut run.steps {
                 if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = step {
                     *receivers = self.server.channels.receivers(tenant, message) as u32;
@@ -257,7 +272,7 @@ impl Session {
         }
         // If this node lags, the state machine answers with newer rows than this node has. Answers
         // that are too large for an entry must wait for this node.
-        if services.node.lags() {
+        if services.node.lags() && check_in_time(&services.node, self.received).is_ok() {
             let ran = as_entry(run.clone()).await?;
             let needed = if run.whole { run.steps.len() } else { 1 };
             if ran.as_ref().is_none_or(|answers| answers.len() >= needed) {

@@ -23,7 +23,7 @@ impl Session {
         let (state, subject, reason) = match report.await? {
             OwnerReport::Absent => ("ABSENT", None, "There is no such key.".to_owned()),
             OwnerReport::Ended => {
-                let reason = "The key has ended with its user.";
+                let reason = "The session has ended, and its name is closed to its user.";
                 ("ENDED", None, reason.to_owned())
             }
             OwnerReport::Stored { subject, is_suspended, finding } => {

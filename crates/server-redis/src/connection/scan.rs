@@ -32,6 +32,7 @@ const USUAL_STEPS: usize = 3;
 struct ScanOptions<'a> {
     pattern: Option<&'a Bytes>,
     kind: Option<String>,
+    includes_suspended: bool,
 }
 
 /// The keys of a database at a moment.
@@ -52,7 +53,8 @@ impl Keys<'_> {
     ) -> Result<(Vec<RedisAnswer>, u64), RedisError> {
         let (tenant, db) = (self.reader.reads.tenant, self.db);
         let page = self.reader.read_rows(|rows, now| {
-            let page = redis::page(rows, now, tenant, db, cursor, rows_max)?;
+            let page =
+                redis::page(rows, now, tenant, db, cursor, rows_max, wanted.includes_suspended)?;
             let bytes: usize = page.keys.iter().map(|(name, _)| name.len().max(1_024)).sum();
             let usual = Work::pattern(USUAL_STEPS * bytes);
             let budget = Budget::new(Work::STEP.max(usual));
@@ -95,7 +97,7 @@ impl Session {
         match (name, args) {
             ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
             ("keys", [pattern]) => {
-                let wanted = ScanOptions { pattern: Some(pattern), kind: None };
+                let wanted = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
                 let (mut names, mut cursor) = (Vec::new(), 0);
                 let mut memory = self.server.pinned.claim(Some(tenant));
                 loop {
@@ -149,6 +151,7 @@ async fn scan(keys: &mut Keys<'_>, cursor: &[u8], options: &[Bytes]) -> CommandR
         match &*option.to_ascii_lowercase() {
             b"match" => wanted.pattern = Some(value),
             b"type" => wanted.kind = Some(lower(value)),
+            b"include" if lower(value) == "suspended" => wanted.includes_suspended = true,
             b"count" => {
                 let number = number(value).ok_or(RedisError::NotInteger)?;
                 count = usize::try_from(number).unwrap_or(COUNT_MAX);

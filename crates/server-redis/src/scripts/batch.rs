@@ -102,6 +102,10 @@ impl Batch {
             batch.swallowed.append(&mut state.swallowed);
             // Callers that wait for a lock try to create it again and again.
             step_count = if state.draft.is_unchanged() { 0 } else { state.steps.len() };
+            // A late save in the entry of its logout would hide that logout.
+            if state.draft.may_close_a_name() {
+                break;
+            }
             if !is_small || batch.answer_bytes >= ANSWER_BYTES || thread_time() >= begun + SLOW {
                 break;
             }

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::{Item, Job, SCRIPT_WAIT_MAX, Scripts, Turn};
 use crate::errors::error_of;
 use crate::lua::Departure;
-use crate::proposal::{GuardedResult, METHOD, PATIENCE};
+use crate::proposal::{GuardedResult, METHOD, PATIENCE, check_in_time};
 
 /// The start of such a call, in the form of [`jeton_server_base::calls::relay`]. A leader that
 /// doesn't know it runs nothing. A change to [`Call`] needs another one.
@@ -80,6 +80,7 @@ pub(crate) async fn answer(
     let Call { tenant, db, subjects, jobs } =
         codec::decode(call.strip_prefix(HEAD)?, CALL_BYTES_MAX).ok()?;
     let relayed_in = Some(services.node.leads_in()?);
+    check_in_time(&services.node, Instant::now()).ok()?;
     // With other rules, a logout might miss the keys that these scripts write.
     if subjects != scripts.subjects.entries_of(&tenant) {
         return None;

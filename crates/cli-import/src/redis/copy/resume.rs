@@ -3,7 +3,7 @@
 //! Redis may have lost data since then, so a key that is gone proves no logout. After a restart, it
 //! may also have gone back to an older state, so another value proves no change.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use bytes::Bytes;
 use jeton_core::reply::RedisAnswer;
 
@@ -62,11 +62,38 @@ impl Copier<'_> {
     /// Takes over what earlier runs knew of these keys.
     pub(super) async fn recall(&mut self, page: &Page, counts: &mut Counts) -> Result<()> {
         let new = page.keys.iter().filter(|key| !self.known.contains_key(&key.name));
-        let met: Vec<_> = new.filter_map(|it| Some((it, self.journal.meet(&it.name)?))).collect();
-        let questions: Vec<_> = met.iter().map(|(key, _)| command("EXISTS", &key.name)).collect();
-        for ((key, old), exists) in met.into_iter().zip(self.target.numbers(&questions).await?) {
-            if let Some(known) = self.resume(key, page.shard, old, exists > 0, counts) {
+        let mut met: Vec<_> =
+            new.filter_map(|key| Some((key, self.journal.meet(&key.name)?))).collect();
+        self.adopt_copies(&mut met).await?;
+        let names: Vec<_> = met.iter().map(|(key, _)| &key.name).collect();
+        let copies = self.target.has_keys(&names).await?;
+        for ((key, old), has_copy) in met.into_iter().zip(copies) {
+            if let Some(known) = self.resume(key, page.shard, old, has_copy, counts) {
                 self.known.insert(key.name.clone(), known);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives users to the copies that are older than the rules, without changing their values.
+    async fn adopt_copies(&mut self, met: &mut [(&Key, Written)]) -> Result<()> {
+        let adopt = format!("JETON.ADOPT {}", self.earlier.1.0);
+        let mut commands = Vec::new();
+        let mut notes = Vec::new();
+        for (key, old) in met {
+            if old.subject.is_none()
+                && let Ok(value) = &key.value
+                && let Some(subject) = self.owners.subject(&key.name, value)
+            {
+                commands.push(command(&adopt, &key.name));
+                // The copy of an earlier value may have named no user.
+                let is_same = value_hash(key, value) == old.value;
+                notes.push((old, is_same.then(|| user_hash(&key.name, subject.as_str()))));
+            }
+        }
+        for ((old, subject), answer) in notes.into_iter().zip(self.target.ask(&commands).await?) {
+            if answer == RedisAnswer::Ok {
+                old.subject = subject;
             }
         }
         Ok(())
@@ -100,7 +127,7 @@ impl Copier<'_> {
             was_there: true,
             ..self.unknown(key, shard)
         };
-        // The rules are newer than the copy. Only a write gives it its user.
+        // The rules have changed, and the copy wasn't adopted. Only a write gives it its user.
         if has_copy && is_same && subject.is_some() && subject != old.subject {
             counts.doubted += u64::from(!self.copies_again);
             return Some(KnownKey {
@@ -137,22 +164,10 @@ impl Copier<'_> {
         counts.vanished = 0;
         let mut cursor = self.journal.has_unmet_keys().then(|| Bytes::from("0"));
         while let Some(at) = cursor {
-            let scan = vec!["SCAN".into(), at, "COUNT".into(), "200".into()];
-            let answers = self.target.ask(&[scan]).await?;
-            let [RedisAnswer::List(page)] = &answers[..] else { bail!("SCAN failed: {answers:?}") };
-            let [RedisAnswer::Text(next), RedisAnswer::List(names)] = &page[..] else {
-                bail!("the node doesn't list its keys")
-            };
-            cursor = (next != "0").then(|| next.clone());
-            let mut deletions = Vec::new();
-            for name in names {
-                if let RedisAnswer::Text(name) = name
-                    && self.selection.contains(name)
-                    && self.journal.has_vanished(name)
-                {
-                    deletions.push(name.clone());
-                }
-            }
+            let (next, mut deletions) = self.target.scan(&at).await?;
+            cursor = next;
+            deletions
+                .retain(|name| self.selection.contains(name) && self.journal.has_vanished(name));
             if deletes {
                 self.delete_copies(&deletions, counts).await?;
             } else {

@@ -39,7 +39,7 @@ async fn a_caller_learns_that_its_certificate_was_revoked() {
 }
 
 #[tokio::test]
-async fn a_redis_password_that_nothing_checks_is_reported() {
+async fn an_unchecked_redis_password_and_a_misspelt_redis_user_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), "", "").await;
     assert_eq!(node.reports(&[]).await["unprotected"], serde_json::json!([]));
@@ -49,4 +49,11 @@ async fn a_redis_password_that_nothing_checks_is_reported() {
     assert!(report["unprotected"][0].as_str().unwrap().contains("any password"), "{report}");
     node.shows_metric("jeton_unprotected{what=\"redis_password\"} 1").await;
     assert!(log(dir.path()).contains("any password") && !log(dir.path()).contains("hush"));
+
+    for (user, findings) in [("default", 1), ("defualt", 2)] {
+        let auth = format!("*3\r\n$4\r\nAUTH\r\n$7\r\n{user}\r\n$1\r\nx\r\n*1\r\n$4\r\nQUIT\r\n");
+        assert_eq!(node.send(&auth).await, "+OK\r\n+OK\r\n");
+        assert_eq!(node.reports(&[]).await["unprotected"].as_array().unwrap().len(), findings);
+    }
+    node.shows_metric("jeton_unprotected{what=\"redis_user\"} 1").await;
 }

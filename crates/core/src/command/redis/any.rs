@@ -5,7 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, NewEnd, Parsed, RedisCommandSpec, RedisError, commands};
+use super::{Args, NewEnd, Parsed, RedisCommandSpec, RedisError, commands, integer};
+use crate::ids::UnixMs;
 
 /// Commands on keys of any type.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -32,6 +33,9 @@ pub enum AnyCommand {
     Flush { all: bool },
     /// `PUBLISH`, `SPUBLISH`. The node that proposes it counts the `receivers`.
     Publish { message: ChannelMessage, receivers: u32 },
+    /// `JETON.ADOPT`: the key's value at the end of this entry is a session that began at `since`
+    /// or later, in another store or before there were rules.
+    Adopt { name: Bytes, since: UnixMs },
 }
 
 /// A message for the subscribers of a channel.
@@ -81,6 +85,13 @@ commands! {
     "flushall" -1 writes [0 0 0] |it| flush(it, true);
     "publish" 3 writes [0 0 0] |it| publish(it, false);
     "spublish" 3 writes [1 1 1] |it| publish(it, true);
+    "jeton.adopt" 3 writes [1 1 1] adopt;
+}
+
+fn adopt(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
+    let since = integer(&args.text()?).and_then(|millis| u64::try_from(millis).ok());
+    Ok(AnyCommand::Adopt { name, since: UnixMs(since.ok_or(RedisError::NotInteger)?) }.into())
 }
 
 fn publish(it: &mut Args<'_>, is_sharded: bool) -> Parsed {

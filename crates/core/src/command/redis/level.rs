@@ -40,6 +40,7 @@ impl AnyCommand {
             | Self::Copy { .. }
             | Self::Flush { .. } => Level::OF_KEYS,
             Self::Publish { .. } => Level::OF_PUBLISH,
+            Self::Adopt { .. } => Level::OF_ADOPTED_KEYS,
         }
     }
 }

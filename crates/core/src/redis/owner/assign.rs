@@ -9,6 +9,9 @@
 //! | the same, by a command that only creates keys | refused: the caller would rely on a lock |
 //! | belongs to a suspended user | refused: nobody could read it |
 //! | is a hash that has outgrown a session's size | refused: its user could not be checked |
+//!
+//! An adopted session is neither a late save nor a new login. So the app's logouts and suspensions
+//! don't keep it out, but a revocation since its beginning does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,13 +22,13 @@ use super::finding::{KeyRules, OwnerFinding};
 use super::formats::PlaceContent;
 use crate::budget::{Budget, Work};
 use crate::command::{RedisCommand, RedisError, RunKeys};
-use crate::ids::{Position, SubjectId};
+use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
 use crate::redis::draft::Stop;
 use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{KeyOwner, KeyState, KeyValue};
-use crate::revocation::roots;
+use crate::revocation::{cut_since, roots};
 
 /// The changes of an entry, with their owners.
 #[derive(Default)]
@@ -45,6 +48,8 @@ pub(in crate::redis) struct Assignment<'a> {
     pub(in crate::redis) steps: &'a [RedisCommand],
     /// The owners of the keys that existed before.
     pub(in crate::redis) former: BTreeMap<Bytes, KeyOwner>,
+    /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
+    pub(in crate::redis) adopted: BTreeMap<Bytes, UnixMs>,
     pub(in crate::redis) position: Position,
     pub(in crate::redis) budget: &'a Budget,
 }
@@ -66,6 +71,11 @@ impl Assignment<'_> {
                 dropped.insert(name);
                 owned.late += 1;
                 continue;
+            }
+            if let Some(owner) = key.as_ref().and_then(|key| key.owner.as_ref())
+                && !self.survives_adoption(&name, owner)?
+            {
+                key = None;
             }
             owned.keys.push((name, key));
         }
@@ -118,12 +128,13 @@ impl Assignment<'_> {
             }
             _ => return Ok(true),
         };
+        let closes_name = rules.closes_name();
         // Most writes save an active session again. They need no more rows.
         if let (PlaceContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
             && former.subject == *subject
         {
             let has_unique_name = rules.has_unique_name(Some(subject));
-            key.owner = Some(KeyOwner { has_unique_name, ..former.clone() });
+            key.owner = Some(KeyOwner { has_unique_name, closes_name, ..former.clone() });
             return Ok(true);
         }
         // The old row, the mark, a cutoff and a suspension.
@@ -150,6 +161,7 @@ impl Assignment<'_> {
         let is_new =
             if subject.is_some() { stored.is_none() } else { state != Some(KeyState::Exists) };
         let DatabaseRows { rows, db, .. } = self.rows;
+        let is_adopted = self.adopted.contains_key(name);
         if is_new {
             let ended = EndedKey::load(rows, db, name, head.as_ref())?;
             if ended.is_late(rows, name, subject.as_ref(), has_unique_name)? {
@@ -160,13 +172,37 @@ impl Assignment<'_> {
             {
                 return Ok(false);
             }
+            if closes_name
+                && !is_adopted
+                && ended.has_logout(self.rows, name, head.as_ref(), subject.as_ref())?
+            {
+                return Ok(false);
+            }
         }
         let Some(subject) = subject else { return Ok(true) };
         let since = stored.map_or(self.position, |owner| owner.since);
-        let owner = key.owner.insert(KeyOwner { subject, since, has_unique_name });
-        match roots::suspended_by(rows, &owner.roots())? {
-            Some(_) => Err(RedisError::OwnerSuspended.into()),
-            None => Ok(true),
+        let owner = key.owner.insert(KeyOwner { subject, since, has_unique_name, closes_name });
+        if !is_adopted && roots::suspended_by(rows, &owner.roots())?.is_some() {
+            return Err(RedisError::OwnerSuspended.into());
+        }
+        Ok(true)
+    }
+
+    /// Compares an adopted session with the revocations of its new owner. If one has ended it, a
+    /// key that was stored without an owner must be deleted, and any other write is refused.
+    fn survives_adoption(&self, name: &[u8], owner: &KeyOwner) -> Result<bool, Stop> {
+        let Some(since) = self.adopted.get(name).filter(|_| owner.since == self.position) else {
+            return Ok(true);
+        };
+        self.pay(Work::rows(4))?;
+        if cut_since(self.rows.rows, &owner.roots(), *since)?.is_none() {
+            return Ok(true);
+        }
+        let head = self.rows.head(name)?.filter(|head| head.owner.is_none());
+        let state = head.map(|head| self.rows.state_of_head(&head)).transpose()?;
+        match state {
+            Some(KeyState::Exists) => Ok(false),
+            _ => Err(RedisError::OwnerRevoked.into()),
         }
     }
 

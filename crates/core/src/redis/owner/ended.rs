@@ -6,7 +6,7 @@
 //!
 //! An app may log a session out just before its user is revoked, so that the revocation finds no
 //! key. For that case a short mark keeps the session's position, which revocations are compared
-//! with.
+//! with. Under `names=unique`, that mark closes the name by itself, and an expiry leaves one, too.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -16,7 +16,9 @@ use crate::context::level::Level;
 use crate::context::{Context, clock, expiry};
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
+use crate::redis::flush;
 use crate::redis::head::KeyHead;
+use crate::redis::read::DatabaseRows;
 use crate::redis::row::KeyOwner;
 use crate::reply::RevokedBy;
 use crate::revocation::roots::{self, Roots};
@@ -41,7 +43,7 @@ pub(crate) struct EndedSession {
     owner: [u8; 16],
     pub(crate) at: UnixMs,
     has_unique_name: bool,
-    /// If the app has ended it, and no revocation had: the position at which it began.
+    /// If the app or an expiry has ended it, and no revocation had: the position at which it began.
     logged_out: Option<Position>,
 }
 
@@ -75,6 +77,26 @@ impl EndedKey {
         Ok(owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject))))
     }
 
+    /// For a rule with `names=unique`: whether the app's logout or an expiry has closed the name to
+    /// this user; `None`: to any user. `head` is that of the key's row, if it still has one.
+    pub(super) fn has_logout(
+        mut self,
+        database: DatabaseRows<'_>,
+        name: &[u8],
+        head: Option<&KeyHead>,
+        subject: Option<&SubjectId>,
+    ) -> RowsResult<bool> {
+        if let Some(head) = head.filter(|head| !database.is_flushed(head)) {
+            self.sessions.extend(EndedSession::expired(name, head, database.rows.now));
+        }
+        let owner = subject.map(|subject| digest(name, subject));
+        let is_logged_out = self
+            .in_force(database.rows, true)?
+            .filter(|session| session.logged_out.is_some() && session.has_unique_name)
+            .any(|session| owner.is_none_or(|owner| owner == session.owner));
+        Ok(is_logged_out)
+    }
+
     /// The sessions whose name is still closed. A doubted jump of the clock opens none.
     fn in_force(
         &self,
@@ -98,7 +120,7 @@ impl EndedKey {
     ) -> RowsResult<bool> {
         let own = self.in_force(rows, false)?.filter(|it| it.owner == digest(name, subject));
         let Some(since) = own.filter_map(|it| it.logged_out).min() else { return Ok(false) };
-        let owner = KeyOwner { subject: subject.clone(), since, has_unique_name: false };
+        let owner = KeyOwner::new(subject.clone(), since);
         Ok(revoked_by(rows, &owner)?.is_some())
     }
 
@@ -133,10 +155,24 @@ impl EndedSession {
         }))
     }
 
+    /// The session in a row whose name is unique, if it has expired.
+    fn expired(name: &[u8], head: &KeyHead, now: UnixMs) -> Option<Self> {
+        let owner = head.owner.as_ref()?;
+        Some(Self {
+            at: head.ends_at().filter(|end| *end <= now)?,
+            owner: digest(name, &owner.subject),
+            has_unique_name: true,
+            logged_out: Some(owner.since),
+        })
+    }
+
     fn until(&self, is_still_unique: bool) -> UnixMs {
-        self.at.plus(match self.has_unique_name && is_still_unique {
-            true => limits::KEY_ENDED_UNIQUE,
-            false => limits::KEY_ENDED_REUSED,
+        self.at.plus(if !(self.has_unique_name && is_still_unique) {
+            limits::KEY_ENDED_REUSED
+        } else if self.logged_out.is_some() {
+            limits::KEY_LOGGED_OUT
+        } else {
+            limits::KEY_ENDED_UNIQUE
         })
     }
 }
@@ -169,7 +205,13 @@ pub(in crate::redis) fn mark_if_ended(
     }
     let RedisKey { tenant: id, db, name, .. } = RedisKey::of(key).expect("it is of its kind");
     let (Some(tenant), name) = (ctx.tenant(&id)?, head.name(name)) else { return Ok(()) };
+    // After a flush, the same sessions may be imported again.
+    let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
+        && !flush::has_removed(ctx.tables, key, head)?;
     let session = match EndedSession::in_row(ctx.rows_of(&tenant), name, head)? {
+        None if closes_name => EndedSession::logged_out(ctx.rows_of(&tenant), name, head)?
+            .map(|session| EndedSession { has_unique_name: true, ..session })
+            .or_else(|| EndedSession::expired(name, head, ctx.now)),
         None => EndedSession::logged_out(ctx.rows_of(&tenant), name, head)?,
         revoked => revoked,
     };

@@ -77,8 +77,13 @@ impl<'a> KeyRules<'a> {
         self.rules.first().is_some_and(|rule| !rule.prefix.is_empty())
     }
 
+    /// Whether the app's own logout and an expiry close this name.
+    pub(in crate::redis) fn closes_name(&self) -> bool {
+        self.rules.first().is_some_and(|rule| rule.closes_names)
+    }
+
     /// Whether each login gets a new name, so that this name is over once its session has ended.
-    /// That is never so if the name is made of the subject.
+    /// If the name is made of the subject, the rule must declare that.
     pub(super) fn has_unique_name(&self, subject: Option<&SubjectId>) -> bool {
         let Some(rule) = self.rules.first().filter(|_| self.has_prefix()) else { return false };
         let mut parts = self.name[rule.prefix.len()..].split(|byte| *byte == b':');
@@ -86,7 +91,7 @@ impl<'a> KeyRules<'a> {
             let subject = subject.as_str().as_bytes();
             self.name[rule.prefix.len()..] == *subject || parts.any(|part| part == subject)
         };
-        !rule.reuses_names && !subject.is_some_and(is_subject)
+        rule.closes_names || !rule.reuses_names && !subject.is_some_and(is_subject)
     }
 
     /// Reads a value. The first rule that finds a user decides. The result means nothing if the

@@ -19,7 +19,7 @@ use crate::tenant::Tenant;
 pub enum OwnerReport {
     /// There is no such key.
     Absent,
-    /// The key has ended with its user, and saving it again has no effect yet.
+    /// The session has ended, and saving it again has no effect yet.
     Ended,
     /// The key exists.
     Stored {
@@ -62,7 +62,9 @@ pub fn report(
         let is_suspended = state == KeyState::Suspended;
         return Ok(OwnerReport::Stored { subject, is_suspended, finding });
     }
-    let ended = EndedKey::load(database.rows, db, name, database.head(name)?.as_ref())?;
-    let is_ended = ended.is_late(database.rows, name, None, rules.has_unique_name(None))?;
+    let head = database.head(name)?;
+    let ended = EndedKey::load(database.rows, db, name, head.as_ref())?;
+    let is_ended = ended.is_late(database.rows, name, None, rules.has_unique_name(None))?
+        || rules.closes_name() && ended.has_logout(database, name, head.as_ref(), None)?;
     Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
 }

@@ -67,6 +67,28 @@ async fn sessions_end_with_their_user_and_stay_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
+    let (rig, mut redis) = start(&["prefix=s: names=unique id"]).await;
+    for (logout, left) in [(&["DEL", "s:1"][..], "nil"), (&["SET", "s:2", "{}"][..], "{}")] {
+        let save = ["SET", logout[1], ALICE];
+        assert_eq!(redis.ask(&save).await, "OK");
+        redis.send(&[command(logout), command(&save)].concat()).await;
+        redis.answer().await;
+        assert_eq!(redis.answer().await, "OK");
+        assert_eq!(redis.ask(&["GET", logout[1]]).await, left);
+    }
+    assert!(redis.ask(&["JETON.OWNER", "s:1"]).await.starts_with("[state ENDED"));
+    assert_eq!(redis.ask(&["SET", "s:3", ALICE]).await, "OK");
+    assert_eq!(redis.ask(&["GET", "s:3"]).await, ALICE, "her next login works");
+
+    let logout = command(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "s:3"]);
+    redis.send(&[logout, command(&["EVAL", SET, "1", "s:3", "s:3", ALICE])].concat()).await;
+    assert_eq!([redis.answer().await, redis.answer().await], ["1", "OK"]);
+    assert_eq!(redis.ask(&["GET", "s:3"]).await, "nil");
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_writes_of_a_suspended_user_are_refused() {
     const REFUSED: &str = "-ERR a value names a user who is suspended";
     let (rig, mut redis) = start(&["id"]).await;
