@@ -482,9 +482,7 @@ fn the_mark_outlasts_an_erasure_without_personal_data_and_is_removed_in_the_end(
     app.run("SET secret @alice");
     app.erase();
     app.run("SET secret @alice");
-    // The erasure's event in the feed outlasts the latest jump of the clock.
-    app.wait(DurationMs(10 * DAY.0));
-    app.wait(DurationMs(10 * DAY.0));
+    app.wait(DurationMs(20 * DAY.0));
     let report = owner::report(&app.state.tables, app.state.now, &acme(), 0, b"secret", &app.rules);
     assert_eq!(report.unwrap(), OwnerReport::Ended);
     assert_eq!((app.rows("cutoff").len(), app.rows("redis_ended").len()), (0, 1));
