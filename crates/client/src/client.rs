@@ -2,6 +2,7 @@
 
 pub(crate) mod hold;
 mod renewer;
+mod repeatable;
 pub(crate) mod tenant;
 
 use std::sync::Arc;
@@ -101,7 +102,8 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidArgument`] if the name is not valid for a tenant.
     pub fn tenant(&self, tenant: impl IntoId<TenantId>) -> Result<Tenant, Error> {
-        Ok(Tenant { client: self.clone(), tenant: checked("tenant", tenant)?, is_strict: false })
+        let tenant = checked("tenant", tenant)?;
+        Ok(Tenant { client: self.clone(), tenant, is_strict: false, repeated: None })
     }
 
     /// Returns the configuration.

@@ -42,7 +42,10 @@ impl Tenant {
     /// token.
     pub(crate) fn native_family(&self, new: NewFamily) -> Result<(CreateFamily, Secret), Error> {
         let mut random = Zeroizing::new([0; SECRET_BYTES + 16]);
-        self.client.fill(&mut random[..])?;
+        match &self.repeated {
+            Some(write) => random.copy_from_slice(&write.family[..]),
+            None => self.client.fill(&mut random[..])?,
+        }
         let (secret, random) = mint(&random[..]);
         let create = new.command(FamilyId(split(random).0), secret.digest(), false)?;
         Ok((create, secret))
@@ -83,7 +86,7 @@ impl Tenant {
         let (successor, random) = mint(&random[..]);
         let (nonce, random) = split(random);
         let seal = seal::seal(&native.secret, place, &successor, &nonce);
-        let request = context.request.unwrap_or(RequestId(split(random).0));
+        let request = self.chosen_id(context.request)?.unwrap_or(RequestId(split(random).0));
 
         let (presented, mac) = native.presented();
         let rotate = Rotate {

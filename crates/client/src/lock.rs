@@ -220,13 +220,13 @@ impl Tenant {
         lease: LeaseName,
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
-        unless_lost(self.change(self.header(None)?, &Release { lease }, deadline).await?)
+        unless_lost(self.change(self.new_header()?, &Release { lease }, deadline).await?)
     }
 
     /// Withdraws an acquisition by its request id.
     async fn withdraw(&self, lock: LockName, acquire: RequestId) -> Result<(), Error> {
         let withdraw = Withdraw { lock, acquire, asked: None };
-        unless_refused(self.change(self.header(None)?, &withdraw, WITHDRAW_DEADLINE).await?)
+        unless_refused(self.change(self.new_header()?, &withdraw, WITHDRAW_DEADLINE).await?)
     }
 
     /// Publishes a sealed result, at most 64 KiB, to all callers that wait for it, for `ttl` (at
@@ -244,7 +244,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
         let publish = Publish { lease, sealed, ttl: millis(ttl), release };
-        unless_lost(self.change(self.header(None)?, &publish, deadline).await?)
+        unless_lost(self.change(self.new_header()?, &publish, deadline).await?)
     }
 
     /// Waits up to `wait` for the result of a grant later than `after`, as long as a caller holds

@@ -245,7 +245,9 @@ impl Tenant {
         new: NewFamily,
         first: OpaqueDigest,
     ) -> Result<CreateFamily, Error> {
-        new.command(FamilyId(self.client.random()?), first.0, true)
+        let repeated = self.repeated.as_ref().and_then(|write| write.family.last_chunk().copied());
+        let id: [u8; 16] = repeated.map_or_else(|| self.client.random(), Ok)?;
+        new.command(FamilyId(id), first.0, true)
     }
 
     /// Exchanges an opaque token for `successor`, which the caller has minted. If several callers

@@ -155,7 +155,7 @@ impl Tenant {
     #[must_use = "nothing happens before it is sent"]
     pub fn transact(&self) -> Transaction {
         let (compare, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
-        Transaction { tenant: self.clone(), compare, then, otherwise, request: None }
+        Transaction { tenant: self.unrepeated(), compare, then, otherwise, request: None }
     }
 }
 

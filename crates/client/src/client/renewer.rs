@@ -135,7 +135,7 @@ impl Tenant {
         deadline: Deadline,
     ) -> Result<Vec<usize>, Error> {
         let renew = Renew { leases: leases.to_vec() };
-        let header = self.header(None)?;
+        let header = self.new_header()?;
         let make = Box::new(|| renew.request(header));
         let response = self.call_paced(Repeat::Named, pace, deadline, make).await?;
         let lost = unless_refused(answer_to::<Renew>(response)?)?;

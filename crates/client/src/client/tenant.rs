@@ -15,6 +15,7 @@ use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::pb::v1::refusal::Code;
 
 use crate::answer::{Revoked, Updated};
+use crate::client::repeatable::RepeatableWrite;
 use crate::client::{Calling, Client, Deadline};
 use crate::error::Error;
 use crate::transport::node::Node;
@@ -75,6 +76,8 @@ pub struct Tenant {
     pub(crate) client: Client,
     pub(crate) tenant: TenantId,
     pub(crate) is_strict: bool,
+    /// See [`Tenant::repeatable`].
+    pub(crate) repeated: Option<Arc<RepeatableWrite>>,
 }
 
 impl Tenant {
@@ -155,7 +158,12 @@ impl Tenant {
 
     /// Builds the header of a mutation, with a new request id if none is given.
     pub(crate) fn header(&self, given: Option<RequestId>) -> Result<Header<'_>, Error> {
-        Ok(Header::new(&self.tenant, self.name(given)?))
+        Ok(Header::new(&self.tenant, self.name(self.chosen_id(given)?)?))
+    }
+
+    /// Builds the header of one of several mutations of a call, always with a new request id.
+    pub(crate) fn new_header(&self) -> Result<Header<'_>, Error> {
+        Ok(Header::new(&self.tenant, self.name(None)?))
     }
 
     /// Returns the request id of a mutation. Its age is written when the request is sent.

@@ -99,6 +99,33 @@ async fn a_family_is_created_once_however_often_it_is_sent() {
 }
 
 #[tokio::test]
+async fn calls_on_a_repeatable_handle_are_one_request_until_it_is_stale() {
+    let node = FakeNode::start(|_| Act::Fail(failure(Code::Internal, "INTERNAL"))).await;
+    let acme = node.acme().await;
+    let login = acme.repeatable().unwrap();
+    let logout = acme.repeatable().unwrap();
+    for _ in 0..2 {
+        login.create_family(NewFamily::new("alice", "web"), SOON).await.unwrap_err();
+        logout.require_reauthentication("alice", None, SOON).await.unwrap_err();
+    }
+    let identify = |operation: v1::Operation| match operation.request {
+        Some(Request::CreateFamily(create)) => {
+            vec![create.request.unwrap().id, create.family_id, create.secret_digest]
+        }
+        Some(Request::RequireReauthentication(require)) => vec![require.request.unwrap().id],
+        _ => panic!("another operation"),
+    };
+    let sent: Vec<Vec<Bytes>> = node.operations().into_iter().map(identify).collect();
+    assert_eq!(sent[..2], sent[2..]);
+    assert_ne!(sent[0][0], sent[1][0]);
+
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(601)).await;
+    let stale = logout.require_reauthentication("alice", None, SOON).await.unwrap_err();
+    assert!(stale.to_string().contains("10 minutes ago"), "{stale}");
+}
+
+#[tokio::test]
 async fn two_calls_have_two_names_and_two_successors() {
     let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
     let acme = node.acme().await;

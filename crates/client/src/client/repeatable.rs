@@ -1,0 +1,58 @@
+//! Lets a caller repeat one write as the same request.
+
+use std::sync::Arc;
+
+use jeton_core::ids::{RequestId, millis};
+use jeton_core::limits::REQUEST_TTL;
+use jeton_seal::SECRET_BYTES;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::tenant::Tenant;
+use crate::error::Error;
+
+/// The random values that all attempts at one write share.
+pub(crate) struct RepeatableWrite {
+    request: RequestId,
+    /// The first secret and the id of a new family.
+    pub(crate) family: Zeroizing<[u8; SECRET_BYTES + 16]>,
+    began: Instant,
+}
+
+crate::debug::debug_shows!(RepeatableWrite: nothing);
+
+impl Tenant {
+    /// Returns a strict handle for **one** write. If the outcome of that write is unknown, call
+    /// it again on this handle, with the same arguments: it takes effect only once. A new family
+    /// has the same id and the same first token each time.
+    ///
+    /// Another write on the handle fails with `NAME_REUSED`, and any write after 10 minutes with
+    /// `STALE_REQUEST`. Transactions, locks and `collect_expired` ignore the handle. The request's
+    /// age begins anew with each call, so repeat a refresh only within the family's grace.
+    ///
+    /// # Errors
+    /// [`Error::Entropy`] if the system provides no randomness.
+    pub fn repeatable(&self) -> Result<Self, Error> {
+        let mut family = Zeroizing::new([0; SECRET_BYTES + 16]);
+        self.client.fill(&mut family[..])?;
+        let request = self.client.new_request_id()?;
+        let write = RepeatableWrite { request, family, began: Instant::now() };
+        Ok(Self { repeated: Some(Arc::new(write)), ..self.strict() })
+    }
+
+    /// Returns the request id that a call has `given`, or else that of a repeatable handle.
+    pub(crate) fn chosen_id(&self, given: Option<RequestId>) -> Result<Option<RequestId>, Error> {
+        let Some(write) = &self.repeated else { return Ok(given) };
+        if millis(write.began.elapsed()) > REQUEST_TTL.0 {
+            let message = "this write began more than 10 minutes ago: read the state, and start \
+                           over with a new handle";
+            return Err(Error::own_trouble("STALE_REQUEST", message.to_owned()));
+        }
+        Ok(given.or(Some(write.request)))
+    }
+
+    /// Returns a handle on which each write is a new request.
+    pub(crate) fn unrepeated(&self) -> Self {
+        Self { repeated: None, ..self.clone() }
+    }
+}
