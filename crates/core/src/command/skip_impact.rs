@@ -1,34 +1,13 @@
 //! What an operator must know about a command that is skipped: whether something stays valid that
 //! its caller wanted to end.
 
-use super::Operation;
+use super::{Ending, Operation};
 
 impl Operation {
-    /// Whether a caller may have sent it to revoke, delete or use up something. An operation that
-    /// is not listed here counts as one.
+    /// Whether a caller may have sent it to revoke, delete or use up something.
     #[must_use]
     pub fn may_revoke(&self) -> bool {
-        !matches!(
-            self,
-            Self::CreateTenant(_)
-                | Self::RotateTenantKey(_)
-                | Self::Touch(_)
-                | Self::CreateSession(_)
-                | Self::TouchSession(_)
-                | Self::Resume(_)
-                | Self::Acquire(_)
-                | Self::Renew(_)
-                | Self::TrackAccessToken(_)
-                // The nodes propose the following ones again by themselves.
-                | Self::Sweep(_)
-                | Self::SweepRevocation(_)
-                | Self::ExpireLeases(_)
-                | Self::DigestAt
-                | Self::RaiseLevel(_)
-                | Self::NameMember(_)
-                | Self::NoteAudit(_)
-                | Self::AcknowledgeEvents(_)
-        )
+        self.ending() > Ending::Nothing
     }
 
     /// What a revocation names, as JSON with personal data; `None` for other operations, and for

@@ -73,8 +73,11 @@ impl HealthMonitor {
             let found = self.older_clusters();
             if !found.is_empty() {
                 heard_at = Instant::now();
-            } else if heard_at.elapsed() > REFUSAL_LASTS {
-                self.writes.refuse_logins(None);
+            } else if heard_at.elapsed() > REFUSAL_LASTS && self.writes.accept_logins() {
+                tracing::warn!(
+                    "the other cluster no longer answers, so this one accepts logins and confirms \
+                     logouts again: make sure that the other one never starts again"
+                );
             }
             if found != heard {
                 self.refuse_for(&found, calls).await;
@@ -91,7 +94,7 @@ impl HealthMonitor {
 
     async fn refuse_for(&self, found: &[Trouble], calls: &JoinClient) {
         if let Some(first) = found.first() {
-            self.writes.refuse_logins(Some(first.what.as_str().into()));
+            self.writes.refuse_logins(first.what.as_str().into());
             if self.replica.yielded().to().is_none() {
                 self.yield_with_members(calls).await;
             }

@@ -6,18 +6,22 @@
 
 use std::sync::Arc;
 
-use jeton_core::command::{Command, Operation, Part};
+use jeton_core::command::{Command, Ending, Operation, Part};
 use jeton_core::reply::Reply;
 
 use super::Writes;
-use super::command_queue::is_urgent;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 
 impl Writes {
-    /// Refuses logins for this reason from now on; `None` accepts them again.
-    pub(crate) fn refuse_logins(&self, why: Option<Arc<str>>) {
-        *self.logins_refused.lock() = why;
+    /// Refuses logins for this reason from now on.
+    pub(crate) fn refuse_logins(&self, why: Arc<str>) {
+        *self.logins_refused.lock() = Some(why);
+    }
+
+    /// Accepts logins again. Returns whether they were refused.
+    pub(crate) fn accept_logins(&self) -> bool {
+        self.logins_refused.lock().take().is_some()
     }
 
     /// Returns where the command's answer goes, or `None` if the command was refused.
@@ -27,15 +31,18 @@ impl Writes {
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) -> Option<Arc<dyn ReplySink>> {
-        let is_login = is_login(&command.operation);
-        let is_affected = is_login || may_end_something(command);
-        match is_affected.then(|| self.logins_refused.lock().clone()).flatten() {
-            None => Some(sink),
-            Some(why) if is_login => {
-                sink.reply(tag, Err(ProposeError::OlderCluster { why }));
-                None
-            }
-            Some(why) => Some(Arc::new(Unconfirmed { sink, why })),
+        // The most frequent command is neither a login nor a logout, and needs no lock.
+        if matches!(command.operation, Operation::Rotate(_)) {
+            return Some(sink);
+        }
+        let Some(why) = self.logins_refused.lock().clone() else { return Some(sink) };
+        if is_login(&command.operation) {
+            sink.reply(tag, Err(ProposeError::OlderCluster { why }));
+            None
+        } else if command.operation.ending() >= Ending::Removal {
+            Some(Arc::new(Unconfirmed { sink, why }))
+        } else {
+            Some(sink)
         }
     }
 }
@@ -67,28 +74,5 @@ fn is_login(operation: &Operation) -> bool {
             .parts()
             .any(|part| matches!(part, Part::CreateFamily(_) | Part::CreateSession(_))),
         _ => false,
-    }
-}
-
-/// Whether the caller of a command may rely on it to have ended a login or a credential.
-fn may_end_something(command: &Command) -> bool {
-    match &command.operation {
-        Operation::DeleteRecord(_)
-        | Operation::DeleteRecords(_)
-        | Operation::EraseSubject(_)
-        | Operation::DeleteTenant(_)
-        | Operation::MarkKeyCompromised(_)
-        | Operation::SetIdentity(_)
-        | Operation::SetOauthClient(_) => true,
-        Operation::Transact(transact) => transact.parts().all(|part| {
-            matches!(
-                part,
-                Part::DeleteRecord(_)
-                    | Part::DeleteRecords(_)
-                    | Part::RevokeFamily(_)
-                    | Part::EndSession(_)
-            )
-        }),
-        _ => is_urgent(command),
     }
 }

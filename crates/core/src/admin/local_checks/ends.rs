@@ -1,8 +1,8 @@
-//! The list of all replies that report an end. It names every operation, so a new one doesn't
-//! compile until it has its place here.
+//! Decides which replies report an end, from the classification of their operations.
 //!
 //! A repeated end counts, although it changes nothing: its caller relies on it as on the first.
 
+use crate::command::ending::LocalImpact;
 use crate::command::{Consume, Operation, Part, Transact};
 use crate::ids::{Position, RecordKind};
 use crate::planted::Fault;
@@ -14,6 +14,20 @@ type IsLocal<'a> = &'a dyn Fn(&RecordKind) -> bool;
 /// If a reply reports an end, returns the position that no local check may miss from then on.
 #[must_use]
 pub fn end_of(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Option<Position> {
+    let ends = match operation.classify().1 {
+        LocalImpact::Never => false,
+        LocalImpact::Always => true,
+        LocalImpact::Records(kind) => {
+            let creates = matches!(operation, Operation::PutRecord(_))
+                && matches!(reply.outcome, Ok(Done::RecordPut { version: 1 }));
+            is_local(kind) && !creates
+        }
+        LocalImpact::ByReply => return by_reply(operation, reply, is_local),
+    };
+    ends.then_some(reply.position)
+}
+
+fn by_reply(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Option<Position> {
     let outcome = reply.outcome.as_ref();
     let consumes = |code: &Consume| {
         let is_replay = matches!(
@@ -23,25 +37,6 @@ pub fn end_of(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Op
         is_local(&code.kind) || is_replay && code.revoke_on_replay
     };
     let ends = match operation {
-        Operation::RevokeFamily(_)
-        | Operation::RevokeToken(_)
-        | Operation::RevokeWhere(_)
-        | Operation::RevokeGrant(_)
-        | Operation::RevokeAccessToken(_)
-        | Operation::RequireReauthentication(_)
-        | Operation::EndSession(_)
-        | Operation::Suspend(_)
-        | Operation::EraseSubject(_)
-        | Operation::DeleteTenant(_)
-        // These change who may check, or by which rules and keys.
-        | Operation::MarkKeyCompromised(_)
-        | Operation::SetTenant(_)
-        | Operation::SetRecordKind(_)
-        | Operation::SetIdentity(_)
-        | Operation::SetOauthClient(_)
-        | Operation::SetIssuer(_)
-        | Operation::SetLocalChecks(_) => true,
-
         Operation::Rotate(_) => match outcome {
             // This is also what the retry of a reuse gets.
             Err(Refusal::Revoked(by)) => return Some(by.position),
@@ -55,47 +50,8 @@ pub fn end_of(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Op
         }
         Operation::Consume(code) => consumes(code),
         Operation::Transact(transact) => return of_transaction(transact, reply, is_local),
-
-        // New data ends the old: apps log a user out, or take a right away, by saving a session.
-        Operation::TouchSession(touch) => {
-            touch.attributes.is_some() || touch.payload.is_some() || touch.proof.is_some()
-        }
-        Operation::PutRecord(put) => {
-            is_local(&put.kind) && !matches!(outcome, Ok(Done::RecordPut { version: 1 }))
-        }
-        Operation::UpdateRecord(update) => is_local(&update.kind) && update.changes(),
-        Operation::DeleteRecord(delete) => is_local(&delete.kind),
-        Operation::DeleteRecords(delete) => is_local(&delete.kind),
-
-        // These only add, or give something back.
-        Operation::CreateTenant(_)
-        | Operation::RotateTenantKey(_)
-        | Operation::CreateSession(_)
-        | Operation::Resume(_)
-        | Operation::TrackAccessToken(_)
-        | Operation::SetClockBack(_)
-        // No local answer depends on what these change.
-        | Operation::Touch(_)
-        | Operation::UpdateFamily(_)
-        | Operation::LookUpRecord(_)
-        | Operation::SeenOnce(_)
-        | Operation::CollectExpired(_)
-        | Operation::RunKeys(_)
-        | Operation::Acquire(_)
-        | Operation::Renew(_)
-        | Operation::Release(_)
-        | Operation::Publish(_)
-        | Operation::Withdraw(_)
-        | Operation::ExpireLeases(_)
-        | Operation::SetStream(_)
-        | Operation::SendSignal(_)
-        | Operation::AcknowledgeEvents(_)
-        | Operation::Sweep(_)
-        | Operation::SweepRevocation(_)
-        | Operation::DigestAt
-        | Operation::RaiseLevel(_)
-        | Operation::NameMember(_)
-        | Operation::NoteAudit(_) => false,
+        // Without a rule for its replies, each of them counts.
+        _ => true,
     };
     ends.then_some(reply.position)
 }
