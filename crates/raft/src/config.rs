@@ -8,7 +8,7 @@ use jeton_core::ids::{ClusterId, millis};
 use jeton_core::planted::Fault;
 use jeton_storage::encryption::OperatorKeys;
 
-use crate::types::command_id::CommandId;
+use crate::types::command_id::CommandToSkip;
 
 /// Settings of a node. Every field has a default, except the directory and the addresses.
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ pub struct NodeConfig {
     /// Clusters that may exist at the addresses in `join`: this cluster accepts logins beside them.
     pub other_clusters: Vec<ClusterId>,
     /// Commands that this node must never apply, in addition to those of its earlier starts.
-    pub skip_commands: Vec<CommandId>,
+    pub skip_commands: Vec<CommandToSkip>,
     /// The timers between the nodes. Default [`Timers::LOCAL`].
     pub timers: Timers,
     /// Of the voters that are fit, one with the highest priority leads. Default 1.

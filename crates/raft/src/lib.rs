@@ -82,7 +82,7 @@ pub use store::state_machine::EventSink;
 pub use store::timeline::EntryTimes;
 pub use time::clock::{Clock, SystemClock};
 pub use time::work::timed_work;
-pub use types::command_id::{CommandId, CommandSummary, NoCommandId};
+pub use types::command_id::{CommandId, CommandSummary, CommandToSkip, NoCommandId};
 pub use types::durations::{Durations, Stages};
 pub use types::errors::{DISK_FULL_PAUSE, MembersError, ProposeError, ReadError, StartError};
 pub use types::node_health::Health;

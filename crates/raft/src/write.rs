@@ -27,20 +27,18 @@ use tokio::time::{Instant, timeout_at};
 use crate::read::Reads;
 use crate::read::local_checks::LocalChecks;
 use crate::replica::Replica;
-use crate::time::standstills::SOCKETS_READ_WITHIN;
 use crate::types::errors::ProposeError;
 use crate::types::node_health::Health;
 use crate::types::reply_sink::{ReplySink, ReplyWaiter};
 use batcher::OpenBatches;
 use command_queue::{CommandQueue, PendingCommand};
 use disk_space::DiskSpace;
+use pacing::WorkTicket;
 
 /// Timeout of the node's own proposals.
 const OWN_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the commands that it has proposed.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
-/// Not all callers name their time limit. They are taken to wait at least this long.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// Takes commands, and answers each of them exactly once.
 pub(crate) struct Writes {
@@ -101,11 +99,11 @@ impl Writes {
         &self.local_checks
     }
 
-    /// Routes a client's command that arrived at this node at `received`.
+    /// Routes a command whose request arrived at `received`; `None` if it is the node's own.
     pub(crate) fn submit(
         &self,
         command: Command,
-        received: Instant,
+        received: Option<Instant>,
         deadline: Instant,
         tag: u64,
         sink: Arc<dyn ReplySink>,
@@ -114,13 +112,10 @@ impl Writes {
             sink.reply(tag, Err(ProposeError::NotServing { why }));
             return;
         }
-        if self.may_be_abandoned(&command, deadline.saturating_duration_since(received)) {
-            sink.reply(tag, Err(ProposeError::NotProposed { retry_after: SOCKETS_READ_WITHIN }));
-            return;
-        }
         let Some(sink) = self.admit_beside_older_cluster(&command, tag, sink) else { return };
         let mut waiting = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
-        waiting.since = received.min(waiting.since);
+        waiting.received = received;
+        waiting.since = received.map_or(waiting.since, |received| received.min(waiting.since));
         let (needed, in_force) = (waiting.level, self.replica.progress().levels.in_force());
         if needed > in_force {
             waiting.answer(Err(ProposeError::BeyondLevel { needed, in_force }));
@@ -147,11 +142,34 @@ impl Writes {
         }
     }
 
-    /// Whether this is a `Resume` that may have waited in a socket until its caller gave up. It
-    /// would lift a suspension that was made meanwhile. A caller that still waits repeats it.
-    fn may_be_abandoned(&self, command: &Command, patience: Duration) -> bool {
-        let waited = || Duration::from_millis(self.replica.standstills().look().0);
-        matches!(command.operation, Operation::Resume(_)) && waited() > patience.min(PATIENCE_MIN)
+    /// Declines the commands of a batch whose callers may have given up. Such a command could undo
+    /// what its caller has done since. Every batch passes here before it is proposed or forwarded.
+    fn decline_late(&self, batch: &mut Vec<PendingCommand>) {
+        let Some(first) = batch.iter().filter_map(|waiting| waiting.received).min() else { return };
+        let standstills = self.replica.standstills().since(first);
+        let now = Instant::now();
+        let mut errors = Vec::new();
+        let late = batch.extract_if(.., |waiting| {
+            let Some(received) = waiting.received else { return false };
+            match standstills.shorten(received, waiting.deadline, now) {
+                Ok(until) => {
+                    waiting.propose_by = until;
+                    false
+                }
+                Err(error) => {
+                    errors.push(error);
+                    true
+                }
+            }
+        });
+        let late: Vec<PendingCommand> = late.collect();
+        for (waiting, error) in late.into_iter().zip(errors) {
+            let ticket = WorkTicket::of(&waiting);
+            if ticket.is_prepaid() {
+                self.queue.settle(&ticket, None);
+            }
+            self.answer(waiting, Err(error));
+        }
     }
 
     /// Answers a command with this node's own result. An end first waits for local checks.
@@ -228,14 +246,14 @@ impl Writes {
         self.queue.give_back(again);
     }
 
-    /// Submits a command, and waits for its reply.
+    /// Submits a command of the node itself, and waits for its reply.
     pub(crate) async fn propose(
         &self,
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
         let (sink, reply) = ReplyWaiter::new(0);
-        self.submit(command, Instant::now(), deadline, 0, sink);
+        self.submit(command, None, deadline, 0, sink);
         reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }))
     }
 

@@ -103,6 +103,17 @@ impl App {
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         let seams =
             Seams { clock: clock::of(&config.chaos_clock_offset_file), disk, ..Seams::default() };
+        Self::build_with(seams, config)
+    }
+
+    /// Like [`App::build`], but with other clocks or disks, for tests.
+    ///
+    /// # Errors
+    /// Those of [`App::build`].
+    pub fn build_with(
+        seams: Seams,
+        config: Config,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(Self::open(seams, None, config))
     }
 

@@ -15,6 +15,7 @@
 //!                see [`crate::directory_lives`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
 //! <data>/YIELDED while the node refuses all calls because of an older cluster: that cluster's id
+//! <data>/APPLIED how far the node has applied its log, also beyond the last checkpoint
 //! <data>/APPLYING only while a start applies the log again: the current command
 //! <data>/…       the log and the state, created after the stamp
 //! ```

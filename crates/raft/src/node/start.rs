@@ -114,6 +114,7 @@ impl OpenedNode {
         let lives = begin_life(&dir, boot_id).await?;
         // The replay may already fill the disk.
         let log_full = disk_space::watch_log(&stores.stores.log);
+        let watch = stores.watch.clone();
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
         let parts = assemble(replica, log_full, &seams, &join_handler, lives, names);
@@ -125,7 +126,9 @@ impl OpenedNode {
         let mut tasks = tasks::spawn(&parts, &join_handler);
         tasks.push(serving);
         progress.change(|state| state.phase = Phase::Started(identity.cluster));
-        Ok((parts, NodeResources { tasks, server: stop_server, checkpointer, data_dir: dir }))
+        let resources =
+            NodeResources { tasks, server: stop_server, checkpointer, watch, data_dir: dir };
+        Ok((parts, resources))
     }
 }
 

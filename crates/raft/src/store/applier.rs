@@ -309,6 +309,9 @@ impl Applier {
     /// Publishes what came of an entry whose rows are visible now. Returns the replies.
     fn publish_entry(&self, id: LogId, out: EntryOutput) -> Applied {
         let EntryOutput { replies, costly, digest, notices, lease_due, raised, .. } = out;
+        if let Some(watch) = &self.watch {
+            watch.note_applied(id.index());
+        }
         self.progress.commands.fetch_add(out.commands as u64, Ordering::Relaxed);
         if let (true, Some(events)) = (raised, &self.events) {
             events.visible();

@@ -31,6 +31,7 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk::{Disk, DiskFile};
 use parking_lot::Mutex;
 
+use super::applied_note::AppliedNote;
 use super::skipped_commands::is_placeholder;
 use crate::types::LogId;
 use crate::types::command_id::{CommandId, CommandSummary};
@@ -56,6 +57,7 @@ pub(crate) struct ApplyWatch {
     /// Whether `replay` is set. Reading this takes no lock.
     is_replaying: AtomicBool,
     replay: Mutex<Option<ReplayNote>>,
+    applied: AppliedNote,
 }
 
 struct WatchedEntry {
@@ -86,6 +88,7 @@ impl ApplyWatch {
             entry: Mutex::default(),
             place: AtomicUsize::new(0),
             is_replaying: AtomicBool::new(replay.is_some()),
+            applied: AppliedNote::open(dir, replay.is_some()),
             replay: Mutex::new(replay),
         }
     }
@@ -123,6 +126,16 @@ impl ApplyWatch {
                 let _ = note.disk.remove(&note.path);
             }
         }
+    }
+
+    /// The entry at `index` has taken effect, and its replies are about to leave.
+    pub(crate) fn note_applied(&self, index: u64) {
+        self.applied.advance(index, self.is_replaying.load(Ordering::Relaxed));
+    }
+
+    /// The node has stopped, and sends no more replies.
+    pub(crate) fn close(&self) {
+        self.applied.close();
     }
 
     #[cold]
@@ -164,6 +177,7 @@ impl ApplyWatch {
             "a command may stop this node: {why}. If the other nodes stop at it too, see \
              docs/operate/skip-a-command.md"
         ));
+        self.applied.make_exact();
         Some(id)
     }
 }
@@ -254,6 +268,7 @@ fn watch_until_dropped(watch: &Weak<ApplyWatch>) {
                 });
             }
         }
+        watch.applied.write();
         let is_replaying = watch.is_replaying.load(Ordering::Relaxed);
         pause = if is_replaying { REPLAY_LOOK_EVERY } else { CHECK_EVERY };
         drop(watch);

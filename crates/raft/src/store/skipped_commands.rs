@@ -15,6 +15,9 @@
 //!
 //! A node whose state may contain the command refuses the setting. If such a node runs without the
 //! setting, its digest differs from that of the others ([`crate::replica::digests`]).
+//!
+//! A node that [may have applied](super::applied_note) the command after its last checkpoint could
+//! skip it, but that would undo an acknowledged write. It does so only if the operator insists.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,7 +31,8 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk;
 use jeton_storage::log::RaftLog;
 
-use crate::types::command_id::{CommandId, CommandSummary};
+use super::applied_note::AppliedIndex;
+use crate::types::command_id::{CommandId, CommandSummary, CommandToSkip};
 use crate::types::encoding::decode_record;
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Entry, Payload, Proposal};
@@ -75,13 +79,16 @@ impl SkippedCommands {
     pub(crate) fn open(
         dir: &DataDir,
         cluster: ClusterId,
-        wanted: &[CommandId],
+        wanted: &[CommandToSkip],
         log: &RaftLog,
         applied: Option<u64>,
     ) -> Result<Self, StartError> {
         let mut skipped = Self::read(dir).map_err(boxed(StartError::DataDir))?;
         let mut added = Vec::new();
-        for id in wanted.iter().filter(|id| skipped.0.insert(**id)) {
+        for CommandToSkip { id, is_forced } in wanted {
+            if !skipped.0.insert(*id) {
+                continue;
+            }
             if !id.belongs_to(cluster) {
                 return Err(StartError::Config(format!(
                     "skip_commands names {id}, which is mistyped or belongs to another cluster. \
@@ -97,6 +104,9 @@ impl SkippedCommands {
                      remove the id. See docs/operate/skip-a-command.md",
                     id.index
                 )));
+            }
+            if !is_forced && command.as_deref().is_some_and(|command| !is_placeholder(command)) {
+                check_unanswered(id, AppliedIndex::read(dir))?;
             }
             added.push((*id, command));
         }
@@ -136,6 +146,22 @@ impl SkippedCommands {
     }
 }
 
+/// Fails if this node may have answered the command's caller.
+fn check_unanswered(id: &CommandId, noted: AppliedIndex) -> Result<(), StartError> {
+    let problem = if noted.index >= id.index {
+        "has already applied it, and its caller may have been told so. Check the id"
+    } else if !noted.is_exact {
+        "did not stop at a command, and may have applied this one and answered its caller. Start \
+         the node once without the id"
+    } else {
+        return Ok(());
+    };
+    Err(StartError::Config(format!(
+        "skip_commands names {id}, but this node {problem}. Nothing was skipped. To undo the \
+         command anyway, write {id}:force. See docs/operate/skip-a-command.md"
+    )))
+}
+
 /// The command with this id, if its entry is in the log.
 fn logged_command(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Command>>> {
     let held = log.state();
@@ -164,5 +190,7 @@ fn log_skipping(id: CommandId, command: Option<&Command>) {
         true => ". What it would have revoked, deleted or used up is still valid: repeat that",
         false => "",
     };
-    summary.log(format_args!("{SKIPS}: none of its changes are made{repeat}"));
+    summary.log(format_args!(
+        "{SKIPS}: none of its changes are made, even if a node has answered its caller{repeat}"
+    ));
 }

@@ -1,6 +1,15 @@
 //! Notices that this process did not run for a while: it was stopped, swapped out, or its machine
 //! was suspended. Requests that arrived meanwhile have waited in its sockets, and no clock has
 //! counted that time. This gives only an upper bound for it, so it must never extend a grace.
+//!
+//! The time counts against the deadline of each write that may have waited:
+//!
+//! ```text
+//!  ──────┤ standstill ├─ sockets are read ─┤──────────────────
+//!          a write read by then is charged   later ones are new
+//! ```
+//!
+//! Several standstills are not added up. Otherwise a busy machine would decline fresh writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,15 +17,18 @@ use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, millis};
 use jeton_core::planted::Fault;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::clock::Clock;
+use crate::types::errors::ProposeError;
 
 /// A longer time between two looks is a standstill.
 const GAP_MAX: Duration = Duration::from_millis(300);
 /// After a standstill, the node has read what waited in its sockets within this time.
 pub(crate) const SOCKETS_READ_WITHIN: Duration = Duration::from_secs(2);
+/// Standstills that are remembered. They cover more than a minute.
+const REMEMBERED_MAX: usize = 256;
 
 /// The last standstills of this process.
 pub(crate) struct Standstills {
@@ -25,29 +37,182 @@ pub(crate) struct Standstills {
 }
 
 struct Looks {
-    /// The uptime at the last look.
-    last: Duration,
-    /// The uptime at which each recent standstill began, and when it ended. Oldest first.
-    recent: VecDeque<(Duration, Instant)>,
+    last: Look,
+    /// Oldest first.
+    standstills: VecDeque<Standstill>,
 }
+
+/// A moment at which the process ran. Only the uptime counts a suspension of the machine.
+#[derive(Clone, Copy)]
+struct Look {
+    uptime: Duration,
+    at: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct Standstill {
+    began: Look,
+    ended: Look,
+}
+
+/// The standstills that may have delayed some requests. Usually there are none.
+pub(crate) struct RecentStandstills(Vec<Standstill>);
 
 impl Standstills {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let inner = Mutex::new(Looks { last: clock.uptime(), recent: VecDeque::new() });
-        Self { clock, inner }
+        let last = Look { uptime: clock.uptime(), at: Instant::now() };
+        Self { clock, inner: Mutex::new(Looks { last, standstills: VecDeque::new() }) }
     }
 
     /// Records that the process runs now, which must happen much more often than [`GAP_MAX`].
     /// Returns how long a request that is read now may have waited because of a standstill.
     pub(crate) fn look(&self) -> DurationMs {
+        let looks = self.record_look();
+        let began = looks.since(looks.last.at).last().map_or(looks.last, |oldest| oldest.began);
+        DurationMs(millis(looks.last.uptime.saturating_sub(began.uptime)))
+    }
+
+    /// Returns the standstills that may have delayed requests read at `received` or later.
+    pub(crate) fn since(&self, received: Instant) -> RecentStandstills {
+        RecentStandstills(self.record_look().since(received).copied().collect())
+    }
+
+    fn record_look(&self) -> MutexGuard<'_, Looks> {
         let mut looks = self.inner.lock();
-        let uptime = self.clock.uptime();
-        let last = std::mem::replace(&mut looks.last, uptime);
-        if uptime.saturating_sub(last) > GAP_MAX && !Fault::UnnoticedStandstill.is_planted() {
-            looks.recent.push_back((last, Instant::now()));
+        let ended = Look { uptime: self.clock.uptime(), at: Instant::now() };
+        let gap = Standstill { began: std::mem::replace(&mut looks.last, ended), ended };
+        if gap.length() > GAP_MAX && !Fault::UnnoticedStandstill.is_planted() {
+            if looks.standstills.len() == REMEMBERED_MAX {
+                looks.standstills.pop_front();
+            }
+            looks.standstills.push_back(gap);
         }
-        looks.recent.retain(|(_, ended)| ended.elapsed() < SOCKETS_READ_WITHIN);
-        let began = looks.recent.front().map_or(uptime, |(began, _)| *began);
-        DurationMs(millis(uptime.saturating_sub(began)))
+        looks
+    }
+}
+
+impl Looks {
+    /// Newest first.
+    fn since(&self, received: Instant) -> impl Iterator<Item = &Standstill> {
+        let newest_first = self.standstills.iter().rev();
+        newest_first.take_while(move |gap| received < gap.ended.at + SOCKETS_READ_WITHIN)
+    }
+}
+
+impl Standstill {
+    fn length(&self) -> Duration {
+        self.ended.uptime.saturating_sub(self.began.uptime)
+    }
+
+    /// When the requests that it has delayed have been read. A short one delays only few.
+    fn read_by(&self) -> Instant {
+        self.ended.at + self.length().min(SOCKETS_READ_WITHIN)
+    }
+
+    /// The part of it that the deadline of a request read at `received` has not counted.
+    fn uncounted(&self, received: Instant) -> Duration {
+        let counted = self.ended.at.saturating_duration_since(self.began.at.max(received));
+        self.length().saturating_sub(counted)
+    }
+}
+
+impl RecentStandstills {
+    /// Returns when the caller of a write that was read at `received` may give up, or fails if
+    /// that may have happened by `now`.
+    pub(crate) fn shorten(
+        &self,
+        received: Instant,
+        deadline: Instant,
+        now: Instant,
+    ) -> Result<Instant, ProposeError> {
+        if deadline <= now {
+            return Err(ProposeError::DeadlineExceeded { sent: false });
+        }
+        let delays = self.0.iter().filter(|gap| received < gap.read_by());
+        let longest = delays.max_by_key(|gap| gap.uncounted(received));
+        let Some(longest) = longest.filter(|_| !Fault::LateWrite.is_planted()) else {
+            return Ok(deadline);
+        };
+        let retry_after = longest.read_by().saturating_duration_since(now);
+        let shortened = deadline.checked_sub(longest.uncounted(received));
+        shortened.filter(|until| *until > now).ok_or(ProposeError::NotProposed { retry_after })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::ids::UnixMs;
+    use tokio::time::advance;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Follows the paused time of the test, and adds the time asleep.
+    struct TestClock {
+        began: Instant,
+        asleep: Mutex<Duration>,
+    }
+
+    impl Clock for TestClock {
+        fn wall(&self) -> UnixMs {
+            UnixMs(0)
+        }
+
+        fn uptime(&self) -> Duration {
+            self.began.elapsed() + *self.asleep.lock()
+        }
+    }
+
+    fn start() -> (Arc<TestClock>, Standstills) {
+        let clock = Arc::new(TestClock { began: Instant::now(), asleep: Mutex::default() });
+        (Arc::clone(&clock), Standstills::new(clock))
+    }
+
+    async fn run_for(standstills: &Standstills, tenths: u32) {
+        for _ in 0..tenths {
+            standstills.look();
+            advance(SECOND / 10).await;
+        }
+    }
+
+    /// `None`: the write is declined.
+    fn left(standstills: &Standstills, received: Instant, timeout: Duration) -> Option<Duration> {
+        let now = Instant::now();
+        let until = standstills.since(received).shorten(received, received + timeout, now);
+        until.ok().map(|until| until - now)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_standstill_counts_against_the_writes_that_are_read_after_it() {
+        let (_, standstills) = start();
+        advance(SECOND * 8).await;
+        let woke = Instant::now();
+        assert_eq!(left(&standstills, woke, SECOND * 5), None);
+        assert_eq!(left(&standstills, woke, SECOND * 10), Some(SECOND * 2));
+        run_for(&standstills, 20).await;
+        assert_eq!(left(&standstills, woke, SECOND * 10), None, "it has waited for a leader, too");
+        assert_eq!(left(&standstills, Instant::now(), SECOND), Some(SECOND));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queued_write_is_charged_once_for_a_pause_or_a_suspension() {
+        let (clock, standstills) = start();
+        let received = Instant::now();
+        advance(SECOND * 3).await;
+        assert_eq!(left(&standstills, received, SECOND * 5), Some(SECOND * 2));
+        *clock.asleep.lock() = SECOND;
+        assert_eq!(left(&standstills, received, SECOND * 5), Some(SECOND));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_machine_declines_no_write_that_outlasts_one_pause() {
+        let (_, standstills) = start();
+        for _ in 0..2 * REMEMBERED_MAX {
+            advance(SECOND / 2).await;
+            assert_eq!(left(&standstills, Instant::now(), SECOND), Some(SECOND / 2));
+        }
+        run_for(&standstills, 5).await;
+        assert_eq!(left(&standstills, Instant::now(), SECOND / 10), Some(SECOND / 10));
     }
 }

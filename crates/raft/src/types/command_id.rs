@@ -78,6 +78,24 @@ impl FromStr for CommandId {
     }
 }
 
+/// An entry of the setting `skip_commands`: `ID` or `ID:force`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CommandToSkip {
+    /// The command's id.
+    pub id: CommandId,
+    /// Whether to skip it even if its caller may have been answered.
+    pub is_forced: bool,
+}
+
+impl FromStr for CommandToSkip {
+    type Err = NoCommandId;
+
+    fn from_str(text: &str) -> Result<Self, NoCommandId> {
+        let forced = text.trim().strip_suffix(":force");
+        Ok(Self { id: forced.unwrap_or(text).parse()?, is_forced: forced.is_some() })
+    }
+}
+
 /// What may be logged about a command: no secrets, no names of keys, no personal data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandSummary {

@@ -26,6 +26,9 @@ use jeton_core::budget::Work;
 
 use jeton_core::command::Entry as CoreEntry;
 use jeton_core::ids::UnixMs;
+use jeton_core::level::Level;
+use jeton_core::outages;
+use jeton_core::planted::Fault;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
@@ -44,6 +47,8 @@ use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
+/// How long a leader may propose nothing.
+const PULSE: Duration = Duration::from_millis(outages::PULSE.0);
 /// How often deadlines and debts are checked while commands wait.
 const TICK: Duration = Duration::from_millis(20);
 /// How long a caller waits before it repeats a costly command that has waited too long.
@@ -184,6 +189,8 @@ struct BatcherState {
     leading: Option<u64>,
     /// No further batch starts earlier.
     further_at: Option<Instant>,
+    /// As leader: when to propose an empty entry, unless a batch starts before.
+    pulse_at: Option<Instant>,
     link: Option<Link>,
     /// Streams to former leaders that still owe answers, and when those leaders were replaced.
     draining: Vec<(Instant, Link)>,
@@ -222,12 +229,14 @@ impl Writes {
                 tokio::time::sleep(TURNED_AWAY_PAUSE).await;
                 continue;
             }
-            let (idle, next_check) = (self.is_idle(&batcher), self.next_check(&batcher));
+            let next_check = self.next_check(&batcher);
+            let wake_at = if self.is_idle(&batcher) { batcher.pulse_at } else { Some(next_check) };
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = self.queue.more.notified() => {}
-                () = tokio::time::sleep_until(next_check), if !idle => {}
+                () = tokio::time::sleep_until(wake_at.unwrap_or(next_check)),
+                    if wake_at.is_some() => {}
                 changed = health.changed() => if changed.is_err() { return },
             }
         }
@@ -237,6 +246,7 @@ impl Writes {
         batcher.give_up_former_leaders(self.replica.config().timers.heartbeat);
         if !leadership.leads() && batcher.leading.take().is_some() {
             self.replica.stamps().change_of_leader(None);
+            batcher.pulse_at = None;
         }
         match &leadership.role {
             Role::Leader => {
@@ -247,6 +257,7 @@ impl Writes {
                     batcher.leading = Some(leadership.term);
                 }
                 self.propose_waiting(batcher).await;
+                self.pulse(batcher).await;
             }
             Role::Follower { leader, member } => {
                 self.turn_away_foreign();
@@ -322,13 +333,39 @@ impl Writes {
             if batch.is_empty() {
                 return;
             }
-            let batch = self.with_room(batch);
+            let mut batch = self.with_room(batch);
+            self.decline_late(&mut batch);
             if !batch.is_empty() {
                 // Far enough apart to notice that applying falls behind.
                 let applying = self.queue.speed.time_for(batch.len());
                 batcher.further_at = Some(now + applying.max(window.apart));
+                batcher.pulse_at = Some(now + PULSE);
                 self.launch(batch, stamp).await;
             }
+        }
+    }
+
+    /// Proposes an empty entry if this leader is idle, because the state machine takes a gap in the
+    /// log for an [outage](outages). No setting may turn this off: idle time would then extend the
+    /// grace of stolen tokens.
+    async fn pulse(self: &Arc<Self>, batcher: &mut BatcherState) {
+        let now = Instant::now();
+        if now < *batcher.pulse_at.get_or_insert(now + PULSE) {
+            return;
+        }
+        batcher.pulse_at = Some(now + PULSE);
+        let is_needed = self.replica.progress().levels.in_force() >= Level::OF_INTERRUPTED_GRACE
+            && !Fault::MissingPulse.is_planted();
+        // An entry that is still open shows that nothing is committed, and that must leave a gap.
+        let serves = self.open_batches.is_empty()
+            && self.replica.leads_and_serves()
+            && self.replica.health() != Health::Stopping
+            && self.space.short_of_space().is_none();
+        if is_needed
+            && serves
+            && let Some(stamp) = self.replica.stamp(now)
+        {
+            self.launch(Vec::new(), stamp).await;
         }
     }
 

@@ -57,7 +57,11 @@ pub(crate) struct PendingCommand {
     pub(crate) since: Instant,
     /// How much older than its age the request may be, since this node stood still.
     pub(crate) uncounted: DurationMs,
+    /// When its request was read from a socket; `None` if it is the node's own.
+    pub(crate) received: Option<Instant>,
     pub(crate) deadline: Instant,
+    /// The deadline, less the time that a standstill may have taken of it.
+    pub(crate) propose_by: Instant,
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
     /// The node that forwarded the command; `None` if it came from a client of this node.
@@ -90,7 +94,9 @@ impl PendingCommand {
             level,
             since,
             uncounted: DurationMs(0),
+            received: None,
             deadline,
+            propose_by: deadline,
             tag,
             sink,
             origin,
@@ -171,20 +177,7 @@ fn bytes_of(group: &[PendingCommand]) -> usize {
 
 /// Whether a command revokes something: first in every queue, last to be shed.
 pub(crate) fn is_urgent(command: &Command) -> bool {
-    if let Operation::RunKeys(run) = &command.operation {
-        return run.only_deletes();
-    }
-    matches!(
-        command.operation,
-        Operation::RevokeFamily(_)
-            | Operation::RevokeToken(_)
-            | Operation::RevokeWhere(_)
-            | Operation::RevokeGrant(_)
-            | Operation::RevokeAccessToken(_)
-            | Operation::EndSession(_)
-            | Operation::Suspend(_)
-            | Operation::RequireReauthentication(_)
-    )
+    command.operation.is_revocation()
 }
 
 #[derive(Default)]

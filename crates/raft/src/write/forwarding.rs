@@ -97,7 +97,7 @@ impl Link {
                 commands.push(Forwarded {
                     tag,
                     command: codec::encode_command(&waiting.command),
-                    timeout_ms: millis(waiting.deadline.saturating_duration_since(now)),
+                    timeout_ms: millis(waiting.propose_by.saturating_duration_since(now)),
                     held_ms: 0,
                     caller: waiting.caller,
                 });
@@ -199,9 +199,13 @@ impl Writes {
     ) {
         let mut leadership = self.replica.watch_leadership();
         while !self.turned_away.load(Ordering::Acquire) {
-            let batch = self.queue.take(limits::BATCH_COMMANDS_MAX, limits::BATCH_BYTES_MAX);
+            let mut batch = self.queue.take(limits::BATCH_COMMANDS_MAX, limits::BATCH_BYTES_MAX);
             if batch.is_empty() {
                 return;
+            }
+            self.decline_late(&mut batch);
+            if batch.is_empty() {
+                continue;
             }
             let open = link.get_or_insert_with(|| self.open_link(leader, member));
             let sent = tokio::select! {
@@ -262,6 +266,7 @@ impl Writes {
                     let (command, tag) = (Arc::new(command), forwarded.tag);
                     let mut waiting = PendingCommand::new(command, deadline, tag, sink, Some(from));
                     waiting.caller = forwarded.caller;
+                    waiting.received = Some(now);
                     self.enqueue(waiting);
                 }
                 Err(error) => {

@@ -5,6 +5,7 @@
 //! socket, while its retry was answered by a read elsewhere, which leaves no trace. If only that
 //! time would make it a theft, the node declines it, as if the connection had been lost. So it gets
 //! no token. A caller that still waits repeats it, and then real reuse revokes the family.
+//! The check of deadlines doesn't replace this: a grace can end long before the deadline does.
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use jeton_core::ids::{Position, SubjectId};
 use jeton_core::reply::{Event, Refusal};
 use jeton_raft::offline::OperatorKeys;
 use jeton_raft::offline::inspect::{CommandSeen, Inspection};
-use jeton_raft::{CommandId, Consistency, EventSink, Health, Node, StartError};
+use jeton_raft::{CommandId, CommandToSkip, Consistency, EventSink, Health, Node, StartError};
 use parking_lot::RwLock;
 
 use crate::harness::{
@@ -75,7 +75,9 @@ async fn restart(
     skip: &[CommandId],
 ) -> Result<(), StartError> {
     let adjust = |config: &mut jeton_raft::NodeConfig, seams: &mut jeton_raft::Seams| {
-        (config.skip_commands, seams.events) = (skip.to_vec(), events.clone());
+        let unforced = skip.iter().map(|id| CommandToSkip { id: *id, is_forced: false });
+        config.skip_commands = unforced.collect();
+        seams.events = events.clone();
     };
     cluster.try_restart_adjusted(at, adjust).await
 }
@@ -99,6 +101,49 @@ async fn assert_equal_digests(nodes: &[Node], after: Position) {
         }
         pause(until).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[allow(clippy::disallowed_methods, reason = "the test changes files behind the node's back")]
+async fn an_acknowledged_command_after_the_last_checkpoint_is_skipped_only_by_force() {
+    let mut cluster = Cluster::start(1).await;
+    let alices = family(&cluster.nodes[0]).await;
+    cluster.nodes[0].shutdown().await;
+    let dir = cluster.places[0].config().data_dir;
+    let state = dir.join("state");
+    let files = std::fs::read_dir(&state).unwrap().map(|file| file.unwrap().path());
+    let checkpoint: Vec<_> = files.map(|file| (std::fs::read(&file).unwrap(), file)).collect();
+    restart(&mut cluster, 0, None, &[]).await.unwrap();
+    let logout = insist(&cluster.nodes[0], revocation(&alices)).await;
+    cluster.nodes[0].shutdown().await;
+    // A crash would have left the earlier checkpoint.
+    std::fs::remove_dir_all(&state).unwrap();
+    std::fs::create_dir(&state).unwrap();
+    for (bytes, file) in checkpoint {
+        std::fs::write(file, bytes).unwrap();
+    }
+
+    let index = logout.position.0 >> Position::PLACE_BITS;
+    let scratch = tempfile::tempdir().unwrap();
+    let mut ids: Vec<CommandId> = Vec::new();
+    let list = |CommandSeen { summary, .. }| {
+        ids.extend(summary.may_revoke.then_some(summary.id));
+        true
+    };
+    let inspection = Inspection::open(&dir, scratch.path(), &OperatorKeys::default());
+    inspection.unwrap().commands(index, index + 1, list).unwrap();
+
+    let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
+    assert!(refused.contains("already applied") && refused.contains(":force"), "{refused}");
+    // A power cut may lose the note.
+    std::fs::remove_file(dir.join("APPLIED")).unwrap();
+    let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
+    assert!(refused.contains("may have applied"), "{refused}");
+
+    let forced: CommandToSkip = format!("{}:force", ids[0]).parse().unwrap();
+    cluster.try_restart_adjusted(0, |config, _| config.skip_commands = vec![forced]).await.unwrap();
+    assert!(!is_revoked(&cluster.nodes[0], &alices).await);
+    cluster.stop().await;
 }
 
 /// On one thread, so that commands that are submitted together share an entry.

@@ -9,12 +9,13 @@ use jeton_core::ids::UnixMs;
 use jeton_core::level::Level;
 use jeton_core::reply::Refusal;
 use jeton_raft::{
-    Clock, Consistency, Health, MembersError, Node, Problem, ProposeError, Seams, SystemClock,
+    Clock, Consistency, Health, MembersError, Node, Problem, ProposeError, ReplyWaiter, Seams,
+    SystemClock,
 };
 
 use crate::harness::{
     Cluster, Family, command, create_tenant, deadline, done, family, insist, new_family, pause,
-    read, single, single_seamed,
+    read, single,
 };
 
 /// Runs an hour ahead.
@@ -213,19 +214,34 @@ impl Clock for Slept {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resume_that_may_have_waited_in_a_socket_lifts_no_suspension() {
-    let clock = Arc::new(Slept::default());
-    let (_place, node) = single_seamed(|seams| seams.clock = Arc::clone(&clock) as _).await;
-    let family = family(&node).await;
+    let clocks: [Arc<Slept>; 3] = Default::default();
+    let cluster =
+        Cluster::start_seamed(3, |at, seams| seams.clock = Arc::clone(&clocks[at]) as _).await;
+    let leader = cluster.leader().await;
+    let family = family(&cluster.nodes[leader]).await;
     let what = Suspendable::Family(family.id);
-    done(&node, command(Suspend { what: what.clone(), reason: None }.into())).await;
+    let suspend = Suspend { what: what.clone(), reason: None };
+    done(&cluster.nodes[leader], command(suspend.into())).await;
     let resume = command(Resume { what }.into());
+    let send = async |at: usize, timeout: Duration| {
+        let (sink, reply) = ReplyWaiter::new(0);
+        let now = tokio::time::Instant::now();
+        cluster.nodes[at].submit(resume.clone(), now, now + timeout, 0, sink);
+        reply.await.unwrap()
+    };
 
-    clock.0.store(5, Ordering::Release);
-    let declined = node.propose(resume.clone(), deadline()).await;
-    assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
-    assert!(insist(&node, family.rotate().0).await.outcome.is_err());
-    // A caller that still waits repeats it.
-    insist(&node, resume).await;
-    done(&node, family.rotate().0).await;
-    node.shutdown().await;
+    for at in [(leader + 1) % 3, leader] {
+        clocks[at].0.fetch_add(3, Ordering::AcqRel);
+        let declined = send(at, Duration::from_secs(3)).await;
+        assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
+    }
+    // This follower did not stand still, but its command may have waited at the leader.
+    let follower = (leader + 2) % 3;
+    let declined = send(follower, Duration::from_millis(200)).await;
+    assert!(matches!(declined, Err(ProposeError::DeadlineExceeded { .. })), "{declined:?}");
+    assert!(insist(&cluster.nodes[leader], family.rotate().0).await.outcome.is_err());
+
+    send(follower, Duration::from_secs(30)).await.unwrap();
+    done(&cluster.nodes[leader], family.rotate().0).await;
+    cluster.stop().await;
 }

@@ -35,6 +35,9 @@ use super::in_process::{LocalService, ResponseFuture};
 const AT_ONCE: [&str; 3] =
     [pb::GetStatusRequest::PATH, pb::InitClusterRequest::PATH, pb::WhoAmIRequest::PATH];
 
+/// How the names of methods that only read begin. Any other method counts as a write.
+const READING_VERBS: [&str; 6] = ["/Get", "/List", "/Find", "/Read", "/Export", "/CheckAudit"];
+
 /// The result of a method.
 pub type MethodResult<R> = Result<R, Failure>;
 
@@ -193,6 +196,8 @@ fn begin<'a>(
         let tenant = tenant.map(check::tenant).transpose().map_err(Failure::from)?;
         let caller = access::caller(&extensions);
         let permit = admit(services, &caller, tenant.as_ref(), path).await?;
+        let reads = AT_ONCE.contains(&path) || READING_VERBS.iter().any(|verb| path.contains(verb));
+        let until = if reads { until } else { deadline::of_write(&services.node, now, until)? };
         Ok(match relay::call(&services.node, path, &message, until).await {
             Some(response) => Begun::Relayed(response?),
             None => Begun::Admitted { caller, permit, until },

@@ -81,10 +81,10 @@ impl Permit {
         node.submit(command, received, deadline, tag, sink);
     }
 
-    /// Submits a command whose reply nobody waits for.
+    /// Submits a command of the node itself, whose reply nobody waits for.
     pub fn submit_and_forget(&self, node: &Node, command: Command, deadline: Instant) {
         let (sink, _) = ReplyWaiter::new(self.caller);
-        self.submit(node, Submission { command, received: Instant::now(), deadline, tag: 0, sink });
+        node.submit_own(command, deadline, sink);
     }
 
     /// Writes the outcome of a submitted command to the audit log.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jeton_raft::Node;
 use jeton_wire::Failure;
 use jeton_wire::decode::DEADLINE_MS_MAX;
 use jeton_wire::failure::reason;
@@ -10,7 +11,7 @@ use tonic::Code;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 
-use crate::calls::failures::unexecuted;
+use crate::calls::failures::{leader, of_proposal, unexecuted};
 
 const HEADER: &str = "grpc-timeout";
 /// A shorter timeout counts as passed on arrival, since it leaves no time to do anything.
@@ -38,6 +39,14 @@ pub fn of_unary(metadata: &MetadataMap, received: Instant) -> Result<Instant, Fa
         return Err(expired());
     }
     Ok(received + without_travel(left.min(Duration::from_millis(DEADLINE_MS_MAX))))
+}
+
+/// The deadline of a call that changes something: see [`Node::write_deadline`].
+///
+/// # Errors
+/// [`Failure`] if its caller may have given up while this node stood still.
+pub fn of_write(node: &Node, received: Instant, deadline: Instant) -> Result<Instant, Failure> {
+    node.write_deadline(received, deadline).map_err(|error| of_proposal(&error, leader(node)))
 }
 
 /// The time for the answer, without the part that is reserved for sending it.

@@ -7,7 +7,7 @@ use jeton_core::ids::ClusterId;
 use jeton_core::ip::IpRange;
 use jeton_core::text::hex;
 use jeton_raft::peer::resolver::{SERVICE, stand_for_all};
-use jeton_raft::{CommandId, has_place};
+use jeton_raft::{CommandToSkip, has_place};
 use jeton_server_api::grpc::admin::address::address_problem;
 use jeton_server_base::http_client;
 use jeton_server_base::traces::collector;
@@ -73,7 +73,7 @@ impl Config {
             }
         }
         for id in &self.skip_commands {
-            if let Err(problem) = id.parse::<CommandId>() {
+            if let Err(problem) = id.parse::<CommandToSkip>() {
                 faults.add("skip_commands", format!("names \"{id}\", which {problem}"));
             }
         }

@@ -1,9 +1,15 @@
 //! Every door admits its callers by the same rules, and names them in the audit log.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
 use jeton_client::{ApiKey, Entropy as _, OsEntropy, SeededEntropy};
+use jeton_core::ids::UnixMs;
 use jeton_core::text::hex;
-use jeton_server::Config;
+use jeton_raft::{Clock, Seams, SystemClock};
 use jeton_server::config::Setting;
+use jeton_server::{App, Config};
 use jeton_wire::Failure;
 use jeton_wire::pb::v1;
 use serde_json::{Value, json};
@@ -56,6 +62,7 @@ enum Seen {
     OverLimit,
     Draining,
     AuditLogFails,
+    TooLate,
 }
 
 impl Seen {
@@ -67,6 +74,7 @@ impl Seen {
             ("has reached its limit", Self::OverLimit),
             ("is stopping", Self::Draining),
             ("audit log", Self::AuditLogFails),
+            ("stood still", Self::TooLate),
         ];
         known.into_iter().find_map(|(words, seen)| text.contains(words).then_some(seen))
     }
@@ -130,6 +138,10 @@ struct Login {
 
 /// A node with both callers and a login, restarted with the settings of a test.
 async fn node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
+    node_with(Seams::default(), change).await
+}
+
+async fn node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig, Login) {
     let dir = tempfile::tempdir().expect("a directory");
     let plain = config(dir.path());
     let rig = crate::signals::start_in(dir, plain).await;
@@ -162,7 +174,8 @@ async fn node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
         Setting::from_text(&format!("[{}]", clients.join(", "))).expect("clients");
     config.audit_log = dir.path().join("audit.jsonl");
     change(&mut config);
-    (Rig::start_as(dir, config, Some(Caller::allowed().key)).await, login)
+    let app = App::build_with(seams, config).await.expect("a server");
+    (Rig::run(app, dir, Some(Caller::allowed().key)).await, login)
 }
 
 fn base64_of(bytes: &[u8]) -> String {
@@ -294,6 +307,48 @@ async fn every_door_refuses_while_a_required_audit_log_fails() {
         let seen = knock(&rig, door, &caller, &login, &mut redis).await;
         assert_eq!(seen, Seen::AuditLogFails, "{door:?}");
     }
+    assert_eq!(redis.ask(&["GET", "session"]).await, "alice");
+    let asked = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
+    let checked = call(rig.addr, "/v1/TokenService/Validate", &asked).await.json();
+    assert!(checked["active"].is_object(), "{checked}");
+    rig.stop().await;
+}
+
+/// The clocks of a machine that has been suspended for so many seconds.
+#[derive(Default)]
+struct SuspendedClock(AtomicU64);
+
+impl Clock for SuspendedClock {
+    fn wall(&self) -> UnixMs {
+        UnixMs(SystemClock.wall().0 + 1_000 * self.0.load(Ordering::Acquire))
+    }
+
+    fn uptime(&self) -> Duration {
+        SystemClock.uptime() + Duration::from_secs(self.0.load(Ordering::Acquire))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_door_declines_a_write_whose_deadline_a_standstill_has_used_up() {
+    let clock = Arc::new(SuspendedClock::default());
+    let seams = Seams { clock: Arc::clone(&clock) as _, ..Seams::default() };
+    let (rig, login) = node_with(seams, |_| {}).await;
+    let stand_still = |seconds: u64| clock.0.fetch_add(seconds, Ordering::AcqRel);
+    let caller = Caller::allowed();
+    let mut redis = caller.redis(&rig).await;
+    stand_still(1);
+    assert_eq!(redis.ask(&["SET", "session", "alice"]).await, "OK", "it has time left");
+    for (door, _) in DOORS {
+        stand_still(PATIENCE.as_secs());
+        assert_eq!(knock(&rig, door, &caller, &login, &mut redis).await, Seen::TooLate, "{door:?}");
+    }
+    stand_still(PATIENCE.as_secs());
+    let member = json!({ "nodeId": 9 });
+    let removed = call(rig.addr, "/admin/v1/ClusterService/RemoveMember", &member).await;
+    assert_eq!(Seen::of_error(&removed.body), Seen::TooLate);
+
+    let listed = call(rig.addr, "/admin/v1/TenantService/ListTenants", &json!({})).await;
+    assert_eq!(listed.status, 200, "{}", listed.body);
     assert_eq!(redis.ask(&["GET", "session"]).await, "alice");
     let asked = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
     let checked = call(rig.addr, "/v1/TokenService/Validate", &asked).await.json();

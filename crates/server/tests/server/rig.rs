@@ -74,6 +74,7 @@ impl Rig {
             request_id: id(250),
             settings: None,
             age_ms: 0,
+            reuse_name: false,
         };
         self.tenants().create_tenant(soon(request)).await.expect("a new tenant");
     }
@@ -102,6 +103,11 @@ impl Rig {
         key: Option<ApiKey>,
     ) -> Self {
         let app = App::build_on(disk, config).await.expect("a server");
+        Self::run(app, dir, key).await
+    }
+
+    /// Runs a server that the test has built over `dir`.
+    pub async fn run(app: App, dir: TempDir, key: Option<ApiKey>) -> Self {
         let addr = app.client_addr();
         let (stop, stopped) = oneshot::channel::<()>();
         let running = tokio::spawn(app.run(async move {

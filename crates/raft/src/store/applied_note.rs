@@ -1,0 +1,168 @@
+//! Notes in `<data>/APPLIED` how far this node has ever applied its log. A crash sets the state
+//! back to its last checkpoint, but callers have received the replies of later entries. So an
+//! operator must not [skip](super::skipped_commands) their commands by mistake.
+//!
+//! A serving node never waits for this file: another thread writes it, a little later and without
+//! a sync. Such a note *lags*. It is *exact* while a start replays the log, while a command is
+//! named in the node's log, and after a clean stop. A node that a command stops is in one of these
+//! states.
+//!
+//! | a crash | leaves |
+//! |---|---|
+//! | while the note is exact | that note; after a power cut, perhaps an earlier one |
+//! | while it lags | a note that says so: that change is synced before the next reply |
+//!
+//! A missing or damaged file counts as a note that lags. Older releases ignore the file. It
+//! contains only numbers, and is never encrypted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use jeton_core::tables::digest::row_digest;
+use jeton_storage::data_dir::DataDir;
+use jeton_storage::disk::DiskFile;
+use parking_lot::Mutex;
+
+const APPLIED: &str = "APPLIED";
+const VERSION: u8 = 1;
+
+/// The content of the file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct AppliedIndex {
+    /// The node has applied the entries up to this one.
+    pub(crate) index: u64,
+    /// Whether its last run has applied no later entry.
+    pub(crate) is_exact: bool,
+}
+
+impl AppliedIndex {
+    pub(crate) fn read(dir: &DataDir) -> Self {
+        let file = dir.disk().open_to_read(&dir.path().join(APPLIED));
+        let bytes = file.and_then(|file| file.read_all()).unwrap_or_default();
+        Self::decode(&bytes).unwrap_or_default()
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let head = [VERSION, u8::from(self.is_exact)];
+        let index = self.index.to_be_bytes();
+        let check = (row_digest(&head, &index) as u32).to_be_bytes();
+        [&head[..], &index[..], &check[..]].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let ([_, exact], rest) = bytes.split_first_chunk::<2>()?;
+        let noted = Self { index: u64::from_be_bytes(*rest.first_chunk()?), is_exact: *exact == 1 };
+        bytes.starts_with(&noted.encode()).then_some(noted)
+    }
+}
+
+/// Writes the file. A failed write stops nothing, because a node must run on a full disk.
+pub(crate) struct AppliedNote {
+    index: AtomicU64,
+    is_exact: AtomicBool,
+    /// The file, with its content. `None`: it can't be opened, or the node has stopped.
+    file: Mutex<Option<(Arc<dyn DiskFile>, AppliedIndex)>>,
+}
+
+impl AppliedNote {
+    pub(crate) fn open(dir: &DataDir, is_exact: bool) -> Self {
+        let noted = AppliedIndex::read(dir);
+        let file = dir.disk().open_or_create(&dir.path().join(APPLIED)).ok();
+        let file = Mutex::new(file.map(|file| (file, noted)));
+        let note = Self { index: noted.index.into(), is_exact: is_exact.into(), file };
+        note.write();
+        note
+    }
+
+    /// Notes an entry before its replies leave. Waits for the disk only if the note is exact.
+    pub(crate) fn advance(&self, index: u64, stays_exact: bool) {
+        self.index.fetch_max(index, Ordering::AcqRel);
+        if self.is_exact.load(Ordering::Acquire) {
+            self.is_exact.store(stays_exact, Ordering::Release);
+            self.write();
+        }
+    }
+
+    /// Makes the note exact until the next entry has been applied.
+    pub(crate) fn make_exact(&self) {
+        self.is_exact.store(true, Ordering::Release);
+        self.write();
+    }
+
+    /// Writes the last note of a node that sends no more replies.
+    pub(crate) fn close(&self) {
+        self.make_exact();
+        *self.file.lock() = None;
+    }
+
+    /// Brings the file up to date.
+    pub(crate) fn write(&self) {
+        let mut open = self.file.lock();
+        let Some((file, noted)) = &mut *open else { return };
+        let is_exact = self.is_exact.load(Ordering::Acquire);
+        let current = AppliedIndex { index: self.index.load(Ordering::Acquire), is_exact };
+        if current == *noted || file.write_at(&current.encode(), 0).is_err() {
+            return;
+        }
+        let begins_to_lag = noted.is_exact && !is_exact;
+        if !begins_to_lag || file.sync().is_ok() {
+            *noted = current;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use jeton_core::ids::ClusterId;
+    use jeton_storage::data_dir::Expect;
+    use jeton_storage::disk::{Loss, MemDisk};
+
+    use super::*;
+
+    fn open(disk: &MemDisk) -> DataDir {
+        let dir = DataDir::open(Arc::new(disk.clone()), Path::new("/d"), Expect::default());
+        let dir = dir.unwrap();
+        dir.stamp(ClusterId([9; 16]), 1).unwrap();
+        dir
+    }
+
+    #[test]
+    fn a_replay_that_is_cut_short_forgets_no_applied_entry() {
+        let dir = open(&MemDisk::new());
+        let serving = AppliedNote::open(&dir, false);
+        serving.advance(9, false);
+        serving.write();
+        assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: false });
+        AppliedNote::open(&dir, true).advance(4, true);
+        assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: true });
+    }
+
+    #[test]
+    fn a_power_cut_under_a_serving_node_leaves_a_note_that_lags() {
+        let disk = MemDisk::new();
+        let dir = open(&disk);
+        let note = AppliedNote::open(&dir, true);
+        dir.disk().open(&dir.path().join(APPLIED)).unwrap().sync().unwrap();
+        dir.disk().sync_dir(dir.path()).unwrap();
+        note.advance(5, false);
+        note.advance(6, false);
+        note.write();
+        drop(dir);
+        disk.crash(Loss::Unsynced);
+        assert_eq!(AppliedIndex::read(&open(&disk)), AppliedIndex { index: 5, is_exact: false });
+    }
+
+    #[test]
+    fn a_note_keeps_its_bytes_and_damage_is_noticed() {
+        let bytes = AppliedIndex { index: 258, is_exact: true }.encode();
+        assert_eq!(bytes[..10], [1, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert_eq!(AppliedIndex::decode(&damaged), None);
+            assert_eq!(AppliedIndex::decode(&bytes[..at]), None);
+        }
+    }
+}
