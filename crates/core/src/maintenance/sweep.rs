@@ -41,8 +41,11 @@ fn visit_row(
     rows_max: u32,
 ) -> RowsResult<VisitResult> {
     let now = ctx.now;
-    if clock::outlasts_jump(ctx.level, key) {
-        ctx.now = clock::without_recent_jump(ctx.tables, now)?.unwrap_or(now);
+    if clock::outlasts_jump(ctx.level, key)
+        && let Some(without_jump) = clock::without_recent_jump(ctx.tables, now)?
+        && !crate::signals::retention::names_erased_subject(ctx.tables, key, row)?
+    {
+        ctx.now = without_jump;
     }
     let delay = now.since(ctx.now);
     let result = dispatch::fate(ctx, key, row, rows_max);
