@@ -43,7 +43,7 @@ const FAULT: &str = "JETON_SIMULATION_FAULT";
 /// Short seeds that the tests always run. Each planted fault must fail one of them.
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 /// The same for local checks and their faults.
-const LOCAL_SEEDS: [u64; 3] = [1_000_014, 1_000_000, 1_000_001];
+const LOCAL_SEEDS: [u64; 3] = [1_000_012, 1_000_026, 1_000_001];
 /// Seeds that the tests run for long outages and their faults.
 const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
 /// The faults that the first seed doesn't find, each with the seed to try first.
