@@ -177,6 +177,17 @@ async fn reads_and_revocations_are_repeated_too() {
 }
 
 #[tokio::test]
+async fn a_logout_of_all_users_at_an_older_node_asks_for_an_upgrade() {
+    let node = FakeNode::start(|_| {
+        Act::Fail(jeton_wire::Violation::new("whole_tenant", "is false: set it").into())
+    })
+    .await;
+    let error = node.acme().await.log_out_all_users(None, SOON).await.unwrap_err().to_string();
+    assert!(error.contains("upgrade") && !error.contains("whole_tenant"), "{error}");
+    assert_eq!(node.operations().len(), 1, "nothing else is tried instead");
+}
+
+#[tokio::test]
 async fn a_revocation_that_must_wait_for_room_comes_again_under_its_name() {
     let mut calls = 0;
     let node = FakeNode::start(move |_| {

@@ -3,17 +3,18 @@
 //! operator must not [skip](super::skipped_commands) their commands by mistake.
 //!
 //! A serving node never waits for this file: another thread writes it, a little later and without
-//! a sync. Such a note *lags*. It is *exact* while a start replays the log, while a command is
-//! named in the node's log, and after a clean stop. A node that a command stops is in one of these
-//! states.
+//! a sync. Such a note *lags*. It is *exact* while a command is named in the node's log, and after
+//! a clean stop. A replay of the log keeps it as it was: until the replay ends, a note that lagged
+//! may still lack entries that the run before has answered.
 //!
 //! | a crash | leaves |
 //! |---|---|
 //! | while the note is exact | that note; after a power cut, perhaps an earlier one |
 //! | while it lags | a note that says so: that change is synced before the next reply |
 //!
-//! A missing or damaged file counts as a note that lags. Older releases ignore the file. It
-//! contains only numbers, and is never encrypted.
+//! A damaged file counts as a note that lags. Older releases neither write nor read the file, so a
+//! missing one counts so only until the first start. It contains only numbers, and is never
+//! encrypted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -60,25 +61,30 @@ impl AppliedIndex {
 pub(crate) struct AppliedNote {
     index: AtomicU64,
     is_exact: AtomicBool,
+    /// Whether this start has found a note that lags.
+    has_lagged: bool,
     /// The file, with its content. `None`: it can't be opened, or the node has stopped.
     file: Mutex<Option<(Arc<dyn DiskFile>, AppliedIndex)>>,
 }
 
 impl AppliedNote {
-    pub(crate) fn open(dir: &DataDir, is_exact: bool) -> Self {
+    pub(crate) fn open(dir: &DataDir, is_replaying: bool) -> Self {
         let noted = AppliedIndex::read(dir);
-        let file = dir.disk().open_or_create(&dir.path().join(APPLIED)).ok();
+        let path = dir.path().join(APPLIED);
+        let has_lagged = !noted.is_exact && dir.disk().exists(&path).unwrap_or(true);
+        let is_exact = is_replaying && !has_lagged;
+        let file = dir.disk().open_or_create(&path).ok();
         let file = Mutex::new(file.map(|file| (file, noted)));
-        let note = Self { index: noted.index.into(), is_exact: is_exact.into(), file };
+        let note = Self { index: noted.index.into(), is_exact: is_exact.into(), has_lagged, file };
         note.write();
         note
     }
 
     /// Notes an entry before its replies leave. Waits for the disk only if the note is exact.
-    pub(crate) fn advance(&self, index: u64, stays_exact: bool) {
+    pub(crate) fn advance(&self, index: u64, is_replaying: bool) {
         self.index.fetch_max(index, Ordering::AcqRel);
         if self.is_exact.load(Ordering::Acquire) {
-            self.is_exact.store(stays_exact, Ordering::Release);
+            self.is_exact.store(is_replaying && !self.has_lagged, Ordering::Release);
             self.write();
         }
     }
@@ -90,8 +96,12 @@ impl AppliedNote {
     }
 
     /// Writes the last note of a node that sends no more replies.
-    pub(crate) fn close(&self) {
-        self.make_exact();
+    pub(crate) fn close(&self, is_replaying: bool) {
+        if is_replaying {
+            self.write();
+        } else {
+            self.make_exact();
+        }
         *self.file.lock() = None;
     }
 
@@ -135,6 +145,18 @@ mod tests {
         serving.advance(9, false);
         serving.write();
         assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: false });
+        serving.advance(10, false);
+
+        let replay = AppliedNote::open(&dir, true);
+        assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was answered, but not noted");
+        // A harmless command is named, and applied.
+        replay.make_exact();
+        replay.advance(4, true);
+        replay.close(true);
+        assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: false });
+
+        // Once a command has stopped the node, further starts keep that knowledge.
+        AppliedNote::open(&dir, true).make_exact();
         AppliedNote::open(&dir, true).advance(4, true);
         assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: true });
     }

@@ -135,7 +135,7 @@ impl ApplyWatch {
 
     /// The node has stopped, and sends no more replies.
     pub(crate) fn close(&self) {
-        self.applied.close();
+        self.applied.close(self.is_replaying.load(Ordering::Relaxed));
     }
 
     #[cold]

@@ -152,7 +152,7 @@ fn check_unanswered(id: &CommandId, noted: AppliedIndex) -> Result<(), StartErro
         "has already applied it, and its caller may have been told so. Check the id"
     } else if !noted.is_exact {
         "did not stop at a command, and may have applied this one and answered its caller. Start \
-         the node once without the id"
+         the node without the id, until it serves or its log names the command"
     } else {
         return Ok(());
     };
