@@ -113,6 +113,18 @@ impl Cut {
         tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &LOGGED)
     }
 
+    /// Replaces the error of a node that doesn't know `all_users`. Such a node advises
+    /// `whole_tenant`, which would destroy the records that the caller wants to keep.
+    fn explain(&self, error: Error) -> Error {
+        if self.revoke.all_users
+            && let Error::InvalidArgument { violations } = &error
+            && violations.iter().any(|violation| violation.field == "whole_tenant")
+        {
+            return Error::violation("all_users", "needs release 0.4.0: upgrade all nodes first");
+        }
+        error
+    }
+
     /// Returns the revocation of a grant, if the cut names one.
     fn of_grant_alone(&self) -> Result<Option<RevokeGrant>, Error> {
         let Some(grant) = &self.grant else { return Ok(None) };
@@ -294,7 +306,8 @@ impl Tenant {
                 None => revoke_where::encode(header, &cut.revoke),
             })
         };
-        let response = self.call(Repeat::Named, deadline.into(), make).await?;
+        let response = self.call(Repeat::Named, deadline.into(), make).await;
+        let response = response.map_err(|error| cut.explain(error))?;
         let (Hit { revoked, matched }, revocation) = done(answer_to::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
         let logins = matched.map(MatchCount::from);
@@ -328,7 +341,8 @@ impl Tenant {
             return Err(Error::violation("grant", problem.to_owned()));
         }
         let make = || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), &cut.revoke));
-        let response = self.call(Repeat::Read, deadline.into(), make).await?;
+        let response = self.call(Repeat::Read, deadline.into(), make).await;
+        let response = response.map_err(|error| cut.explain(error))?;
         let hit = unless_refused(answer_to::<RevokeWhere>(response)?)?;
         hit.matched.ok_or_else(|| Error::protocol("a dry run was answered without a count"))
     }

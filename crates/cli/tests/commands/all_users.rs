@@ -82,6 +82,11 @@ async fn lasting_records_return_on_request_after_their_tenant_was_revoked_or_del
         assert!(has_record("client shop", at).await && !has_record("consent alice", at).await);
         assert!(!can_refresh(&login, at).await);
     };
+    run("record --tenant acme kind set consent --logins true", at).await;
+    run("record --tenant acme delete consent alice", at).await;
+    assert_eq!(run(&restore, at).await["restored"], 0, "the kind now holds logins");
+    assert_eq!(code(&jeton(&format!("{restore} --kind consent --revoked"), at).await), 2);
+
     run("revoke --tenant acme --tenant-wide", at).await;
     only_the_client_returns().await;
 

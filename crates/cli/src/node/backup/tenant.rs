@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::Args;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
+use jeton_client::admin::Admin;
 use jeton_client::{Consistency, Error, NewRecord, RecordUpdate, Refusal, Tenant};
 use jeton_core::backup::LastingRecord;
 use jeton_server::offline::TenantRecords;
@@ -53,22 +53,33 @@ enum Outcome {
 /// Puts the tenant's records, and returns what became of them.
 pub async fn restore(
     mut records: TenantRecords,
+    admin: &Admin,
     tenant: &Tenant,
     selection: &Selection,
     timeout: Duration,
 ) -> anyhow::Result<Printout> {
     selection.check(&records, tenant)?;
+    // The backup doesn't know the declarations that were made after it.
+    let declared = admin.record_kinds_with_logins(tenant.id().as_str(), timeout).await?;
+    let holds_logins = |name: &str| {
+        declared.iter().any(|(kind, _, logins)| kind.as_str() == name && *logins == Some(true))
+    };
+    if let Some(named) = selection.kinds.iter().find(|named| holds_logins(named)) {
+        return Err(Usage::error(format!(
+            "--kind {named}: this kind is declared to hold logins, which never return"
+        )));
+    }
     let (mut counts, mut kinds) = ([0_u64; 4], BTreeMap::<String, u64>::new());
     while let Some(mut page) = records.next_records()? {
-        page.retain(|record| selection.has(record.kind.as_str()));
+        page.retain(|record| {
+            selection.has(record.kind.as_str()) && !holds_logins(record.kind.as_str())
+        });
         let puts = stream::iter(page).map(|record| {
             let kind = record.kind.to_string();
             selection.restore(tenant, record, timeout).map_ok(|outcome| (kind, outcome))
         });
         let mut puts = puts.buffer_unordered(AT_ONCE);
-        while let Some((kind, outcome)) = puts.try_next().await.context(
-            "some records were not restored: repeat the command, with a backup of this cluster",
-        )? {
+        while let Some((kind, outcome)) = puts.try_next().await.map_err(with_advice)? {
             counts[outcome as usize] += 1;
             if outcome == Outcome::Restored {
                 *kinds.entry(kind).or_default() += 1;
@@ -97,6 +108,15 @@ pub async fn restore(
         .notes((ended > 0 && !selection.revoked).then_some(REVOKED_HINT))
         .and(returning::records(&heading, kinds))
         .notes(selection.dry_run.then_some("\nNothing was changed.")))
+}
+
+fn with_advice(error: Error) -> anyhow::Error {
+    let advice = if matches!(error, Error::Denied { .. }) {
+        "restoring records needs the role auth-server in the tenant"
+    } else {
+        "some records were not restored: repeat the command, with a backup of this cluster"
+    };
+    anyhow::Error::new(error).context(advice)
 }
 
 impl Selection {
