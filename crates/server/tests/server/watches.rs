@@ -252,10 +252,17 @@ async fn a_watcher_that_takes_nothing_is_cut_off_and_loses_nothing() {
     let place = idle.started.clone();
     let mut eager = try_watch(&rig, None).await.expect("watching");
     // Far more than what fits into buffers between it and the node.
-    let revoked = cut_many(&rig, 6_000).await;
-    for want in &revoked {
-        assert_eq!(position(&eager.event().await), *want, "others are not held up");
-    }
+    const CUTS: usize = 6_000;
+    // It reads meanwhile. On a slow machine, it would otherwise be cut off, too.
+    let read_all = async {
+        let mut positions = Vec::new();
+        for _ in 0..CUTS {
+            positions.push(position(&eager.event().await));
+        }
+        positions
+    };
+    let (revoked, read) = tokio::join!(cut_many(&rig, CUTS), read_all);
+    assert_eq!(read, revoked, "others are not held up");
     let until = Instant::now() + 2 * PATIENCE;
     while metric(&rig, "jeton_watchers_cut_off_total").await == 0 {
         assert!(Instant::now() < until, "it was never cut off");
