@@ -26,6 +26,7 @@ pub(crate) mod access;
 pub(crate) mod admin;
 mod budget;
 mod check;
+pub(crate) mod ending;
 mod grace;
 pub(crate) mod level;
 mod lock;
@@ -59,6 +60,7 @@ pub use admin::local_checks::SetLocalChecks;
 pub use admin::member_name::NameMember;
 pub use admin::oauth_client::SetOauthClient;
 pub use check::{Violation, attributes};
+pub use ending::Ending;
 pub use grace::Grace;
 use level::Level;
 pub use lock::{Acquire, LeaseName, Publish, Release, Renew, Withdraw};
@@ -310,11 +312,14 @@ operations!(
 
 /// See [`Operation::CreateTenant`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "CreateTenant")]
 pub struct CreateTenant {
     /// Limits and defaults.
     pub settings: TenantSettings,
     /// 32 random bytes for the first key, drawn by the node that received the request.
     pub key: KeyMaterial,
+    /// Whether the name may be that of a deleted tenant.
+    pub reuse_name: bool,
 }
 
 /// See [`Operation::SetTenant`].
@@ -351,6 +356,7 @@ macro_rules! settings {
     ($($(#[$says:meta])* $setting:ident: $type:ty = $default:expr;)*) => {
         /// Limits and defaults of one tenant.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename = "TenantSettings")]
         pub struct TenantSettings {
             $($(#[$says])* pub $setting: $type,)*
         }
@@ -364,6 +370,7 @@ macro_rules! settings {
         /// Settings of a tenant as far as they are named, each with the limits of
         /// [`TenantSettings`].
         #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename = "SettingsChange")]
         pub struct SettingsChange {
             $(
                 #[doc = concat!("See [`TenantSettings::", stringify!($setting), "`].")]
@@ -402,6 +409,10 @@ settings! {
     /// How many generations behind the head a new family of opaque tokens remembers. Default 4,096;
     /// [`crate::limits::ANCESTORS_MIN`] to [`crate::limits::ANCESTORS_MAX`].
     ancestors_max: u32 = 4_096;
+    /// Whether the grace of new families that set none also lasts until the successor is first
+    /// used. Default off.
+    #[serde(default)]
+    grace_until_used: bool = false;
 }
 
 /// A native token as the store sees it: everything except for the secret.

@@ -72,7 +72,7 @@ pub mod read;
 
 // These folders contain rules, which only `machine` may call. Other crates use these parts.
 pub use admin::{audit, identity, local_checks, member_name, oauth_client};
-pub use context::{clock, level};
+pub use context::{clock, level, outages};
 pub use maintenance::{backup, inspect, personal_data};
 pub use revocation::{access, feed};
 pub use signals::{issuer, signal, status_list, stream, tracked};

@@ -201,6 +201,9 @@ pub const UNKNOWN_TOKEN_TTL: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60
 pub const KEY_ENDED_REUSED: DurationMs = DurationMs::from_secs(10);
 /// The same if each login gets a new name.
 pub const KEY_ENDED_UNIQUE: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
+/// How long a session can't be saved again after its app's logout or its expiry, if its entry of
+/// `redis_subjects` has `names=unique`.
+pub const KEY_LOGGED_OUT: DurationMs = DurationMs::from_secs(60 * 60);
 /// Random elements that one command may ask for if it accepts the same ones several times.
 pub const KEY_CHOICES_MAX: usize = 10_000;
 /// Rows that one visit of the sweep may read to remove flushed keys.
@@ -230,7 +233,7 @@ pub const STREAMS_MAX: usize = 1_000;
 pub const STREAM_ABANDONED_AFTER: DurationMs = DurationMs::from_secs(28 * 24 * 60 * 60);
 /// Bytes of all texts of one stream.
 pub const STREAM_BYTES_MAX: usize = 8 * 1024;
-/// Sessions and families that are listed individually when a cutoff ends them.
+/// Sessions and families in one list of what a cutoff has ended.
 pub const ENDED_MAX: usize = 100;
 /// Later events that a stream's receiver may acknowledge before an earlier one.
 pub const ACKNOWLEDGED_AHEAD_MAX: usize = 1_024;

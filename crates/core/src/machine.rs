@@ -8,7 +8,7 @@ use crate::admin::{audit, identity, local_checks, member_name, oauth_client};
 use crate::budget::{Budget, Work};
 use crate::command::{Command, Entry, Operation, RequestName};
 use crate::context::level::{self, BeyondLevel, Level};
-use crate::context::{Context, TenantCache, clock};
+use crate::context::{Context, TenantCache, clock, outages};
 use crate::error::Outcome;
 use crate::family::{create, revoke, rotate, touch, update};
 use crate::ids::{LogIndex, Position, UnixMs};
@@ -117,7 +117,9 @@ impl Machine {
         self.meta.lease_clock = self.meta.lease_clock.plus(entry.lease_advance);
         self.meta.position = first;
         let mut ctx = self.ctx(tables, replies);
+        let previous = ctx.now;
         clock::advance(&mut ctx, entry.stamp.min(CLOCK_MAX))?;
+        outages::note_gap(&mut ctx, previous)?;
         self.meta.clock = ctx.now;
         let (has_budgets, mut spent) = (level >= Level::OF_BUDGETS, Work::NONE);
         for (place, command) in entry.commands.iter().enumerate() {
@@ -271,6 +273,9 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         RecallOutcome::Nothing(old) => old,
     };
     let ruled = match (operation, &tenant) {
+        (Operation::CreateTenant(command), None) if command.reuse_name => {
+            tenant_deletion::reuse_name(ctx, id, command)
+        }
         (Operation::CreateTenant(command), _) => tenant::create(ctx, id, command),
         (_, Some(tenant)) => perform(ctx, tenant, name, operation),
         (_, None) => Err(Refusal::TenantUnknown.into()),
@@ -322,7 +327,7 @@ fn perform(
         Operation::Resume(command) => suspension::resume(ctx, tenant, command),
         Operation::Release(command) => hold::release(ctx, id, command),
         Operation::Publish(command) => hold::publish(ctx, id, command),
-        Operation::SetRecordKind(command) => record::kind::set(ctx, id, command),
+        Operation::SetRecordKind(command) => record::kind::set(ctx, tenant, command),
         Operation::PutRecord(command) => record::put::put(ctx, tenant, command),
         Operation::UpdateRecord(command) => record::update::update(ctx, tenant, command),
         Operation::LookUpRecord(command) => record::attempts::look_up(ctx, tenant, command),

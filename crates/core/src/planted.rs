@@ -57,6 +57,8 @@ faults! {
     ForgottenRotation,
     /// A node that stood still treats the requests in its sockets as new.
     UnnoticedStandstill,
+    /// A standstill doesn't count against the deadlines of writes.
+    LateWrite,
     /// A follower takes its own vote and the leader's for a majority of any number of voters.
     UncountedVotes,
     /// A follower applies an entry that the leader has promised, before it has synced it.
@@ -73,6 +75,10 @@ faults! {
     ForgottenMember,
     /// Ends stop waiting as soon as local checks are turned off.
     ForgottenSetting,
+    /// The grace runs during an outage.
+    UnnoticedOutage,
+    /// An idle leader writes nothing, so that idle time counts as an outage.
+    MissingPulse,
 }
 
 static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);

@@ -275,7 +275,23 @@ pub fn newest_record(
 ) -> Result<RecordView, Error> {
     let known = open_kind(tables, tenant, kind)?;
     let rows = known.rows(tables, now);
-    Ok(view::newest(rows, kind, index)?.ok_or(Refusal::NotFound)?)
+    Ok(view::newest(rows, kind, index, view::one)?.ok_or(Refusal::NotFound)?)
+}
+
+/// Returns the newest record with an index key among those that [`record_to_delete`] finds.
+///
+/// # Errors
+/// As for [`newest_record`].
+pub fn newest_record_to_delete(
+    tables: &dyn ReadTables,
+    now: UnixMs,
+    tenant: &TenantId,
+    kind: &RecordKind,
+    index: &KeyDigest,
+) -> Result<RecordView, Error> {
+    let known = open_kind(tables, tenant, kind)?;
+    let rows = known.rows(tables, clock::surely(tables, now)?);
+    Ok(view::newest(rows, kind, index, view::to_delete)?.ok_or(Refusal::NotFound)?)
 }
 
 /// Returns up to `rows_max` records with an index key after `after`, in the order of their keys.
@@ -294,7 +310,26 @@ pub fn records(
     let known = open_kind(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
     let rows = known.rows(tables, now);
-    Ok(view::page(rows, kind, index, after, rows_max)?)
+    Ok(view::page(rows, kind, index, after, rows_max, view::one)?)
+}
+
+/// Returns a page like [`records`], with all records that [`record_to_delete`] finds.
+///
+/// # Errors
+/// As for [`records`].
+pub fn records_to_delete(
+    tables: &dyn ReadTables,
+    now: UnixMs,
+    tenant: &TenantId,
+    kind: &RecordKind,
+    index: &KeyDigest,
+    after: Option<&KeyDigest>,
+    rows_max: u32,
+) -> Result<RecordPage, Error> {
+    let known = open_kind(tables, tenant, kind)?;
+    let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
+    let rows = known.rows(tables, clock::surely(tables, now)?);
+    Ok(view::page(rows, kind, index, after, rows_max, view::to_delete)?)
 }
 
 /// Returns the settings of a record kind; the defaults if it has none of its own.
@@ -311,16 +346,18 @@ pub fn record_kind(
 }
 
 /// Returns all record kinds of a tenant that have settings, shorter names first: at most
-/// [`limits::RECORD_KINDS_MAX`].
+/// [`limits::RECORD_KINDS_MAX`]. The last value is whether the kind is declared to hold logins.
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
 pub fn record_kinds(
     tables: &dyn ReadTables,
     tenant: &TenantId,
-) -> Result<Vec<(RecordKind, RecordKindSettings)>, TablesError> {
+) -> Result<Vec<(RecordKind, RecordKindSettings, Option<bool>)>, TablesError> {
     let all = keys::all_of_tenant(keys::kind::RECORD_KIND, tenant);
-    read_rows(tables, all, limits::RECORD_KINDS_MAX, keys::record::kind_of)
+    let kinds: Vec<(RecordKind, kind::KindRow)> =
+        read_rows(tables, all, limits::RECORD_KINDS_MAX, keys::record::kind_of)?;
+    Ok(kinds.into_iter().map(|(kind, row)| (kind, row.settings(), row.logins())).collect())
 }
 
 /// Returns the tenant if records of this kind may be read without counting misses.

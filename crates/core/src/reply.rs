@@ -660,6 +660,8 @@ pub enum EventKind {
         /// The result of the sweep.
         progress: SweepProgress,
     },
+    /// A sweep has added logins to the feed that an earlier revocation had ended.
+    EndsReported,
     /// An event that is not a revocation is sent to the receivers.
     Signal(Box<Signal>),
 }

@@ -19,12 +19,16 @@
 pub mod access;
 pub(crate) mod denial;
 pub(crate) mod ended;
+pub(crate) mod exchange;
 pub mod feed;
 pub(crate) mod grant;
+pub(crate) mod horizon;
 pub(crate) mod liveness;
 pub(crate) mod outliving;
 pub(crate) mod predicate;
 pub(crate) mod replaced;
+pub(crate) mod report;
+pub(crate) mod resumed;
 pub(crate) mod roots;
 mod spared;
 pub(crate) mod suspension;
@@ -45,6 +49,7 @@ use crate::error::Outcome;
 use crate::ids::{self, DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::planted::Fault;
+use crate::record::logins;
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, RevokedWhere};
 use crate::revocation::access::{Claims, Mark};
 use crate::revocation::roots::Roots;
@@ -209,7 +214,8 @@ pub(crate) fn cut_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Opti
     let names = ids::names(roots.subject, roots.client, roots.device, roots.session);
     for mask in (0..MASKS).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
         let Some(names) = masked(names, mask) else { continue };
-        look(&keys::cutoff(id, mask, names), roots.origin, RevocationCause::Cutoff)?;
+        let Some(origin) = roots.origin_for(mask) else { continue };
+        look(&keys::cutoff(id, mask, names), origin, RevocationCause::Cutoff)?;
     }
     if let Some(grant) = roots.grant {
         look(&keys::grant_cut(id, grant), roots.origin, RevocationCause::Cutoff)?;
@@ -290,6 +296,8 @@ pub(crate) fn revoke_where(
     let at = if knows_jumps { clock::surely(ctx.tables, ctx.now)? } else { ctx.now };
     let spared = Spared::alive(tenant.rows(ctx.tables, at), matching, except)?;
     let kept = spared.names();
+    let changed = logins::note_cutoff(ctx, tenant, command)?;
+    let tenant = changed.as_ref().unwrap_or(tenant);
     if predicate {
         predicate::begin(ctx, tenant, command, spared)?;
     } else {
@@ -304,7 +312,7 @@ pub(crate) fn cut_at_once(
     tenant: &Tenant,
     matching: Criteria,
 ) -> RowsResult<()> {
-    let command = RevokeWhere { matching, except: Except::default(), reason: None };
+    let command = RevokeWhere { matching, ..RevokeWhere::default() };
     cut(ctx, tenant, &command, Spared::default())
 }
 

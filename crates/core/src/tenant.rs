@@ -19,6 +19,7 @@ use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::ids::{Kid, Position, RecordKind, TenantId, UnixMs};
 use crate::limits;
+use crate::record::logins::TenantCutoffs;
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, TenantView};
 use crate::revocation::predicate::{self, Predicate};
 use crate::rows::keys::{self, kind};
@@ -72,6 +73,10 @@ pub(crate) struct TenantRow {
     pub(crate) restored: Option<Restored>,
     /// When the last access token expires that was issued while `access_ttl_max` was larger.
     pub(crate) older_tokens_until: UnixMs,
+    /// Position of the newest predicate. A login with a newer code need not look for predicates.
+    pub(crate) last_predicate: Option<Position>,
+    /// Set from the first logout of all users on.
+    pub(crate) cutoffs: Option<TenantCutoffs>,
 }
 
 /// The effects of a restore from a backup on a tenant: see [`crate::maintenance::backup`].
@@ -123,10 +128,13 @@ impl Restored {
 
 /// The mark that remains of a [deleted](crate::maintenance::tenant_deletion) tenant.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename = "DeletedTenant")]
 pub(crate) struct DeletedTenant {
     pub(crate) position: Position,
     /// From which key on it may still have rows.
     pub(crate) next: Option<Bytes>,
+    /// The number of its newest key, and when it was deleted. Release 0.3.0 didn't save them.
+    pub(crate) last_state: Option<(Kid, UnixMs)>,
 }
 
 /// Whether a tenant of this name was deleted.
@@ -236,9 +244,24 @@ pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenan
         return Err(Refusal::AlreadyExists.into());
     }
     if was_deleted(ctx.tables, id)? {
-        let problem = "is the name of a deleted tenant, which is never used again: choose another";
+        let problem = if ctx.level >= Level::OF_REUSED_TENANT_NAMES {
+            "is the name of a deleted tenant: choose another, or set reuse_name (--reuse-name)"
+        } else {
+            "is the name of a deleted tenant, which is never used again: choose another"
+        };
         return Err(Refusal::invalid("tenant", problem).into());
     }
+    insert(ctx, id, command, FIRST_KID)?;
+    Ok(Done::TenantCreated)
+}
+
+/// Writes the rows of a new tenant, whose first key has the number `kid`.
+pub(crate) fn insert(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    command: &CreateTenant,
+    kid: Kid,
+) -> Result<(), Error> {
     let (from, to) = keys::all(kind::TENANT);
     if ctx.tables.scan(&from, &to, limits::TENANTS_MAX)?.len() >= limits::TENANTS_MAX {
         return Err(Refusal::limit("TENANTS_MAX", limits::TENANTS_MAX).into());
@@ -246,7 +269,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenan
     let tenant = TenantRow {
         settings: command.settings.clone(),
         version: 1,
-        kid: FIRST_KID,
+        kid,
         compromised: Vec::new(),
         cutoff_masks: 0,
         reauthentications: false,
@@ -255,11 +278,13 @@ pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenan
         created_at: ctx.now,
         restored: None,
         older_tokens_until: UnixMs::default(),
+        last_predicate: None,
+        cutoffs: None,
     };
-    let first = KeyRow { kid: FIRST_KID, material: command.key.clone(), retired_at: None };
+    let first = KeyRow { kid, material: command.key.clone(), retired_at: None };
     store(ctx, id, &tenant)?;
     ctx.put(keys::tenant_keys(id), None, encode(&TenantKeysRow { keys: vec![first] }));
-    Ok(Done::TenantCreated)
+    Ok(())
 }
 
 pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -> Outcome {

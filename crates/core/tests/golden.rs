@@ -179,7 +179,7 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
     let by = RecordName::Index(KeyDigest([0xc1; 16]));
     let issuer = IssuerId::new("https://client.example").unwrap();
     let expires_at = STAMP.plus(DurationMs(60_000));
-    let set = SetRecordKind { kind: kind.clone(), settings };
+    let set = SetRecordKind { kind: kind.clone(), settings, logins: None };
     let look_up = LookUpRecord { kind: kind.clone(), by, guesser };
     let delete = DeleteRecord { kind: kind.clone(), key, version: Some(1), created: None };
     let cut = DeleteRecords { kind: kind.clone(), index: KeyDigest([0xc1; 16]) };
@@ -192,7 +192,10 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
         ("delete records", Operation::DeleteRecords(cut)),
         ("collect expired", Operation::CollectExpired(collect)),
         ("consume", Operation::Consume(Box::new(consume()))),
-        ("seen once", Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at })),
+        (
+            "seen once",
+            Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at: None }),
+        ),
     ]
 }
 
@@ -237,7 +240,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
     let client = ClientId::new("web").unwrap();
     let subject = SubjectId::new("carol").unwrap();
     let reauthenticate = RequireReauthentication { subject, reason: Some(Arc::from("risk")) };
-    let tenant = CreateTenant { settings, key };
+    let tenant = CreateTenant { settings, key, reuse_name: false };
     let changes = SettingsChange {
         grace_default: Some(DurationMs::from_secs(20)),
         family_lifetime_max: Some(DurationMs::from_secs(10 * 24 * 60 * 60)),
@@ -248,6 +251,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
         shadow: Some(true),
         families_max_soft: Some(1_000),
         ancestors_max: Some(100),
+        grace_until_used: None,
     };
     let session = SessionId::new("sid-1").unwrap();
     let touch_session = TouchSession {
@@ -391,7 +395,11 @@ fn what_has_grown_keeps_its_bytes() {
     }
 
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let first = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_GRANTS),
@@ -601,7 +609,11 @@ fn the_level_keeps_its_bytes() {
 fn identities_and_names_of_members_keep_their_bytes() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
     let named = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let asked = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_IDENTITIES),
@@ -658,7 +670,11 @@ fn how_far_audit_logs_have_come_keeps_its_bytes() {
 #[test]
 fn clients_of_oauth_keep_their_bytes() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let secret = ApiKey { number: 1, hash: KeyHash([7; 32]), made_at: STAMP, ends_at: Some(STAMP) };
     let set = SetOauthClient {
         tenant: acme(),
@@ -699,7 +715,11 @@ fn clients_of_oauth_keep_their_bytes() {
 #[test]
 fn rows_of_issuers_and_streams_keep_their_bytes() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let key = SigningKey {
         id: "k1".into(),
         private: Hidden(vec![165; 3]),
@@ -784,7 +804,11 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
 #[test]
 fn other_kinds_of_rows_keep_their_bytes() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let revoke = |ip: &str| {
         let matching = Criteria { ip: Some(ip.parse().unwrap()), ..Criteria::default() };
         Operation::RevokeWhere(Box::new(RevokeWhere { matching, ..RevokeWhere::default() }))
@@ -818,7 +842,11 @@ fn other_kinds_of_rows_keep_their_bytes() {
 #[test]
 fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let delete = Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 1 });
     let asked = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS), delete];
     for (at, operation) in asked.into_iter().enumerate() {
@@ -846,6 +874,18 @@ fn the_setting_for_local_checks_keeps_its_bytes() {
 }
 
 #[test]
+fn reports_and_their_indexes_keep_their_bytes() {
+    let state = crate::feed::with_all_rows();
+    let first_of = |kind: &str| {
+        let mut rows = state.tables.rows();
+        let (key, value) = rows.find(|(key, _)| inspect::kind_name(key) == kind).expect(kind);
+        (hex::encode(key), hex::encode(value))
+    };
+    let kinds = ["report", "feed_start", "exchange", "exchange_index", "device_session"];
+    assert_eq!(golden("reports-1.txt", &kinds.map(first_of)).len(), kinds.len());
+}
+
+#[test]
 fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
     let (mut machine, mut tables, mut index) = (Machine::new(), MemTables::new(), 0);
     let mut apply = |tables: &mut MemTables, after_s, operation| {
@@ -861,7 +901,11 @@ fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
         let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
         rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect()
     };
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     apply(&mut tables, 0, Operation::CreateTenant(tenant));
     apply(&mut tables, 0, Operation::RaiseLevel(Level::OF_BUDGETS));
     apply(&mut tables, 0, CreateFamily { lifetime: None, ..create() }.into());
@@ -881,9 +925,65 @@ fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
 }
 
 #[test]
+fn a_logout_of_all_users_and_a_declared_kind_keep_their_bytes() {
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
+    let revoke = |all_users| RevokeWhere { all_users, ..RevokeWhere::default() };
+    let kind = RecordKind::new("lockout").unwrap();
+    let settings = RecordKindSettings::default();
+    let operations = [
+        Operation::CreateTenant(tenant),
+        Operation::RaiseLevel(Level::OF_LOGIN_KINDS),
+        Operation::RevokeWhere(Box::new(revoke(false))),
+        Operation::RevokeWhere(Box::new(revoke(true))),
+        Operation::SetRecordKind(SetRecordKind { kind, settings, logins: Some(false) }),
+    ];
+    let mut lines = Vec::new();
+    for (at, operation) in operations.into_iter().enumerate() {
+        lines.push((format!("operation {at}"), hex::encode(&codec::encode(&operation))));
+        let index = LogIndex(at as u64 + 1);
+        machine.apply(&mut tables, index, &entry(at, operation), &mut Ignored(Vec::new())).unwrap();
+    }
+    let kinds = ["tenant", "record_kind"];
+    let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
+    lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
+    golden("all-users-1.txt", &lines);
+}
+
+#[test]
+fn a_reusable_name_of_a_tenant_keeps_its_bytes() {
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    let settings = TenantSettings::default();
+    let create = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: true };
+    let mut lines = vec![("create".to_owned(), hex::encode(&codec::encode(&create)))];
+    let operations = [
+        Operation::RaiseLevel(Level::OF_REUSED_TENANT_NAMES),
+        Operation::CreateTenant(create),
+        Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 100 }),
+    ];
+    for (at, operation) in operations.into_iter().enumerate() {
+        let index = LogIndex(at as u64 + 1);
+        machine.apply(&mut tables, index, &entry(at, operation), &mut Ignored(Vec::new())).unwrap();
+    }
+    let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "deleted_tenant");
+    lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
+    golden("reused-tenant-name-1.txt", &lines);
+}
+
+#[test]
 fn a_repeated_cutoff_keeps_its_bytes() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let revoke = |reason: &str| {
         let subject = Some(SubjectId::new("bob").unwrap());
         let matching = Criteria { subject, ..Criteria::default() };
@@ -906,7 +1006,11 @@ fn a_repeated_cutoff_keeps_its_bytes() {
 #[test]
 fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let revoke = |last: u8| {
         let token = Presented::Opaque(SecretDigest(u128::from(last).to_be_bytes()));
         Operation::RevokeToken(RevokeToken { token, client: ClientId::new("web").unwrap() })
@@ -927,7 +1031,11 @@ fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
 #[test]
 fn indices_in_status_lists_are_spread_and_stay() {
     let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let tenant = CreateTenant {
+        settings: TenantSettings::default(),
+        key: KeyMaterial([7; 32]),
+        reuse_name: false,
+    };
     let (private, signs_from) = (Hidden(vec![165; 3]), STAMP);
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
     let (url, endpoints) = ("https://id.example".into(), "https://jeton.example".into());
@@ -976,6 +1084,34 @@ fn every_kind_of_rows_has_an_example_that_still_decodes() {
         }
     }
     assert!(missing.is_empty(), "no golden file has a row of these kinds: {missing:?}");
+}
+
+#[test]
+fn interruptions_and_the_default_grace_keep_their_bytes() {
+    let settings = TenantSettings { grace_until_used: true, ..TenantSettings::default() };
+    let operations = [
+        Operation::RaiseLevel(Level::OF_INTERRUPTED_GRACE),
+        Operation::CreateTenant(CreateTenant {
+            settings,
+            key: KeyMaterial([7; 32]),
+            reuse_name: false,
+        }),
+        Operation::Suspend(Suspend { what: Suspendable::Tenant, reason: None }),
+        Operation::Resume(Resume { what: Suspendable::Tenant }),
+    ];
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    for (index, operation) in (1..).zip(operations) {
+        let mut entry = entry(index as usize, operation);
+        entry.stamp = entry.stamp.plus(DurationMs::from_secs(10 * index));
+        machine.apply(&mut tables, LogIndex(index), &entry, &mut Ignored(Vec::new())).unwrap();
+    }
+    let lines: Vec<_> = tables
+        .rows()
+        .filter(|(key, _)| ["tenant", "outages", "resumed"].contains(&inspect::kind_name(key)))
+        .map(|(key, value)| (hex::encode(key), hex::encode(value)))
+        .collect();
+    assert_eq!(golden("interruptions-1.txt", &lines).len(), 3);
 }
 
 #[test]

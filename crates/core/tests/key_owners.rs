@@ -317,6 +317,7 @@ fn every_kind_of_logout_closes_a_unique_name_for_an_hour() {
         "EXPIRE s 0",
         "EXPIRE s 5",
         "RENAME s s2",
+        "SET s @bob ; DEL s",
         "SET s {}",
         // Passport saves the session without its user first.
         "SET s {} ; DEL s",
@@ -375,6 +376,27 @@ fn a_logout_of_all_users_ends_their_sessions_and_keeps_other_keys() {
     app.run("MSET s1 @alice s4 @alice");
     let owners = ["s1", "s2", "s3", "denied", "s4"].map(|name| app.owner(name));
     assert_eq!(owners, ["gone", "gone", "nobody", "nobody", "alice"]);
+}
+
+#[test]
+fn every_deletion_ends_a_suspended_session_and_a_renewal_does_not() {
+    for (login, line, ends) in [
+        ("SET s @alice", "GETDEL s", true),
+        ("SET s @alice", "EXPIRE s 0", true),
+        ("SET s @alice", "GETEX s PXAT 1", true),
+        ("HSET s id alice", "HDEL s id", true),
+        ("SET s @alice", "EXPIRE s 900", false),
+        ("SET s @alice", "GETEX s EX 900", false),
+        ("HSET s id alice", "HGETEX s EX 900 FIELDS 1 id", false),
+        ("HSET s id alice", "HEXPIRE s 900 FIELDS 1 id", false),
+    ] {
+        let mut app = App::new(PREFIXED);
+        app.run(login);
+        let what = Suspendable::Subject(alice());
+        app.state.ask(Operation::Suspend(Suspend { what, reason: None })).unwrap();
+        app.run(line);
+        assert_eq!(app.rows("redis_key").is_empty(), ends, "{line}");
+    }
 }
 
 #[test]

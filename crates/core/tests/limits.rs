@@ -512,8 +512,10 @@ fn issuers_and_streams_have_limits() {
     let cut = RevokeWhere { matching, ..RevokeWhere::default() };
     state.ask(Operation::RevokeWhere(Box::new(cut))).unwrap();
     let entries = jeton_core::feed::entries(&state.tables, &acme(), before, 2).unwrap();
-    let [_, Change::Ended(ended)] = &entries[0].changes[..] else { panic!("{entries:?}") };
-    assert_eq!((ended.sessions.len(), ended.more), (ENDED_MAX, true));
+    let [_, Change::Ended(first), Change::Ended(rest)] = &entries[0].changes[..] else {
+        panic!("{entries:?}")
+    };
+    assert_eq!((first.sessions.len(), rest.sessions.len(), rest.more), (ENDED_MAX, 1, false));
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod budgets;
 mod clock;
 mod collections;
 mod erasure;
+mod feed;
 mod fixture;
 mod golden;
 mod key_owners;

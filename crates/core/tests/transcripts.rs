@@ -121,9 +121,16 @@ macro_rules! transcripts {
 }
 
 transcripts! {
+    all_users_are_logged_out: "all users are logged out.txt",
+    a_suspended_record_is_ended: "a suspended record is ended.txt",
     a_spent_token_comes_back: "a spent token comes back.txt",
     theft_and_caps_outlast_a_jump: "theft and caps outlast a jump.txt",
+    a_logout_closes_a_unique_name: "a logout closes a unique name.txt",
     values_name_their_user: "values name their user.txt",
+    an_outage_interrupts_the_grace: "an outage interrupts the grace.txt",
+    a_suspension_interrupts_the_grace: "a suspension interrupts the grace.txt",
+    a_tenant_awaits_the_use_of_tokens: "a tenant awaits the use of tokens.txt",
+    an_address_has_a_port: "an address has a port.txt",
     a_token_is_rotated: "a token is rotated.txt",
     what_was_over_is_not_reported_again: "what was over is not reported again.txt",
     access_tokens_outlive_their_family: "access tokens outlive their family.txt",
@@ -135,6 +142,8 @@ transcripts! {
     a_family_ends_by_itself: "a family ends by itself.txt",
     the_store_went_back_in_time: "the store went back in time.txt",
     a_family_spins: "a family spins.txt",
+    the_feed_reports_what_has_ended: "the feed reports what has ended.txt",
+    a_predicate_reaches_older_codes: "a predicate reaches older codes.txt",
     a_family_is_revoked: "a family is revoked.txt",
     a_cutoff_kills_what_is_older: "a cutoff kills what is older.txt",
     an_office_is_revoked: "an office is revoked.txt",
@@ -185,6 +194,7 @@ transcripts! {
     a_code_is_consumed_once: "a code is consumed once.txt",
     a_code_comes_back: "a code comes back.txt",
     guesses_are_counted: "guesses are counted.txt",
+    the_clock_is_set_back_late: "the clock is set back late.txt",
     a_proof_is_seen_once: "a proof is seen once.txt",
     a_lock_is_held: "a lock is held.txt",
     a_lock_is_waited_for: "a lock is waited for.txt",

@@ -30,10 +30,16 @@ since! {
     "CreateSession" { proof: OF_GRANTS }
     "TouchSession" { client: OF_GRANTS, proof: OF_GRANTS }
     "Consume" { keep_value: OF_GRANTS }
+    "SeenOnce" { issued_at: OF_PROOF_TIMES }
     "PutRecord" { ends_at: OF_GRANTS, idle: OF_GRANTS, made_from: OF_GRANTS, created: OF_CREATED }
     "UpdateRecord" { created: OF_CREATED }
     "DeleteRecord" { created: OF_CREATED }
     "RecordVersion" { created: OF_CREATED }
+    "RevokeWhere" { all_users: OF_LOGIN_KINDS }
+    "SetRecordKind" { logins: OF_LOGIN_KINDS }
+    "KindRow" { declaration: OF_LOGIN_KINDS }
+    "CreateTenant" { reuse_name: OF_REUSED_TENANT_NAMES }
+    "DeletedTenant" { last_state: OF_REUSED_TENANT_NAMES }
     "RecordRoots" { grant: OF_GRANTS }
     "RecordRow" {
         value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS,
@@ -44,8 +50,14 @@ since! {
     "Remembered" { kept_until: OF_DOUBTED_JUMPS }
     "RecordView" { idle: OF_GRANTS }
     "Links" { trail: OF_ROTATION_TRAILS }
+    "TenantSettings" { grace_until_used: OF_DEFAULT_AWAITED_USE }
+    "SettingsChange" { grace_until_used: OF_DEFAULT_AWAITED_USE }
+    "PredicateRow" { ignores_ports: OF_IGNORED_PORTS }
     "SessionRow" { proof: OF_GRANTS }
-    "TenantRow" { older_tokens_until: OF_SIGNALS }
+    "TenantRow" {
+        older_tokens_until: OF_SIGNALS, last_predicate: OF_PREDICATES_ON_CODES,
+        cutoffs: OF_LOGIN_KINDS,
+    }
     "Restored" { ends_records: OF_RESTORED_RECORDS }
     "Places" { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
     "Erased" { open: OF_LASTING_REVOCATIONS }
@@ -53,7 +65,8 @@ since! {
     "RunKeys" { owner_rules: OF_OWNER_RULES }
     "KeysRan" { unreadable: OF_OWNER_RULES, late: OF_OWNER_RULES, refused: OF_OWNER_RULES }
     "StoredKey" { pages: OF_PAGED_COLLECTIONS, long_name: OF_LONG_KEY_NAMES }
-    "KeyOwner" { has_unique_name: OF_OWNER_RULES }
+    "KeyOwner" { has_unique_name: OF_OWNER_RULES, closes_name: OF_CLOSED_NAMES }
+    "OwnerRule" { closes_names: OF_CLOSED_NAMES }
     "Stream" {
         pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS, redirected: OF_REDIRECTED_STREAMS,
     }

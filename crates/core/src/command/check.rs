@@ -212,6 +212,9 @@ impl UpdateFamily {
 
 impl RevokeWhere {
     pub(crate) fn check(&self) -> Checked {
+        if self.all_users && self.matching.names_any() {
+            return Err(Violation::new("all_users", "can't be combined with criteria"));
+        }
         reason(self.reason.as_ref())?;
         self.matching.check()?;
         self.except.check()

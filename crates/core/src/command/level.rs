@@ -111,6 +111,35 @@ impl Level {
     /// The level of release 0.4.0. All rules and rows that are new in that release share it, and
     /// each gets a constant of its own below this one.
     pub const RELEASE_0_4: Self = Self(14);
+    /// The name of a deleted tenant can be used again, behind a cutoff.
+    pub const OF_REUSED_TENANT_NAMES: Self = Self::RELEASE_0_4;
+    /// The feed reports the logins that end with a device, an ancestor or the tenant, and is kept
+    /// for receivers that are away.
+    pub const OF_COMPLETE_FEED: Self = Self::RELEASE_0_4;
+    /// A predicate also refuses a matching family that is created from an older code.
+    pub const OF_PREDICATES_ON_CODES: Self = Self::RELEASE_0_4;
+    /// All users can be logged out, and a kind of records can declare whether it holds logins.
+    pub const OF_LOGIN_KINDS: Self = Self::RELEASE_0_4;
+    /// A transaction can store a tombstone during a suspension.
+    pub const OF_SUSPENDED_TOMBSTONES: Self = Self::RELEASE_0_4;
+    /// An app's own logout and an expiry can close the name of a Redis session.
+    pub const OF_CLOSED_NAMES: Self = Self::RELEASE_0_4;
+    /// Redis sessions that began elsewhere or earlier can be adopted.
+    pub const OF_ADOPTED_KEYS: Self = Self::RELEASE_0_4;
+    /// Every Redis command that deletes also ends a session that a suspension hides.
+    pub const OF_HIDDEN_KEY_DELETION: Self = Self::RELEASE_0_4;
+    /// A proof has a time of issue, by which a restored cluster knows that it is new.
+    pub const OF_PROOF_TIMES: Self = Self::RELEASE_0_4;
+    /// Access tokens from before the cluster's forming are denied.
+    pub const OF_FORMING_TIME: Self = Self::RELEASE_0_4;
+    /// Denials, proofs and the feed outlast a jump of the clock that is undone within a day.
+    pub const OF_LATE_CLOCK_CORRECTION: Self = Self::RELEASE_0_4;
+    /// Outages and suspensions are recorded, and don't count against a grace.
+    pub const OF_INTERRUPTED_GRACE: Self = Self::RELEASE_0_4;
+    /// A tenant's default grace may last until the successor is used.
+    pub const OF_DEFAULT_AWAITED_USE: Self = Self::RELEASE_0_4;
+    /// A revocation by address also matches addresses that were stored with a port.
+    pub const OF_IGNORED_PORTS: Self = Self::RELEASE_0_4;
 
     /// The highest level that this release supports.
     pub const KNOWN: Self = Self::RELEASE_0_4;

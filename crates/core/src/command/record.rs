@@ -14,11 +14,15 @@ use crate::ids::{
 
 /// See [`Operation::SetRecordKind`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "SetRecordKind")]
 pub struct SetRecordKind {
     /// The kind to change.
     pub kind: RecordKind,
     /// All of its settings.
     pub settings: RecordKindSettings,
+    /// Whether its records are logins, for later logouts of all users and later restores. `None`:
+    /// an earlier declaration stays.
+    pub logins: Option<bool>,
 }
 
 /// Settings that apply to all records of a kind.
@@ -247,6 +251,7 @@ pub struct Consume {
 
 /// See [`Operation::SeenOnce`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "SeenOnce")]
 pub struct SeenOnce {
     /// The kind of proof: client assertion, DPoP, …
     pub kind: RecordKind,
@@ -256,6 +261,8 @@ pub struct SeenOnce {
     pub key: KeyDigest,
     /// When the proof expires (`exp`).
     pub expires_at: UnixMs,
+    /// When the proof was issued (`iat`), if the caller knows that.
+    pub issued_at: Option<UnixMs>,
 }
 
 /// See [`Operation::LookUpRecord`].

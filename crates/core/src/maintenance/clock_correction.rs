@@ -98,7 +98,9 @@ impl ClockCorrection {
         each(ctx, due, |ctx, entry, mark| {
             if let Some((mut due, target)) =
                 keys::due_target(entry).map(|(at, key)| (UnixMs(at), key))
-                && (made.contains(target) || self.made_without_instants(target))
+                && (made.contains(target)
+                    || self.made_without_instants(target)
+                    || clock::outlasts_jump(self.level, target))
                 && self.instant(&mut due)
             {
                 expiry::remove(ctx, entry, mark)?;

@@ -423,11 +423,15 @@ impl<'a> Draft<'a> {
         Ok(self.source.receivers(message))
     }
 
-    /// For commands that remove a key or a part of it: deletes the row of a key that has ended. It
-    /// would return unchanged if the clock was set back.
+    /// For commands that remove a key or a part of it: deletes the row of a key that has ended or
+    /// is suspended. It would return unchanged if the clock was set back, or its user resumed.
     pub(super) fn delete_ended(&mut self, name: &Bytes) -> Result<(), Stop> {
+        let level = self.level;
         let touched = self.touch(name)?;
-        if touched.has_ended && touched.key.is_none() && self.level >= Level::OF_DOUBTED_JUMPS {
+        let is_suspended = matches!(touched.owner, Some((_, KeyState::Suspended)));
+        let may_return = touched.has_ended && level >= Level::OF_DOUBTED_JUMPS
+            || is_suspended && level >= Level::OF_HIDDEN_KEY_DELETION;
+        if may_return && touched.key.is_none() {
             self.delete(name)?;
         }
         Ok(())

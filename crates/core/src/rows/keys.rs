@@ -170,6 +170,10 @@ pub(crate) fn local_checks() -> [u8; 3] {
     [kind::LOCAL_CHECKS, 0, 0]
 }
 
+pub(crate) fn outages() -> [u8; 3] {
+    [kind::OUTAGES, 0, 0]
+}
+
 pub(crate) fn clock_jump() -> [u8; 3] {
     [kind::CLOCK_JUMP, 0, 0]
 }

@@ -53,7 +53,7 @@ macro_rules! every_kind {
                 clock [stays "no instant"] person [nobody] backup [kept] due [with_others]
             /// The settings of a kind of records. Pinned.
             0x09 RECORD_KIND record_kind [tenant, text record_kind]
-                [crate::command::RecordKindSettings]
+                [crate::record::kind::KindRow]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// A predicate whose sweep has not finished. Pinned.
             0x0a PREDICATE predicate [tenant, number revocation]
@@ -90,12 +90,26 @@ macro_rules! every_kind {
                 due [in_steps crate::redis::flush::visit]
             /// A tenant that was deleted. Pinned.
             0x12 DELETED_TENANT deleted_tenant [tenant] [crate::tenant::DeletedTenant]
-                clock [stays "no instant"] person [nobody] backup [kept]
+                clock [stays "a later time only refuses more"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::tenant_deletion::visit]
             /// What nodes check locally. Pinned.
             0x13 LOCAL_CHECKS local_checks [no_tenant]
                 [crate::admin::local_checks::LocalCheckSetting]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
+            /// The latest outages of the cluster. Pinned.
+            0x14 OUTAGES outages [no_tenant] [crate::context::outages::Interruptions]
+                clock [moves |by, row| row.correct(|at| by.instant(at))]
+                person [nobody] backup [out] due [never]
+            /// An unfinished report of the logins that a revocation has ended. Pinned.
+            0x15 REPORT report [tenant, number purpose, digest logins]
+                [crate::revocation::report::PendingReport]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [nobody] backup [kept] due [never]
+            /// What the sweep has removed from a tenant's feed. Pinned.
+            0x16 FEED_START feed_start [tenant] [crate::revocation::horizon::FeedStart]
+                clock [moves |by, row| by.instant(&mut row.removed_at)
+                    | by.instant(&mut row.recorded_since) | by.instant(&mut row.checked_at)]
+                person [nobody] backup [kept] due [never]
 
             /// A family of refresh tokens.
             0x40 FAMILY family [tenant, family] [own crate::family::FamilyRow]
@@ -161,7 +175,7 @@ macro_rules! every_kind {
             0x4f FEED feed [tenant, number position] [crate::revocation::feed::FeedRow]
                 clock [moves |by, row| by.instant(&mut row.at) && by.instant(&mut row.until)]
                 person [by is_change_of without_changes] backup [kept]
-                due [ends |row| row.ends_at()]
+                due [by crate::signals::retention::visit]
             /// An entry of the expiry index in lease time.
             0x50 LEASE_DUE lease_due [no_tenant, millis due_lease_ms, target] [()]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]
@@ -230,6 +244,20 @@ macro_rules! every_kind {
                 [crate::redis::collection::pages::DroppedPages]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::redis::collection::pages::visit]
+            /// The suspensions of one root that have ended lately.
+            0x62 RESUMED resumed [tenant, digest root] [crate::context::outages::Interruptions]
+                clock [moves |by, row| row.correct(|at| by.instant(at))]
+                person [nobody] backup [out]
+                due [ends |row| crate::revocation::resumed::forgotten_at(&row)]
+            /// An exchanged family whose end the feed doesn't contain yet. It goes with its family.
+            0x63 EXCHANGE exchange [tenant, digest family] [crate::revocation::exchange::Exchange]
+                clock [stays "no instant"] person [nobody] backup [kept] due [never]
+            /// An entry of the index of exchanged families by the roots of their ancestors.
+            0x64 EXCHANGE_INDEX exchange_index [tenant, digest root, digest family] [()]
+                clock [stays "no instant"] person [nobody] backup [kept] due [never]
+            /// An entry of the index of sessions by device. An erasure removes it with its session.
+            0x65 DEVICE_SESSION device_session [tenant, text device, text session] [()]
+                clock [stays "no instant"] person [nobody] backup [kept] due [never]
         }
     };
 }

@@ -211,6 +211,9 @@ impl<S: Store> Story<S> {
         if let Some(crowd) = line.strip_prefix("crowd ") {
             return self.crowd(crowd);
         }
+        if let Some(seconds) = line.strip_prefix("serve ") {
+            return self.serve(seconds);
+        }
         if let Some(minutes) = line.strip_prefix("run ") {
             return self.run(minutes);
         }
@@ -259,6 +262,16 @@ impl<S: Store> Story<S> {
         }
         let answer = last.lines().rfind(|line| !line.starts_with(' ')).unwrap();
         format!("{answer}\n")
+    }
+
+    /// `serve 30`: as many seconds with an entry in each. Unlike `clock +30s`, this is no outage.
+    fn serve(&mut self, seconds: &str) -> String {
+        let mut now = String::new();
+        for _ in 0..seconds.parse::<u32>().unwrap() {
+            now = self.execute("clock +1s");
+            self.execute("digest");
+        }
+        now
     }
 
     /// `run 10`: as many minutes of a cluster that does nothing else than to note its digest.
@@ -314,6 +327,7 @@ impl<S: Store> Story<S> {
         let key = || KeyMaterial([self.requests as u8; 32]);
         match words.verb() {
             "tenant" => Operation::CreateTenant(CreateTenant {
+                reuse_name: words.get("reuse").is_some(),
                 settings: words.settings().over(&TenantSettings::default()),
                 key: key(),
             }),

@@ -146,7 +146,7 @@ impl<S: Store> Story<S> {
                 if let Err(refusal) = known {
                     return words::refusal(out, &refusal);
                 }
-                for (kind, settings) in read::record_kinds(store, tenant).unwrap() {
+                for (kind, settings, _) in read::record_kinds(store, tenant).unwrap() {
                     records::kind_settings(out, &kind, &settings);
                 }
             }
@@ -229,6 +229,8 @@ impl<S: Store> Story<S> {
             0x4e => "denials",
             0x4f => "feed",
             0x06 => "jumps",
+            0x14 => "outages",
+            0x62 => "resumed",
             0x11 => "flushes",
             0x56 => "redis keys",
             0x57 => "by subject",

@@ -151,9 +151,11 @@ pub fn code(words: &Words) -> Option<Box<Consume>> {
 pub fn operation(words: &Words) -> Option<Operation> {
     let index = || digest(words.get("index").expect("an index key"));
     Some(match words.verb() {
-        "kind" => {
-            Operation::SetRecordKind(SetRecordKind { kind: kind(words), settings: settings(words) })
-        }
+        "kind" => Operation::SetRecordKind(SetRecordKind {
+            kind: kind(words),
+            settings: settings(words),
+            logins: words.get("logins").map(|answer| answer == "yes"),
+        }),
         "put" => put(words).into(),
         "change" => Operation::UpdateRecord(Box::new(change(words))),
         "delete" => Operation::DeleteRecord(DeleteRecord {
@@ -184,6 +186,7 @@ pub fn operation(words: &Words) -> Option<Operation> {
             issuer: IssuerId::new(words.get("issuer").unwrap_or("web")).unwrap(),
             key: digest(words.get("key").expect("a key")),
             expires_at: T0.plus(span(words.get("expires").expect("an end"))),
+            issued_at: words.get("issued").map(|after| T0.plus(span(after))),
         }),
         _ => return None,
     })
@@ -196,7 +199,14 @@ impl<S: Store> Story<S> {
     pub fn look_at_records(&mut self, words: &Words, out: &mut String) {
         if matches!(words.verb(), "get" | "newest") {
             let (store, now, tenant) = (&self.store, self.now, &self.tenant);
+            let include_suspended = words.get("suspended").is_some();
             let found = match words.get("index") {
+                Some(index) if include_suspended => {
+                    read::newest_record_to_delete(store, now, tenant, &kind(words), &digest(index))
+                }
+                None if include_suspended => {
+                    read::record_to_delete(store, now, tenant, &kind(words), &key(words))
+                }
                 Some(index) => {
                     read::newest_record(store, now, tenant, &kind(words), &digest(index))
                 }

@@ -7,6 +7,7 @@
 //! redis watch=a                          the next line with `guard=yes` needs it unchanged
 //! redis owner=a:alice SET a 1            the key belongs to a subject
 //! redis rule=id SET a {"id":"alice"}     values name their subject in this field
+//! redis rule=prefix=s,id …               commas separate the words of a rule
 //! redis subscribe=yes                    shows messages and events from now on
 //! redis scan=2                           all names, two rows at a time
 //! ```
@@ -34,7 +35,7 @@ fn text(word: &str) -> Bytes {
 }
 
 fn rule(entry: &str) -> OwnerRule {
-    OwnerRule::parse(entry).unwrap().1
+    OwnerRule::parse(&entry.replace(',', " ")).unwrap().1
 }
 
 /// A command, and whether it may change something.
@@ -104,7 +105,8 @@ impl<S: Store> Story<S> {
     fn scan(&self, db: u8, rows: usize) -> String {
         let (mut names, mut cursor) = (Vec::new(), 0);
         loop {
-            let page = redis::page(&self.store, self.now, &self.tenant, db, cursor, rows).unwrap();
+            let page =
+                redis::page(&self.store, self.now, &self.tenant, db, cursor, rows, false).unwrap();
             let found = page.keys.iter();
             let named = found
                 .map(|(name, kind)| format!("{} ({})", String::from_utf8_lossy(name), kind.name()));

@@ -46,7 +46,8 @@ fn except(words: &Words) -> Except {
 pub fn operation(words: &Words) -> Operation {
     let reason = words.get("reason").map(Arc::from);
     let (matching, except) = (criteria(words), except(words));
-    Operation::RevokeWhere(Box::new(RevokeWhere { matching, except, reason }))
+    let all_users = words.get("users") == Some("all");
+    Operation::RevokeWhere(Box::new(RevokeWhere { matching, except, reason, all_users }))
 }
 
 pub fn step(tenant: &TenantId, words: &Words) -> Operation {

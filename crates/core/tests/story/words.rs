@@ -102,6 +102,7 @@ impl Words {
             shadow: self.get("shadow").map(|value| value == "on"),
             families_max_soft: self.number("quota"),
             ancestors_max: number("ancestors"),
+            grace_until_used: self.get("until").map(|value| value == "used"),
         }
     }
 }

@@ -172,10 +172,7 @@ impl Assignment<'_> {
             {
                 return Ok(false);
             }
-            if closes_name
-                && !is_adopted
-                && ended.has_logout(self.rows, name, head.as_ref(), subject.as_ref())?
-            {
+            if closes_name && !is_adopted && ended.has_logout(self.rows, name, head.as_ref())? {
                 return Ok(false);
             }
         }

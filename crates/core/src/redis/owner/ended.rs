@@ -77,24 +77,20 @@ impl EndedKey {
         Ok(owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject))))
     }
 
-    /// For a rule with `names=unique`: whether the app's logout or an expiry has closed the name to
-    /// this user; `None`: to any user. `head` is that of the key's row, if it still has one.
+    /// For a rule with `names=unique`: whether the app's logout or an expiry has closed the name.
+    /// That holds for all users, because the session may have had another one before. `head` is
+    /// that of the key's row, if it still has one.
     pub(super) fn has_logout(
         mut self,
         database: DatabaseRows<'_>,
         name: &[u8],
         head: Option<&KeyHead>,
-        subject: Option<&SubjectId>,
     ) -> RowsResult<bool> {
         if let Some(head) = head.filter(|head| !database.is_flushed(head)) {
             self.sessions.extend(EndedSession::expired(name, head, database.rows.now));
         }
-        let owner = subject.map(|subject| digest(name, subject));
-        let is_logged_out = self
-            .in_force(database.rows, true)?
-            .filter(|session| session.logged_out.is_some() && session.has_unique_name)
-            .any(|session| owner.is_none_or(|owner| owner == session.owner));
-        Ok(is_logged_out)
+        let mut sessions = self.in_force(database.rows, true)?;
+        Ok(sessions.any(|session| session.logged_out.is_some() && session.has_unique_name))
     }
 
     /// The sessions whose name is still closed. A doubted jump of the clock opens none.

@@ -2,12 +2,12 @@
 
 use crate::ids::{Position, TenantId};
 
-use super::{all_of_tenant, kind, split_tenant, take_number};
+use super::{all_of_tenant, split_tenant, take_number};
 
-/// The range of the active predicates of all tenants after this one.
-pub(crate) fn active_behind(tenant: Option<&TenantId>) -> (Vec<u8>, Vec<u8>) {
-    let end_of = |tenant| all_of_tenant(kind::PREDICATE, tenant).1;
-    (tenant.map_or(vec![kind::PREDICATE], end_of), vec![kind::PREDICATE + 1])
+/// The range of the rows of a kind, in all tenants after this one.
+pub(crate) fn behind_tenant(kind: u8, tenant: Option<&TenantId>) -> (Vec<u8>, Vec<u8>) {
+    let end_of = |tenant| all_of_tenant(kind, tenant).1;
+    (tenant.map_or(vec![kind], end_of), vec![kind + 1])
 }
 
 /// Returns the tenant and the position in the key of an active predicate.
