@@ -60,6 +60,7 @@ listed! {
         RevokeDevice "revoke the device",
         RevokeGrant "revoke the grant",
         RevokeAddress "revoke the address",
+        LogOutAllUsers "log out all users",
         RevokeTenant "revoke the tenant",
         Reauthenticate "require reauthentication",
         GlobalRevocation "Global Token Revocation",
@@ -133,7 +134,7 @@ impl Way {
 
     /// Whether it is meant to hit all users of the tenant. The bystander then logs in after it.
     pub fn hits_everybody(self) -> bool {
-        matches!(self, Self::RevokeTenant | Self::Flush)
+        matches!(self, Self::LogOutAllUsers | Self::RevokeTenant | Self::Flush)
     }
 }
 
@@ -258,6 +259,8 @@ fn role(kind: RowKind) -> Role {
         | Row::local_checks
         | Row::tenant_keys
         | Row::clock_jump
+        | Row::outages
+        | Row::resumed
         | Row::record_kind
         | Row::member_name
         | Row::audit
@@ -279,6 +282,11 @@ fn role(kind: RowKind) -> Role {
         | Row::subject_backfill
         | Row::redis_dropped
         | Row::trail_page
+        | Row::report
+        | Row::feed_start
+        | Row::exchange
+        | Row::exchange_index
+        | Row::device_session
         | Row::replaced_cutoff => Role::Neither,
     }
 }

@@ -220,12 +220,14 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                 .note("\nStart this node, then add others with jeton cluster add ADDRESS --voter.")
         }
         BackupCommand::RestoreTenant { file, tenant, selection, under, keys } => {
-            let tenant = connect::client(&args.connection).await?.tenant(&tenant)?;
+            let client = connect::client(&args.connection).await?;
+            let tenant = client.tenant(&tenant)?;
             let source = BackupSource::open(&file, &under)?;
             let open =
                 |it: Option<&Passphrase>| TenantRecords::open(source.path(), it, tenant.id());
             let records = under.read()?.open(&keys.read()?, open)?;
-            tenant::restore(records, &tenant, &selection, args.connection.timeout).await?
+            let timeout = args.connection.timeout;
+            tenant::restore(records, &client.admin(), &tenant, &selection, timeout).await?
         }
     };
     format.print(&printout)?;

@@ -4,6 +4,7 @@
 mod access;
 mod access_control;
 mod admission;
+mod agreement;
 mod audit;
 mod backups;
 mod bad_callers;
@@ -28,6 +29,7 @@ mod logins;
 #[path = "../../examples/reference/monitoring.rs"]
 mod monitoring;
 mod oauth;
+mod older_tokens;
 mod openapi;
 mod pipelines;
 mod probes;

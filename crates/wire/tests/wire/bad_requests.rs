@@ -147,6 +147,7 @@ fn attributes(entries: impl IntoIterator<Item = (String, String)>) -> BTreeMap<S
 
 table! { a_bad_creation_is_refused_by_field: CreateFamily of samples::create_family();
     |r| r.family_id = zeros(8) => "family_id", "8 bytes";
+    |r| r.family_id = zeros(16) => "family_id", "only zeros";
     |r| r.secret_digest = zeros(15) => "secret_digest", "15 bytes";
     |r| r.subject.clear() => "subject", "is empty";
     |r| r.client = long(1_000) => "client", "1000 bytes";
@@ -203,6 +204,7 @@ table! { a_bad_revocation_is_refused_by_field: RevokeWhere of samples::revoke_wh
     |r| { r.subject.clear(); r.device.clear(); r.session.clear(); }
         => "whole_tenant", "nothing is named";
     |r| r.whole_tenant = true => "whole_tenant", "leave one of them out";
+    |r| r.all_users = true => "all_users", "can't be combined";
     |r| r.reason = long(257) => "reason", "257 bytes: the limit is 256";
     |r| r.reason = "a\tb".into() => "reason", "control character";
 }

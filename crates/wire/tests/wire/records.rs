@@ -137,10 +137,17 @@ pub fn all() -> Vec<CheckedRequest> {
         })),
         write(Operation::Consume(Box::new(consume()))),
         write(Consume { keep_value: true, ..consume() }.into()),
-        write(Operation::SeenOnce(SeenOnce { kind: kind(), issuer, key, expires_at })),
-        read(Query::Record { kind: kind(), by: RecordName::Key(key) }),
-        read(Query::Record { kind: kind(), by: RecordName::Index(key) }),
+        write(Operation::SeenOnce(SeenOnce {
+            kind: kind(),
+            issuer,
+            key,
+            expires_at,
+            issued_at: Some(UnixMs(7)),
+        })),
+        read(Query::Record { kind: kind(), by: RecordName::Key(key), include_suspended: false }),
+        read(Query::Record { kind: kind(), by: RecordName::Index(key), include_suspended: true }),
         read(Query::Records(RecordPageQuery {
+            include_suspended: true,
             kind: kind(),
             index: key,
             after: Some(KeyDigest([3; 16])),
@@ -218,7 +225,7 @@ fn reads_arrive_and_pages_lead_on() {
     assert_eq!(page.rows, [view()]);
     let (tenant, index, fresh) = (samples::tenant(), KeyDigest([1; 16]), Consistency::Linearizable);
     let token = page.next.expect("more follow");
-    let request = find_records::encode(&tenant, &kind(), &index, 10, &token, fresh);
+    let request = find_records::encode(&tenant, &kind(), &index, 10, &token, false, fresh);
     let Ok(CheckedRequest::Read(read)) = operation::decode(Some(Request::FindRecords(request)))
     else {
         panic!("a token of ours is taken")
@@ -294,6 +301,6 @@ fn settings_of_a_kind_arrive() {
     let attempts =
         AttemptLimits { misses_per_guesser: 3, misses_per_tenant: 9, window: DurationMs(60_000) };
     let settings = RecordKindSettings { on_expiry: OnExpiry::Keep, attempts: Some(attempts) };
-    let pb = admin::record_kind(&kind(), &settings);
+    let pb = admin::record_kind(&kind(), &settings, None);
     assert_eq!(admin::record_kind_from(&pb), Ok((kind(), settings)));
 }

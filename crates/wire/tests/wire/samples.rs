@@ -154,7 +154,7 @@ pub fn revoke_where(whole_tenant: bool) -> CheckedRequest {
         ..Criteria::default()
     };
     let reason = Some("stolen".into());
-    let revoke = RevokeWhere { matching, except: Except::default(), reason };
+    let revoke = RevokeWhere { matching, except: Except::default(), reason, all_users: false };
     write(Operation::RevokeWhere(Box::new(revoke)), None)
 }
 
@@ -173,7 +173,7 @@ fn except() -> Except {
 }
 
 pub fn revoke_by_predicate() -> CheckedRequest {
-    let revoke = RevokeWhere { matching: criteria(), except: except(), reason: None };
+    let revoke = RevokeWhere { matching: criteria(), except: except(), ..RevokeWhere::default() };
     write(Operation::RevokeWhere(Box::new(revoke)), None)
 }
 
@@ -184,7 +184,8 @@ pub fn revoke_grant() -> CheckedRequest {
 }
 
 pub fn dry_run() -> CheckedRequest {
-    let query = Query::Matching(Box::new((criteria(), except())));
+    let revoke = RevokeWhere { matching: criteria(), except: except(), ..RevokeWhere::default() };
+    let query = Query::Matching(Box::new(revoke));
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
@@ -503,19 +504,21 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
         Query::Flight(asked) => Request::Await(lock::r#await::encode(tenant, asked, fresh)),
         Query::Lock(name) => Request::GetLock(lock::get_lock::encode(tenant, name, fresh)),
         Query::Matching(asked) => {
-            let (matching, except) = &**asked;
-            Request::RevokeWhere(revocation::revoke_where::encode_dry_run(tenant, matching, except))
+            Request::RevokeWhere(revocation::revoke_where::encode_dry_run(tenant, asked))
         }
         Query::Revocation(at) => {
             Request::GetRevocation(revocation::get_revocation::encode(tenant, *at, fresh))
         }
-        Query::Record { kind, by } => {
-            Request::GetRecord(record::get_record::encode(tenant, kind, by, fresh))
+        Query::Record { kind, by, include_suspended } => {
+            let request = record::get_record::encode(tenant, kind, by, *include_suspended, fresh);
+            Request::GetRecord(request)
         }
-        Query::Records(RecordPageQuery { kind, index, after, records_max }) => {
+        Query::Records(RecordPageQuery { kind, index, after, records_max, include_suspended }) => {
+            let suspended = *include_suspended;
             let after = after.as_ref().map(record::find_records::token).unwrap_or_default();
             let max = *records_max;
-            let request = record::find_records::encode(tenant, kind, index, max, &after, fresh);
+            let request =
+                record::find_records::encode(tenant, kind, index, max, &after, suspended, fresh);
             Request::FindRecords(request)
         }
     }

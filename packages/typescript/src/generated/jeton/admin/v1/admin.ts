@@ -471,7 +471,8 @@ export interface TenantSettings {
     | undefined;
   /**
    * Whether the grace of new families that set none also lasts until the successor is first used.
-   * Default false.
+   * Default false. A family opts out by setting `grace_ms`: its `grace_until_used = false` alone
+   * means the same as unset.
    */
   graceUntilUsed?: boolean | undefined;
 }
