@@ -400,6 +400,19 @@ fn every_deletion_ends_a_suspended_session_and_a_renewal_does_not() {
 }
 
 #[test]
+fn a_revocation_closes_a_unique_name_to_the_earlier_user_of_the_session() {
+    for line in ["GET s", "DEL s"] {
+        let mut app = App::new(UNIQUE);
+        app.run("SET s @bob");
+        app.run("SET s @alice");
+        app.revoke();
+        app.run(line);
+        assert_eq!(app.run("SET s @bob").late, 1, "{line}");
+        assert_eq!(app.run("SET s2 @bob").late, 0, "{line}");
+    }
+}
+
+#[test]
 fn a_unique_name_may_contain_its_user() {
     let mut app = App::new(UNIQUE);
     app.run("SET s:alice:7f3a @alice");

@@ -172,7 +172,7 @@ impl Assignment<'_> {
             {
                 return Ok(false);
             }
-            if closes_name && !is_adopted && ended.has_logout(self.rows, name, head.as_ref())? {
+            if closes_name && !is_adopted && ended.has_any_end(self.rows, name, head.as_ref())? {
                 return Ok(false);
             }
         }

@@ -77,10 +77,10 @@ impl EndedKey {
         Ok(owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject))))
     }
 
-    /// For a rule with `names=unique`: whether the app's logout or an expiry has closed the name.
+    /// For a rule with `names=unique`: whether a logout, revocation or expiry has closed the name.
     /// That holds for all users, because the session may have had another one before. `head` is
     /// that of the key's row, if it still has one.
-    pub(super) fn has_logout(
+    pub(super) fn has_any_end(
         mut self,
         database: DatabaseRows<'_>,
         name: &[u8],
@@ -90,7 +90,7 @@ impl EndedKey {
             self.sessions.extend(EndedSession::expired(name, head, database.rows.now));
         }
         let mut sessions = self.in_force(database.rows, true)?;
-        Ok(sessions.any(|session| session.logged_out.is_some() && session.has_unique_name))
+        Ok(sessions.any(|session| session.has_unique_name))
     }
 
     /// The sessions whose name is still closed. A doubted jump of the clock opens none.

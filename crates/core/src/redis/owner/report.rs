@@ -65,6 +65,6 @@ pub fn report(
     let head = database.head(name)?;
     let ended = EndedKey::load(database.rows, db, name, head.as_ref())?;
     let is_ended = ended.is_late(database.rows, name, None, rules.has_unique_name(None))?
-        || rules.closes_name() && ended.has_logout(database, name, head.as_ref())?;
+        || rules.closes_name() && ended.has_any_end(database, name, head.as_ref())?;
     Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
 }
