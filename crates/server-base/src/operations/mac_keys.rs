@@ -82,7 +82,9 @@ impl MacKeys {
     /// The secret from which this node derives the tenant's families that it creates for callers.
     /// `None` if it doesn't know the tenant.
     pub(crate) fn pepper(&self, tenant: &TenantId) -> Result<Option<[u8; 32]>, Failure> {
-        self.with(tenant, TenantKeys::pepper)
+        // The cache may hold the keys of a deleted tenant with this name, and all nodes must agree.
+        let keys = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
+        Ok(keys.as_ref().and_then(TenantKeys::pepper))
     }
 
     /// The refusal of a token that is still [`MacCheck::Unknown`] after a barrier: there is no such

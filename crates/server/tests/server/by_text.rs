@@ -25,6 +25,22 @@ async fn rotate(addr: SocketAddr, token: &Value) -> Value {
     asked(addr, "/v1/TokenService/Rotate", request).await
 }
 
+/// A node that still used the deleted tenant's key would answer a retry unlike the other nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_with_a_reused_name_derives_families_from_its_own_key() {
+    let rig = Rig::start().await;
+    let login =
+        json!({ "subject": "alice", "client": CLIENT, "mint": true, "request": { "id": KEY } });
+    let before = asked(rig.addr, CREATE, login.clone()).await;
+    asked(rig.addr, "/admin/v1/TenantService/DeleteTenant", json!({ "forever": true })).await;
+    let reuse = json!({ "reuseName": true, "requestId": "AQAAAAAAAAAAAAAAAAAAAA==" });
+    asked(rig.addr, "/admin/v1/TenantService/CreateTenant", reuse).await;
+    let after = asked(rig.addr, CREATE, login).await;
+    assert!(after["created"].is_object(), "{after}");
+    assert_ne!(after["created"]["familyId"], before["created"]["familyId"]);
+    rig.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_gets_the_token_that_the_node_made_at_first() {
     let rig = Rig::start().await;
