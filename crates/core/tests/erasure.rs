@@ -209,7 +209,10 @@ fn a_suspension_outlives_an_erasure_without_its_reason() {
             assert_eq!(traces(&state, "fraud"), BTreeMap::new());
         }
         resume(&mut state, "alice");
-        wait(&mut state, 25 * 3_600);
+        // A day passes without a jump of the clock, which would keep the event of `Resume` longer.
+        for _ in 0..25 * 5 {
+            wait(&mut state, 60);
+        }
         assert_eq!(traces(&state, "alice"), BTreeMap::new());
         state.ask(family(|_| {})).unwrap();
     }

@@ -37,7 +37,7 @@ pub fn horizon(
     Ok(formed_at.min(created_at).min(running_since).minus(limits::ACCESS_SKEW))
 }
 
-/// Whether a token has a position, and was issued before `time`. An `iat` of zero counts as missing.
+/// Whether a token has a position, and was issued before `time`. An `iat` of 0 counts as missing.
 #[must_use]
 pub fn predates(claims: &Claims<'_>, time: UnixMs) -> bool {
     claims.position.is_some() && claims.issued_at.is_some_and(|at| UnixMs(0) < at && at < time)
