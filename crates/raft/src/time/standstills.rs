@@ -9,7 +9,8 @@
 //!          a write read by then is charged   later ones are new
 //! ```
 //!
-//! Several standstills are not added up. Otherwise a busy machine would decline fresh writes.
+//! No socket is read during a further standstill, so it prolongs that time. Only long standstills
+//! are added up. Otherwise a busy machine would decline fresh writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,6 +28,10 @@ use crate::types::errors::ProposeError;
 const GAP_MAX: Duration = Duration::from_millis(300);
 /// After a standstill, the node has read what waited in its sockets within this time.
 pub(crate) const SOCKETS_READ_WITHIN: Duration = Duration::from_secs(2);
+/// How much of each standstill counts as running time, so that the time for reading always ends.
+const RUNNING_PART: Duration = Duration::from_millis(100);
+/// Standstills of at least this length are added up.
+const LONG_STANDSTILL: Duration = Duration::from_secs(1);
 /// Standstills that are remembered. They cover more than a minute.
 const REMEMBERED_MAX: usize = 256;
 
@@ -53,6 +58,8 @@ struct Look {
 struct Standstill {
     began: Look,
     ended: Look,
+    /// From when the time for reading the sockets counts: its end, plus the standstills since.
+    reading_since: Instant,
 }
 
 /// The standstills that may have delayed some requests. Usually there are none.
@@ -80,8 +87,14 @@ impl Standstills {
     fn record_look(&self) -> MutexGuard<'_, Looks> {
         let mut looks = self.inner.lock();
         let ended = Look { uptime: self.clock.uptime(), at: Instant::now() };
-        let gap = Standstill { began: std::mem::replace(&mut looks.last, ended), ended };
+        let began = std::mem::replace(&mut looks.last, ended);
+        let gap = Standstill { began, ended, reading_since: ended.at };
         if gap.length() > GAP_MAX && !Fault::UnnoticedStandstill.is_planted() {
+            for earlier in &mut looks.standstills {
+                if began.at < earlier.read_by() {
+                    earlier.reading_since += (ended.at - began.at).saturating_sub(RUNNING_PART);
+                }
+            }
             if looks.standstills.len() == REMEMBERED_MAX {
                 looks.standstills.pop_front();
             }
@@ -94,8 +107,10 @@ impl Standstills {
 impl Looks {
     /// Newest first.
     fn since(&self, received: Instant) -> impl Iterator<Item = &Standstill> {
-        let newest_first = self.standstills.iter().rev();
-        newest_first.take_while(move |gap| received < gap.ended.at + SOCKETS_READ_WITHIN)
+        let is_recent = move |gap: &&Standstill| received < gap.reading_since + SOCKETS_READ_WITHIN;
+        // Usually not even the newest one is recent, and then none is.
+        let count = self.standstills.back().filter(is_recent).map_or(0, |_| REMEMBERED_MAX);
+        self.standstills.iter().rev().take(count).filter(is_recent)
     }
 }
 
@@ -106,7 +121,7 @@ impl Standstill {
 
     /// When the requests that it has delayed have been read. A short one delays only few.
     fn read_by(&self) -> Instant {
-        self.ended.at + self.length().min(SOCKETS_READ_WITHIN)
+        self.reading_since + self.length().min(SOCKETS_READ_WITHIN)
     }
 
     /// The part of it that the deadline of a request read at `received` has not counted.
@@ -129,12 +144,14 @@ impl RecentStandstills {
             return Err(ProposeError::DeadlineExceeded { sent: false });
         }
         let delays = self.0.iter().filter(|gap| received < gap.read_by());
+        let long_ones = delays.clone().filter(|gap| gap.length() >= LONG_STANDSTILL);
+        let sum: Duration = long_ones.map(|gap| gap.uncounted(received)).sum();
         let longest = delays.max_by_key(|gap| gap.uncounted(received));
         let Some(longest) = longest.filter(|_| !Fault::LateWrite.is_planted()) else {
             return Ok(deadline);
         };
         let retry_after = longest.read_by().saturating_duration_since(now);
-        let shortened = deadline.checked_sub(longest.uncounted(received));
+        let shortened = deadline.checked_sub(longest.uncounted(received).max(sum));
         shortened.filter(|until| *until > now).ok_or(ProposeError::NotProposed { retry_after })
     }
 }
@@ -193,6 +210,20 @@ mod tests {
         run_for(&standstills, 20).await;
         assert_eq!(left(&standstills, woke, SECOND * 10), None, "it has waited for a leader, too");
         assert_eq!(left(&standstills, Instant::now(), SECOND), Some(SECOND));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_has_waited_through_several_standstills_is_charged_for_all() {
+        for seconds in [&[6, 3][..], &[3, 3], &[2, 2, 2]] {
+            let (_, standstills) = start();
+            for length in seconds {
+                advance(SECOND * *length).await;
+                standstills.look();
+            }
+            assert_eq!(left(&standstills, Instant::now(), SECOND * 5), None, "{seconds:?}");
+            run_for(&standstills, 20).await;
+            assert_eq!(left(&standstills, Instant::now(), SECOND), Some(SECOND), "{seconds:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
