@@ -18,7 +18,7 @@ const APPS: usize = 6;
 /// When an app gives up during the outage.
 const APP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit of all other calls.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT: &str = "outage-app";
 
 /// The tokens that apps and thieves hold.
@@ -90,19 +90,19 @@ impl OutageLogins {
 
 async fn log_in(tenant: &Tenant, grace: Duration) -> Result<RefreshToken> {
     let new = NewFamily::new("outage-user", CLIENT).grace(grace);
-    Ok(tenant.create_family(new, PATIENCE).await?.token)
+    Ok(tenant.create_family(new, CALL_TIMEOUT).await?.token)
 }
 
 /// Presents a token under a new request id, and returns its successor.
 async fn refresh(tenant: &Tenant, token: &RefreshToken) -> Result<RefreshToken> {
-    match tenant.rotate(token, RotateContext::new(CLIENT), PATIENCE).await? {
+    match tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await? {
         Rotation::Rotated(issued) | Rotation::Replayed(issued) => Ok(issued.token),
         other => bail!("an honest app has lost its login: {other:?}"),
     }
 }
 
 async fn catch_thief(tenant: &Tenant, token: &RefreshToken, when: &str) -> Result<()> {
-    let answer = tenant.rotate(token, RotateContext::new(CLIENT), PATIENCE).await?;
+    let answer = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
     // If the client library has repeated the call, the first attempt has revoked the family.
     let is_caught = matches!(answer, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
     ensure!(is_caught, "after an outage, a stolen token is excused {when}: {answer:?}");
