@@ -124,7 +124,7 @@ async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
     let format = cli.output;
     match cli.command {
         Command::Server(args) => node::server::run(*args, warnings).await,
-        Command::Dev(args) => node::dev::run(args).await,
+        Command::Dev(args) => node::dev::run(args, format).await,
         Command::Demo(args) => demo::run(args, format).await,
         Command::Chaos(args) => chaos::run(args, format).await,
         Command::Cluster(args) => admin::cluster::run(args, format).await,

@@ -1,5 +1,6 @@
 //! `jeton dev`: runs one node, or a cluster, without any configuration.
 
+mod control;
 mod example_data;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::node::server::serve;
 use jeton_cli_base::input::flags::default_endpoint;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{or_dash, say};
+use jeton_cli_base::output::{Format, or_dash, say};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
 /// The default tenant of all commands.
@@ -33,9 +34,9 @@ const TENANT: &str = "default";
 const OAUTH_CLIENT: &str = "dev";
 /// The `aud` of the client that is a resource server.
 const AUDIENCE: &str = "https://api";
-/// How long the node may take until it serves.
-const READY_WITHIN: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(20);
+/// Timeout for a node to become ready, and for the election of a leader.
+const NODE_READY_TIMEOUT: Duration = Duration::from_secs(60);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The arguments of `jeton dev`.
 #[derive(Debug, Args)]
@@ -66,10 +67,14 @@ pub struct DevArgs {
     /// Which events are logged, for example info or debug.
     #[arg(long, value_name = "FILTER", default_value = "warn")]
     pub log_filter: String,
+    /// Let a test program control the nodes. Reads the commands "leader", "kill ADDRESS" and
+    /// "restart" from standard input, responds in JSON, and stops when the input is closed.
+    #[arg(long, conflicts_with = "data_dir")]
+    pub control: bool,
 }
 
 /// Runs the command.
-pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
+pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
     // Before anything exists that a signal could leave behind.
     let stop = UnixSignals::ending_but_hang_up()?;
     for (key, _) in &args.settings {
@@ -100,13 +105,18 @@ pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
         ("log-filter", &args.log_filter),
     ];
     let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    let setup = DevSetup { args, listen, secret, flags };
-    if setup.args.nodes == 1 { run_node(setup, stop).await } else { run_cluster(setup, stop).await }
+    let setup = DevSetup { args, format, listen, secret, flags };
+    if setup.args.nodes == 1 && !setup.args.control {
+        run_node(setup, stop).await
+    } else {
+        run_cluster(setup, stop).await
+    }
 }
 
-/// What one node and several have in common.
+/// The configuration that a single node and a cluster share.
 struct DevSetup {
     args: DevArgs,
+    format: Format,
     listen: String,
     secret: String,
     /// The settings of all nodes, before those of `--set`.
@@ -115,7 +125,7 @@ struct DevSetup {
 
 /// Runs each node as a process of its own, so that the user can kill one.
 async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, listen, secret, flags } = setup;
+    let DevSetup { args, format, listen, secret, flags } = setup;
     if args.data_dir.is_some() {
         return Err(Usage::error(
             "--data-dir needs --nodes 1: a cluster that lasts uses jeton server",
@@ -135,11 +145,14 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
         ..ClusterSpec::small(std::env::current_exe()?, args.nodes.into())
     })?;
     let serve = async {
-        cluster.wait_ready(READY_WITHIN).await?;
+        cluster.wait_ready(NODE_READY_TIMEOUT).await?;
         prepare(&listen, cluster.authorities(), args.example_data).await?;
+        if args.control {
+            return control::run_commands(&mut cluster, &secret).await;
+        }
         say(&format!(
-            "{} nodes serve. Kill one, and see jeton status. It stays down, since jeton dev can't \
-             restart a single node. Ctrl-C stops all.",
+            "{} nodes serve. Kill one, and see jeton status. It stays down, since only jeton dev \
+             --control restarts nodes. Ctrl-C stops all.",
             args.nodes
         ));
         for (nth, address) in cluster.endpoints().into_iter().enumerate() {
@@ -148,18 +161,21 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
         }
         say(&format!("Their data and logs are in {} until then.", cluster.dir().display()));
         greet(&cluster.endpoints(), &secret, cluster.authorities());
+        if format == Format::Json {
+            format.print(&control::describe_cluster(&mut cluster, &secret))?;
+        }
         std::future::pending().await
     };
     tokio::select! {
         biased;
         _ = stop.next() => Ok(Exit::Ok),
-        failed = serve => failed,
+        result = serve => result,
     }
 }
 
 /// Runs the only node in this process.
 async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, listen, secret, flags } = setup;
+    let DevSetup { args, format, listen, secret, flags } = setup;
     let (data_dir, _temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
         None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
@@ -188,7 +204,13 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
         say(&format!(
             "One node serves at {listen}; its data is in {data_dir}, {kept}. Ctrl-C stops it."
         ));
-        greet(&[listen], &secret, authorities);
+        greet(std::slice::from_ref(&listen), &secret, authorities);
+        if format == Format::Json {
+            let node = control::describe_node(&listen, Some(std::process::id()), None);
+            if let Err(error) = format.print(&control::describe(vec![node], &secret, authorities)) {
+                say(&format!("the node's address could not be printed: {error:#}"));
+            }
+        }
     });
     // There is no file to read again: the options from the command line stay in force.
     let reload = || {
@@ -229,7 +251,7 @@ async fn prepare(
     authorities: Option<&Path>,
     with_examples: bool,
 ) -> anyhow::Result<()> {
-    let deadline = Instant::now() + READY_WITHIN;
+    let deadline = Instant::now() + NODE_READY_TIMEOUT;
     let mut config = ClientConfig::new([endpoint]);
     if let Some(authorities) = authorities {
         config = config.tls(Tls::new().authorities(authorities));
@@ -238,7 +260,7 @@ async fn prepare(
         match Client::connect(config.clone()).await {
             Ok(client) => break client,
             Err(error) if Instant::now() > deadline => return Err(error.into()),
-            Err(_) => sleep(POLL).await,
+            Err(_) => sleep(READY_POLL_INTERVAL).await,
         }
     };
     match client.admin().create_tenant(TENANT, SettingsChange::new(), deadline).await {
@@ -252,7 +274,7 @@ async fn prepare(
         if Instant::now() > deadline {
             return Err(error.into());
         }
-        sleep(POLL).await;
+        sleep(READY_POLL_INTERVAL).await;
     }
     if with_examples {
         example_data::create(&client.tenant(TENANT)?).await?;

@@ -8,6 +8,7 @@ mod bench;
 mod cluster;
 mod configuration;
 mod demo;
+mod dev;
 mod encryption;
 mod imports;
 mod init;

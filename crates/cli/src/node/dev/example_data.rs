@@ -11,35 +11,36 @@ use jeton_cli_base::output::say;
 
 const USERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
 const APPS: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// Does nothing if an earlier start has left logins.
 pub(super) async fn create(tenant: &Tenant) -> Result<()> {
-    let found = tenant.count_all_matching(&Cut::of_whole_tenant(), PATIENCE).await?;
+    let found = tenant.count_all_matching(&Cut::of_whole_tenant(), CALL_TIMEOUT).await?;
     if found.families + found.sessions + found.records + found.redis_keys > 0 {
         return Ok(());
     }
     for (nth, user) in USERS.into_iter().enumerate() {
         let (session, ip) = (format!("sid-{user}"), format!("198.51.100.{}", 11 + nth));
         let browser = NewSession::new(&session, user).device("laptop").attribute("ip", &ip);
-        tenant.create_session(browser, PATIENCE).await?;
+        tenant.create_session(browser, CALL_TIMEOUT).await?;
         let web = NewRecord::new("web_session", digest(&session)).subject(user).lifetime(DAY);
-        tenant.put_record(web, PATIENCE).await?;
+        tenant.put_record(web, CALL_TIMEOUT).await?;
         for (app, device) in APPS.into_iter().take(3 - nth % 3) {
             let login = NewFamily::new(user, app).device(device).ip(&ip).grace(Duration::ZERO);
             let login = if app == "web" { login.session(&session) } else { login };
-            let first = tenant.create_family(login.attribute("release", "4.1"), PATIENCE).await?;
+            let first =
+                tenant.create_family(login.attribute("release", "4.1"), CALL_TIMEOUT).await?;
             let refresh = || RotateContext::new(app);
-            tenant.rotate(&first.token, refresh().device(device).ip(&ip), PATIENCE).await?;
+            tenant.rotate(&first.token, refresh().device(device).ip(&ip), CALL_TIMEOUT).await?;
             if app == "mobile" && ["alice", "erin"].contains(&user) {
-                tenant.rotate(&first.token, refresh().ip("203.0.113.7"), PATIENCE).await?;
+                tenant.rotate(&first.token, refresh().ip("203.0.113.7"), CALL_TIMEOUT).await?;
             }
         }
     }
-    tenant.revoke_matching(Cut::of_subject("bob").reason("password changed"), PATIENCE).await?;
+    tenant.revoke_matching(Cut::of_subject("bob").reason("password changed"), CALL_TIMEOUT).await?;
     let carol = Suspendable::Subject(SubjectId::new("carol")?);
-    tenant.suspend(carol, Some("suspected fraud"), PATIENCE).await?;
+    tenant.suspend(carol, Some("suspected fraud"), CALL_TIMEOUT).await?;
     say("The example data has eight users. Tokens of alice and erin were stolen, bob was logged \
          out, and carol is suspended.");
     Ok(())

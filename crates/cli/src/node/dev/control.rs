@@ -1,0 +1,90 @@
+//! The interface of `jeton dev` for test programs: a description of the nodes as JSON, and the
+//! commands of `--control`.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::{Format, Json, Printout};
+use jeton_harness::cluster::Cluster;
+use jeton_server::waiting::aside;
+
+use super::NODE_READY_TIMEOUT;
+
+/// Describes one node. A stopped node has no `pid`, and one that logs to standard error no `log`.
+pub(super) fn describe_node(address: &str, pid: Option<u32>, log: Option<&Path>) -> Printout {
+    let log = log.map(|path| path.display().to_string());
+    Printout::default().json("address", address).json("pid", pid).json("log", log)
+}
+
+/// Describes the nodes, and the credentials that a client needs.
+pub(super) fn describe(nodes: Vec<Printout>, secret: &str, tls_ca: Option<&Path>) -> Printout {
+    Printout::default()
+        .json("nodes", Json::Array(nodes))
+        .json("oauth_client_secret", secret)
+        .json("tls_ca", tls_ca.map(|path| path.display().to_string()))
+}
+
+/// Describes nodes that run as child processes.
+pub(super) fn describe_cluster(cluster: &mut Cluster, secret: &str) -> Printout {
+    let mut nodes = Vec::new();
+    for (index, address) in cluster.endpoints().iter().enumerate() {
+        let process = cluster.process(index);
+        let pid = if process.is_running() { process.pid() } else { None };
+        nodes.push(describe_node(address, pid, Some(process.log())));
+    }
+    describe(nodes, secret, cluster.authorities())
+}
+
+/// Runs the commands on standard input until it is closed, and describes the cluster at the start
+/// and after each command. Returns the error of the first command that fails.
+pub(super) async fn run_commands(cluster: &mut Cluster, secret: &str) -> Result<Exit> {
+    Format::Json.print(&describe_cluster(cluster, secret))?;
+    while let Some(line) = read_line().await? {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let mut leader: Option<String> = None;
+        match words.as_slice() {
+            ["leader"] => {
+                let index = cluster.leader(NODE_READY_TIMEOUT).await?;
+                leader = Some(cluster.endpoints().swap_remove(index));
+            }
+            ["kill", address] => kill(cluster, address).await?,
+            ["restart"] => restart_stopped_nodes(cluster).await?,
+            _ => {
+                return Err(Usage::error(format!(
+                    "unknown command {line:?}: use leader, kill ADDRESS or restart"
+                )));
+            }
+        }
+        Format::Json.print(&describe_cluster(cluster, secret).json_if("leader", leader))?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Reads a line on another thread, so that a signal can stop the nodes during the read.
+async fn read_line() -> Result<Option<String>> {
+    let line = aside("control", || std::io::stdin().lines().next()).await?;
+    line.transpose().context("can't read a command from standard input")
+}
+
+async fn kill(cluster: &mut Cluster, address: &str) -> Result<()> {
+    let endpoints = cluster.endpoints();
+    let Some(index) = endpoints.iter().position(|endpoint| endpoint == address) else {
+        let known = endpoints.join(", ");
+        return Err(Usage::error(format!("no node has the address {address}: use one of {known}")));
+    };
+    if cluster.process(index).is_running() {
+        cluster.kill(index).await?;
+    }
+    Ok(())
+}
+
+async fn restart_stopped_nodes(cluster: &mut Cluster) -> Result<()> {
+    for index in 0..cluster.len() {
+        let process = cluster.process(index);
+        if !process.is_running() {
+            process.restart()?;
+        }
+    }
+    cluster.wait_ready(NODE_READY_TIMEOUT).await
+}

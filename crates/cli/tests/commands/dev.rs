@@ -1,0 +1,94 @@
+//! `jeton dev` as test programs use it: its JSON output, and the commands of `--control`.
+
+use std::process::Stdio;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdout};
+use tokio::time::timeout;
+
+use super::stopping::nodes_in;
+use super::typed::command;
+use super::{PATIENCE, code, errors, jeton};
+
+struct DevProcess {
+    child: Child,
+    output: Lines<BufReader<ChildStdout>>,
+    dir: TempDir,
+}
+
+impl DevProcess {
+    fn start(flags: &[&str]) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let variables = [("TMPDIR", dir.path().to_str().expect("UTF-8"))];
+        let mut dev = command(&["dev", "--listen=127.0.0.1:0"], &variables);
+        dev.args(flags).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = dev.spawn().expect("jeton starts");
+        let output = BufReader::new(child.stdout.take().expect("standard output")).lines();
+        Self { child, output, dir }
+    }
+
+    async fn send(&mut self, line: &str) {
+        let input = self.child.stdin.as_mut().expect("standard input");
+        input.write_all(format!("{line}\n").as_bytes()).await.expect("jeton reads commands");
+    }
+
+    async fn receive(&mut self) -> Value {
+        let line = timeout(PATIENCE, self.output.next_line()).await.expect("a response in time");
+        serde_json::from_str(&line.expect("UTF-8").expect("a line")).expect("JSON")
+    }
+
+    /// Closes standard input, checks that nothing is left, and returns the exit code and errors.
+    async fn finish(self) -> (i32, String) {
+        let output = timeout(PATIENCE, self.child.wait_with_output()).await;
+        let output = output.expect("jeton exits in time").expect("an exit status");
+        assert_eq!(nodes_in(self.dir.path()), 0);
+        assert_eq!(std::fs::read_dir(self.dir.path()).expect("the directory").count(), 0);
+        (code(&output), errors(&output))
+    }
+}
+
+async fn assert_serves_default_tenant(node: &Value) {
+    let output = jeton("tenant get default", node["address"].as_str().expect("an address")).await;
+    assert_eq!(code(&output), 0, "{}", errors(&output));
+}
+
+#[tokio::test]
+async fn json_output_has_the_address_and_process_id_of_a_ready_node() {
+    let mut dev = DevProcess::start(&["-o", "json"]);
+    let description = dev.receive().await;
+    assert_eq!(description["nodes"][0]["pid"], dev.child.id().unwrap());
+    assert_serves_default_tenant(&description["nodes"][0]).await;
+}
+
+#[tokio::test]
+async fn killed_leader_restarts_at_the_same_address() {
+    let mut dev = DevProcess::start(&["--control", "--nodes=3"]);
+    let nodes = dev.receive().await["nodes"].as_array().unwrap().clone();
+    dev.send("leader").await;
+    let leader = dev.receive().await["leader"].clone();
+    let index = nodes.iter().position(|node| node["address"] == leader).unwrap();
+
+    dev.send(&format!("kill {}", leader.as_str().unwrap())).await;
+    assert!(dev.receive().await["nodes"][index]["pid"].is_null());
+    assert_eq!(nodes_in(dev.dir.path()), 2);
+
+    dev.send("restart").await;
+    let restarted = dev.receive().await["nodes"][index].clone();
+    assert_eq!(restarted["address"], leader);
+    assert_ne!(restarted["pid"].as_u64().unwrap(), nodes[index]["pid"].as_u64().unwrap());
+    assert_serves_default_tenant(&restarted).await;
+    assert_eq!(dev.finish().await, (0, String::new()));
+}
+
+#[tokio::test]
+async fn invalid_command_stops_the_nodes_with_an_error() {
+    for (line, expected) in [("pause", "unknown command"), ("kill 1", "no node has the address")] {
+        let mut dev = DevProcess::start(&["--control"]);
+        dev.send(line).await;
+        let (exit_code, message) = dev.finish().await;
+        assert_ne!(exit_code, 0);
+        assert!(message.contains(expected), "{message}");
+    }
+}
