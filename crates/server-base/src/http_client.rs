@@ -3,6 +3,7 @@
 //! Receivers choose their own addresses. So only hosts that this node's settings allow are called,
 //! and redirects are never followed. [`Transport`] carries these calls and those of backups.
 
+mod connector;
 mod proxies;
 mod secrets;
 mod transport;
@@ -21,10 +22,12 @@ use jeton_raft::{Clock as _, SystemClock};
 use tokio::time::timeout;
 
 pub use secrets::{origin, secrets_of, without_secrets, without_tokens};
-pub use transport::{ResponseBody, Transport};
+pub use transport::{Transport, read_excerpt};
 
 /// How long a receiver may take to answer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+/// Timeout for reading a body that is only discarded, so that its connection can be reused.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends requests to allowed hosts.
 pub struct HttpClient {
@@ -114,7 +117,12 @@ impl HttpResponse {
         let answered = timeout(within, async {
             let (head, body) = transport.send(request).await?.into_parts();
             let is_read = reads_success || !head.status.is_success();
-            let text = if is_read { body.beginning().await } else { String::new() };
+            let text = if is_read {
+                read_excerpt(body).await
+            } else {
+                drop(timeout(DRAIN_TIMEOUT, read_excerpt(body)).await);
+                String::new()
+            };
             let (why, after) = (without_tokens(&text, &secrets), retry_after(&head.headers));
             io::Result::Ok(Self { status: head.status, why, after })
         });
@@ -233,6 +241,28 @@ mod tests {
             let mut rest = Vec::new();
             let closed = timeout(Duration::from_secs(30), receiver.read_to_end(&mut rest)).await;
             assert!(closed.is_ok(), "the connection is closed");
+        }
+    }
+
+    #[tokio::test]
+    async fn thirty_messages_share_one_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            // A second connection would be refused.
+            drop(listener);
+            while let Ok(byte) = connection.read_u8().await {
+                if byte == b'!' {
+                    let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+                    connection.write_all(response).await.unwrap();
+                }
+            }
+        });
+        let http_client = HttpClient::new(&["127.0.0.1:*".to_owned()], Path::new(""));
+        let message = Message { kind: "text/plain", body: "!".into(), authorization: None };
+        for _ in 0..30 {
+            assert_eq!(http_client.post(&url, &message).await.unwrap().status, StatusCode::OK);
         }
     }
 

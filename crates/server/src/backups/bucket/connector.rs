@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Method, Response};
 use http_body_util::{BodyExt as _, Limited};
-use jeton_server_base::http_client::{Transport, origin, secrets_of, without_tokens};
+use jeton_server_base::http_client::{Transport, origin, read_excerpt, secrets_of, without_tokens};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -44,7 +44,7 @@ impl Connector {
             let body = Limited::new(body, if is_backup { usize::MAX } else { RESPONSE_BYTES_MAX });
             HttpResponseBody::new(body.map_err(interrupted))
         } else {
-            let why = without_tokens(&reason(&body.beginning().await), &secrets);
+            let why = without_tokens(&reason(&read_excerpt(body).await), &secrets);
             format!("{server} answers {}: {why}", head.status).into()
         };
         Ok(Response::from_parts(head, body))

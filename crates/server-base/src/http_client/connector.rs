@@ -1,0 +1,175 @@
+//! Opens the connections of the HTTP client's pool, directly or through the environment's proxy.
+
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::http::Uri;
+use futures::future::BoxFuture;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::proxy::matcher::Intercept;
+use hyper_util::rt::TokioIo;
+use jeton_core::text::error_chain;
+use jeton_tls::{ClientTls, Dial, Dialed, Files, Oldest};
+use tokio::time::{Sleep, sleep};
+use tonic::codegen::Service;
+
+use super::proxies::proxy_for;
+use super::secrets::origin;
+
+/// A connection fails if the server accepts no bytes for this long. Without this timeout, hyper
+/// would keep the connection of an abandoned request open until the request is written.
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Connects to the origin of a URL.
+#[derive(Debug, Clone)]
+pub(super) struct HttpConnector {
+    tls: Arc<ClientTls>,
+}
+
+impl HttpConnector {
+    /// Trusts the CAs in the file `authorities`, or the system's CAs if the path is empty.
+    pub(super) fn new(authorities: &Path) -> Self {
+        let files = Files { authorities: authorities.to_owned(), ..Files::default() };
+        Self { tls: Arc::new(ClientTls::new(files, None).oldest(Oldest::V1_2).http1()) }
+    }
+
+    async fn connect(self, uri: Uri) -> io::Result<HttpConnection> {
+        let proxy = proxy_for(&uri, |name| std::env::var(name).ok())?;
+        let is_forwarded = proxy.is_some() && !is_https(&uri);
+        let stream = match proxy {
+            None => self.dial(&uri).call(uri).await?,
+            Some(proxy) => self.connect_through(&proxy, &uri).await.map_err(|error| {
+                let proxy = origin(proxy.uri());
+                io::Error::new(error.kind(), format!("{error} (through the proxy {proxy})"))
+            })?,
+        };
+        Ok(HttpConnection { stream, is_forwarded, stall_timer: None })
+    }
+
+    fn dial(&self, uri: &Uri) -> Dial {
+        if is_https(uri) { Dial::servers(Arc::clone(&self.tls)) } else { Dial::plain() }
+    }
+
+    async fn connect_through(&self, proxy: &Intercept, uri: &Uri) -> io::Result<TokioIo<Dialed>> {
+        let mut dial = self.dial(proxy.uri());
+        if !is_https(uri) {
+            return dial.call(proxy.uri().clone()).await;
+        }
+        let mut tunnel = Tunnel::new(proxy.uri().clone(), dial);
+        if let Some(credentials) = proxy.basic_auth() {
+            tunnel = tunnel.with_auth(credentials.clone());
+        }
+        let tunnel = tunnel.call(uri.clone());
+        let tunnel = async {
+            let stream = tunnel.await.map_err(|error| io::Error::other(error_chain(&error)))?;
+            Ok(stream.into_inner())
+        };
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        self.tls.secure(host, tunnel).await.map(TokioIo::new)
+    }
+}
+
+impl Service<Uri> for HttpConnector {
+    type Response = HttpConnection;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<HttpConnection>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        Box::pin(self.clone().connect(uri))
+    }
+}
+
+pub(super) fn is_https(uri: &Uri) -> bool {
+    uri.scheme_str() == Some("https")
+}
+
+/// A connection to a server or a proxy.
+pub(super) struct HttpConnection {
+    stream: TokioIo<Dialed>,
+    /// Whether a proxy forwards the requests, which must then contain absolute URLs.
+    is_forwarded: bool,
+    /// Runs while a write is blocked.
+    stall_timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl HttpConnection {
+    /// Passes on the result of a write, or fails once writes have been blocked for too long.
+    fn fail_if_stalled<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if result.is_ready() {
+            self.stall_timer = None;
+            return result;
+        }
+        let timer = self.stall_timer.get_or_insert_with(|| Box::pin(sleep(WRITE_STALL_TIMEOUT)));
+        ready!(timer.as_mut().poll(cx));
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the server stopped reading")))
+    }
+}
+
+impl Connection for HttpConnection {
+    fn connected(&self) -> Connected {
+        Connected::new().proxy(self.is_forwarded)
+    }
+}
+
+impl Read for HttpConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl Write for HttpConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.fail_if_stalled(cx, result)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        self.fail_if_stalled(cx, result)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.fail_if_stalled(cx, result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn writing_times_out_if_the_server_stops_reading() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let connection = HttpConnector::new(Path::new("")).connect(uri).await.unwrap();
+        tokio::time::pause();
+        let mut connection = TokioIo::new(connection);
+        let error = tokio::io::copy(&mut tokio::io::repeat(0), &mut connection).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
+}
