@@ -6,9 +6,9 @@ use jeton_core::ids::RecordKind;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 use jeton_core::text::hex;
 use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash};
-use toml::{Table, Value};
+use serde::Deserialize;
 
-use super::setting::{Entry, SettingError, quoted};
+use super::setting::{Entry, Text, quoted};
 
 /// More clients than this are refused.
 const CLIENTS_MAX: usize = 1_000;
@@ -29,66 +29,57 @@ fn kind_of(kind: Option<&str>, audience: Option<&str>) -> Result<ClientKind, &'s
     }
 }
 
+/// One table of the setting `gateway_clients`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GatewayClientFields {
+    id: Text,
+    tenant: Text,
+    secret_sha256: Option<Text>,
+    revoke: Option<Text>,
+    introspect: Option<Text>,
+    access_token_kind: Option<Text>,
+    kind: Option<Text>,
+    audience: Option<Text>,
+    keys: Option<Text>,
+    certificate: Option<Text>,
+}
+
 impl Entry for GatewayClient {
     const WANT: &'static str = "an array of tables { id, tenant, secret_sha256, revoke, \
                                 introspect, access_token_kind, kind, audience, keys, \
                                 certificate }";
 
-    fn from_table(place: usize, table: &Table) -> Result<Self, SettingError> {
-        // Values are never repeated: one of them may be the secret itself, by mistake.
-        let wrong = |what: &str| SettingError {
-            want: Self::WANT,
-            found: format!("one whose entry {place} {what}"),
+    type Fields = GatewayClientFields;
+
+    fn from_fields(fields: GatewayClientFields) -> Result<Self, String> {
+        let audience = fields.audience.as_ref().map(|audience| audience.0.as_str());
+        let kind = kind_of(fields.kind.as_ref().map(|kind| kind.0.as_str()), audience)?;
+        let reach = |key: &str, value: Option<Text>, default: Reach| match value {
+            None => Ok(default),
+            Some(text) => Reach::named(&text.0)
+                .ok_or_else(|| format!("has a {key} that is not \"own\", \"any\" or \"none\"")),
         };
-        const KEYS: [&str; 10] = [
-            "id",
-            "tenant",
-            "secret_sha256",
-            "revoke",
-            "introspect",
-            "access_token_kind",
-            "kind",
-            "audience",
-            "keys",
-            "certificate",
-        ];
-        if table.keys().any(|key| !KEYS.contains(&key.as_str())) {
-            return Err(wrong("has other keys than those"));
-        }
-        let text = |key: &str| match table.get(key) {
-            Some(Value::String(text)) => Ok(Some(text.as_str())),
-            Some(_) => Err(wrong(&format!("has a {key} that is not a string"))),
-            None => Ok(None),
-        };
-        let id = text("id")?.ok_or_else(|| wrong("has no id"))?.to_owned();
-        let tenant = text("tenant")?.ok_or_else(|| wrong("has no tenant"))?.to_owned();
-        let kind = kind_of(text("kind")?, text("audience")?).map_err(wrong)?;
-        let reach = |key: &str, usual: Reach| match text(key)? {
-            None => Ok(usual),
-            Some(text) => Reach::named(text).ok_or_else(|| {
-                wrong(&format!("has a {key} that is not \"own\", \"any\" or \"none\""))
-            }),
-        };
-        let hash = text("secret_sha256")?.map(|text| {
-            let hash = hex::decode_array(text).map(SecretHash);
-            hash.ok_or_else(|| wrong("has no secret_sha256 of 64 hexadecimal digits"))
+        let hash = fields.secret_sha256.map(|text| {
+            let hash = hex::decode_array(&text.0).map(SecretHash);
+            hash.ok_or("has no secret_sha256 of 64 hexadecimal digits")
         });
-        let keys = text("keys")?.map(PathBuf::from);
-        let certificate = text("certificate")?.filter(|name| !name.is_empty()).map(str::to_owned);
+        let keys = fields.keys.map(|path| PathBuf::from(path.0));
+        let certificate = fields.certificate.map(|name| name.0).filter(|name| !name.is_empty());
         let proves_otherwise = keys.is_some() || certificate.is_some();
         let secret_sha256 = match (hash.transpose()?, &kind) {
             (_, ClientKind::Public) if proves_otherwise => {
-                return Err(wrong("is public and has keys or a certificate: leave them out"));
+                return Err("is public and has keys or a certificate: leave them out".into());
             }
             (None, ClientKind::Public) => None,
             (None, _) if proves_otherwise => None,
             (Some(_), ClientKind::Public) => {
-                return Err(wrong("is public and has a secret_sha256: leave one of them out"));
+                return Err("is public and has a secret_sha256: leave one of them out".into());
             }
             (None, _) => {
                 let problem = "has no secret_sha256 of 64 hexadecimal digits, no keys and no \
                                certificate";
-                return Err(wrong(problem));
+                return Err(problem.into());
             }
             (hash, _) => hash,
         };
@@ -98,13 +89,13 @@ impl Entry for GatewayClient {
             ClientKind::ResourceServer { .. } => (Reach::None, Reach::Any),
         };
         Ok(Self {
-            id,
-            tenant,
-            revoke: reach("revoke", revokes)?,
-            introspect: reach("introspect", introspects)?,
+            id: fields.id.0,
+            tenant: fields.tenant.0,
+            revoke: reach("revoke", fields.revoke, revokes)?,
+            introspect: reach("introspect", fields.introspect, introspects)?,
             kind,
             secret_sha256,
-            access_token_kind: text("access_token_kind")?.map(str::to_owned),
+            access_token_kind: fields.access_token_kind.map(|kind| kind.0),
             keys,
             certificate,
         })
@@ -199,6 +190,7 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::config::Setting;
+    use crate::config::setting::SettingError;
 
     const HASH: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
@@ -248,8 +240,8 @@ mod tests {
             ("[]\nx = 1", "no such TOML"),
             ("[{ id = \"a\", tenant = \"t\" }]", "no secret_sha256 of 64"),
             ("[{ id = \"a\", tenant = \"t\", secret_sha256 = \"hunter2\" }]", "of 64"),
-            ("[{ id = \"a\", tenant = \"t\", secret = \"hunter2\" }]", "other keys"),
-            ("[{ id = 1, tenant = \"t\" }]", "not a string"),
+            ("[{ id = \"a\", tenant = \"t\", secret = \"hunter2\" }]", "unknown field `secret`"),
+            ("[{ id = 1, tenant = \"t\" }]", "not a string in `id`"),
             ("[{ tenant = \"t\" }]", "entry 1"),
         ] {
             let error = parse(text).expect_err(text).to_string();

@@ -1,55 +1,65 @@
 //! How much an identity, or a tenant, may ask of a node, as it is configured.
 
-use jeton_server_base::limits::{Limit, Limited};
-use toml::{Table, Value};
+use std::num::NonZeroU32;
 
-use super::setting::{Entry, SettingError};
+use jeton_server_base::limits::{Limit, Limited};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use toml::Value;
+
+use super::setting::{Entry, Text};
 
 /// Stands for everybody who has no entry of its own.
 const EVERY: &str = "*";
+
+/// One table of the setting `limits`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LimitFields {
+    identity: Option<Text>,
+    tenant: Option<Text>,
+    per_second: Option<Count>,
+    in_flight: Option<Count>,
+    connections: Option<Count>,
+}
+
+/// The value of a limit. Its parse error is worded for operators.
+struct Count(NonZeroU32);
+
+impl<'de> Deserialize<'de> for Count {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let count = NonZeroU32::deserialize(deserializer);
+        count.map(Self).map_err(|_| D::Error::custom("not a whole number from 1 to 4294967295"))
+    }
+}
 
 impl Entry for Limit {
     const WANT: &'static str = "an array of tables { identity, per_second, in_flight, \
                                 connections } or { tenant, per_second, in_flight }, with \"*\" \
                                 for each that has none of its own";
 
-    fn from_table(place: usize, table: &Table) -> Result<Self, SettingError> {
-        let wrong = |what: &str| {
-            let found = format!("one whose entry {place} {what}");
-            SettingError { want: Self::WANT, found }
-        };
-        let name = |value: &Value| match value.as_str() {
-            None | Some("") => Err(wrong("names nobody")),
-            Some(name) => Ok(Some(name.to_owned()).filter(|name| name != EVERY)),
-        };
-        let number = |value: &Value| {
-            let number = value.as_integer().and_then(|number| u32::try_from(number).ok());
-            let number = number.filter(|number| *number > 0);
-            number.ok_or_else(|| wrong("has a limit that is no whole number from 1")).map(Some)
-        };
-        let (mut of, mut limit) = (None, (None, None, None));
-        for (key, value) in table {
-            match key.as_str() {
-                "identity" | "tenant" if of.is_some() => {
-                    return Err(wrong("names both an identity and a tenant: write two entries"));
-                }
-                "identity" => of = Some(Limited::Identity(name(value)?)),
-                "tenant" => of = Some(Limited::Tenant(name(value)?)),
-                "per_second" => limit.0 = number(value)?,
-                "in_flight" => limit.1 = number(value)?,
-                "connections" => limit.2 = number(value)?,
-                _ => return Err(wrong("has another key")),
+    type Fields = LimitFields;
+
+    fn from_fields(fields: LimitFields) -> Result<Self, String> {
+        let unless_wildcard = |name: String| (name != EVERY).then_some(name);
+        let of = match (fields.identity, fields.tenant) {
+            (Some(name), None) => Limited::Identity(unless_wildcard(name.non_empty("identity")?)),
+            (None, Some(name)) => Limited::Tenant(unless_wildcard(name.non_empty("tenant")?)),
+            (None, None) => return Err("has neither an identity nor a tenant".into()),
+            (Some(_), Some(_)) => {
+                return Err("names both an identity and a tenant: write two entries".into());
             }
+        };
+        let per_second = fields.per_second.map(|count| count.0.get());
+        let in_flight = fields.in_flight.map(|count| count.0.get());
+        let connections = fields.connections.map(|count| count.0.get());
+        if matches!(of, Limited::Tenant(_)) && connections.is_some() {
+            return Err("limits the connections of a tenant: that works for identities only".into());
         }
-        let (per_second, in_flight, connections) = limit;
-        match of {
-            None => Err(wrong("names nobody")),
-            Some(Limited::Tenant(_)) if connections.is_some() => {
-                Err(wrong("limits the connections of a tenant: that works for identities only"))
-            }
-            Some(_) if limit == (None, None, None) => Err(wrong("sets no limit")),
-            Some(of) => Ok(Self { of, per_second, in_flight, connections }),
+        if per_second.or(in_flight).or(connections).is_none() {
+            return Err("sets no limit".into());
         }
+        Ok(Self { of, per_second, in_flight, connections })
     }
 
     fn to_toml(&self) -> String {
@@ -99,14 +109,14 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         for (entry, words) in [
-            ("{ per_second = 5 }", "names nobody"),
-            ("{ identity = \"\", per_second = 5 }", "names nobody"),
+            ("{ per_second = 5 }", "neither an identity nor a tenant"),
+            ("{ identity = \"\", per_second = 5 }", "an empty identity"),
             ("{ identity = \"web\" }", "sets no limit"),
-            ("{ identity = \"web\", per_second = 0 }", "no whole number from 1"),
-            ("{ identity = \"web\", per_second = \"5\" }", "no whole number from 1"),
+            ("{ identity = \"web\", per_second = 0 }", "not a whole number from 1"),
+            ("{ identity = \"web\", per_second = \"5\" }", "not a whole number from 1"),
             ("{ identity = \"web\", tenant = \"a\", per_second = 5 }", "write two entries"),
             ("{ tenant = \"a\", connections = 5 }", "for identities only"),
-            ("{ tenant = \"a\", rate = 5 }", "another key"),
+            ("{ tenant = \"a\", rate = 5 }", "unknown field `rate`"),
         ] {
             let error = Vec::<Limit>::from_text(&format!("[{entry}]")).expect_err(entry);
             assert!(error.to_string().contains(words), "{entry}: {error}");

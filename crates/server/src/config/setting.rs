@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use jeton_core::ip::with_brackets;
 use jeton_tls::{Mode, Oldest};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
 use toml::Table;
 
 use super::timing::Timing;
@@ -157,14 +159,44 @@ pub trait Entry: Sized {
     /// What all of them look like.
     const WANT: &'static str;
 
-    /// From the table at a place in the array, counted from 1.
+    /// The keys and values of one table. Unknown keys must be denied.
+    type Fields: DeserializeOwned;
+
+    /// Validates the fields of one table.
     ///
     /// # Errors
-    /// [`SettingError`] says which entry is wrong, and never its values.
-    fn from_table(place: usize, table: &Table) -> Result<Self, SettingError>;
+    /// The problem, worded to follow "entry 1". It never repeats a value, which may be a secret.
+    fn from_fields(fields: Self::Fields) -> Result<Self, String>;
 
     /// The table, on one line.
     fn to_toml(&self) -> String;
+}
+
+/// A string in a table. Unlike that of `String`, its parse error doesn't repeat the value.
+pub struct Text(pub String);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer).map(Self).map_err(|_| D::Error::custom("not a string"))
+    }
+}
+
+impl Text {
+    /// Returns the string, or an error that names `key` if the string is empty.
+    pub(super) fn non_empty(self, key: &str) -> Result<String, String> {
+        if self.0.is_empty() { Err(format!("has an empty {key}")) } else { Ok(self.0) }
+    }
+}
+
+/// Parses the table with this `number`, counted from 1.
+fn parse_entry<T: Entry>(number: usize, table: &Table) -> Result<T, SettingError> {
+    let fields = table.clone().try_into().map_err(|error: toml::de::Error| {
+        format!("is invalid: {}", error.to_string().trim().replace(char::is_control, " "))
+    });
+    fields.and_then(T::from_fields).map_err(|problem| SettingError {
+        want: T::WANT,
+        found: format!("one whose entry {number} {problem}"),
+    })
 }
 
 impl<T: Entry> Setting for Vec<T> {
@@ -173,7 +205,7 @@ impl<T: Entry> Setting for Vec<T> {
         let entries = value.as_array().ok_or_else(wrong)?;
         let tables = entries.iter().enumerate();
         tables
-            .map(|(place, entry)| T::from_table(place + 1, entry.as_table().ok_or_else(wrong)?))
+            .map(|(place, entry)| parse_entry(place + 1, entry.as_table().ok_or_else(wrong)?))
             .collect()
     }
 

@@ -3,25 +3,30 @@
 use std::path::PathBuf;
 
 use jeton_server_oauth::jwt::verify::TokenKeys;
-use toml::{Table, Value};
+use serde::Deserialize;
 
-use super::setting::{Entry, SettingError, quoted};
+use super::setting::{Entry, Text, quoted};
+
+/// One table of the setting `access_token_keys`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TokenKeysFields {
+    tenant: Text,
+    file: Text,
+    issuer: Option<Text>,
+}
 
 impl Entry for TokenKeys {
     const WANT: &'static str = "an array of tables { tenant, file }, with an issuer if need be";
 
-    fn from_table(place: usize, table: &Table) -> Result<Self, SettingError> {
-        let text = |key: &str| table.get(key).and_then(Value::as_str).filter(|it| !it.is_empty());
-        let issuer = text("issuer").map(str::to_owned);
-        match (text("tenant"), text("file")) {
-            (Some(tenant), Some(file)) if table.len() == 2 + usize::from(issuer.is_some()) => {
-                Ok(Self { tenant: tenant.to_owned(), file: PathBuf::from(file), issuer })
-            }
-            _ => {
-                let found = format!("one whose entry {place} has other keys or types");
-                Err(SettingError { want: Self::WANT, found })
-            }
-        }
+    type Fields = TokenKeysFields;
+
+    fn from_fields(fields: TokenKeysFields) -> Result<Self, String> {
+        Ok(Self {
+            tenant: fields.tenant.non_empty("tenant")?,
+            file: PathBuf::from(fields.file.non_empty("file")?),
+            issuer: fields.issuer.map(|issuer| issuer.non_empty("issuer")).transpose()?,
+        })
     }
 
     fn to_toml(&self) -> String {
@@ -59,6 +64,6 @@ mod tests {
         }
         let more = "[{ tenant = \"a\", file = \"f\", url = \"u\" }]";
         let error = Vec::<TokenKeys>::from_text(more).expect_err("another key").to_string();
-        assert!(error.contains("entry 1"), "{error}");
+        assert!(error.contains("entry 1 is invalid: unknown field `url`"), "{error}");
     }
 }
