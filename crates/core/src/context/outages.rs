@@ -20,6 +20,9 @@ pub const PULSE: DurationMs = DurationMs::from_secs(1);
 /// A longer gap between two stamps is an outage. It leaves room for a pulse that is late.
 const GAP_MAX: DurationMs = DurationMs::from_secs(3);
 
+/// How long a node that stood still may decline writes after it runs again.
+pub const RECOVERY: DurationMs = DurationMs::from_secs(2);
+
 /// How many interruptions one row remembers.
 const INTERRUPTIONS_MAX: usize = 64;
 

@@ -33,10 +33,22 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
         return Ok(rotated_at);
     }
     let mut interruptions = outages::latest(rows.tables)?.periods;
-    interruptions.extend(suspensions(rows, family, row)?);
+    let mut suspended = suspensions(rows, family, row)?;
     // A rotation is also judged by the time without a doubted jump, which is then no outage.
-    interruptions.retain(|period| period.to <= rows.now);
+    interruptions.retain(|period| rotated_at < period.to && period.to <= rows.now);
+    suspended.retain(|period| period.to <= rows.now);
+    for outage in &mut interruptions {
+        outage.to = outage.to.plus(recovery_allowance(row.grace.time())).min(rows.now);
+    }
+    interruptions.extend(suspended);
     Ok(start_after(rotated_at, row.grace.time(), interruptions))
+}
+
+/// How much longer an outage counts for a short grace, which would otherwise pass while a node
+/// still declines writes. A grace of twice [`outages::RECOVERY`] needs no allowance.
+fn recovery_allowance(grace: DurationMs) -> DurationMs {
+    let recovery_ms = outages::RECOVERY.0;
+    DurationMs((2 * recovery_ms).saturating_sub(grace.0).min(recovery_ms))
 }
 
 /// Erases the seal if no reply may contain it any more. Returns whether it erased one.
@@ -117,6 +129,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_short_grace_outlasts_the_recovery_from_an_outage() {
+        for (grace_s, end_s) in [(0, 0), (1, 13), (2, 14), (3, 14), (4, 14), (30, 40)] {
+            let grace = DurationMs::from_secs(grace_s);
+            let to = UnixMs(10_000).plus(recovery_allowance(grace));
+            let start = start_after(UnixMs(0), grace, vec![Interruption { from: UnixMs(0), to }]);
+            assert_eq!(start.plus(grace), UnixMs(end_s * 1_000));
+        }
+    }
 
     proptest! {
         #[test]

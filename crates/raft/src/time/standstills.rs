@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, millis};
+use jeton_core::outages;
 use jeton_core::planted::Fault;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ use crate::types::errors::ProposeError;
 /// A longer time between two looks is a standstill.
 const GAP_MAX: Duration = Duration::from_millis(300);
 /// After a standstill, the node has read what waited in its sockets within this time.
-pub(crate) const SOCKETS_READ_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const SOCKETS_READ_WITHIN: Duration = Duration::from_millis(outages::RECOVERY.0);
 /// How much of each standstill counts as running time, so that the time for reading always ends.
 const RUNNING_PART: Duration = Duration::from_millis(100);
 /// Standstills of at least this length are added up.
