@@ -5,7 +5,8 @@
 //! A serving node never waits for this file: another thread writes it, a little later and without
 //! a sync. Such a note *lags*. It is *exact* while a command is named in the node's log, and after
 //! a clean stop. A replay of the log keeps it as it was: until the replay ends, a note that lagged
-//! may still lack entries that the run before has answered.
+//! may still lack entries that the run before has answered. If such a replay names a command,
+//! the note records its entry, and only the commands of that entry may be skipped.
 //!
 //! | a crash | leaves |
 //! |---|---|
@@ -34,6 +35,8 @@ pub(crate) struct AppliedIndex {
     pub(crate) index: u64,
     /// Whether its last run has applied no later entry.
     pub(crate) is_exact: bool,
+    /// The entry at which a replay has stopped while the note lagged, or 0.
+    pub(crate) stopped_at: u64,
 }
 
 impl AppliedIndex {
@@ -45,14 +48,16 @@ impl AppliedIndex {
 
     fn encode(self) -> Vec<u8> {
         let head = [VERSION, u8::from(self.is_exact)];
-        let index = self.index.to_be_bytes();
-        let check = (row_digest(&head, &index) as u32).to_be_bytes();
-        [&head[..], &index[..], &check[..]].concat()
+        let indexes = [self.index, self.stopped_at].map(u64::to_be_bytes).concat();
+        let check = (row_digest(&head, &indexes) as u32).to_be_bytes();
+        [&head[..], &indexes[..], &check[..]].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let ([_, exact], rest) = bytes.split_first_chunk::<2>()?;
-        let noted = Self { index: u64::from_be_bytes(*rest.first_chunk()?), is_exact: *exact == 1 };
+        let (index, rest) = rest.split_first_chunk::<8>()?;
+        let stopped_at = u64::from_be_bytes(*rest.first_chunk()?);
+        let noted = Self { index: u64::from_be_bytes(*index), is_exact: *exact == 1, stopped_at };
         bytes.starts_with(&noted.encode()).then_some(noted)
     }
 }
@@ -61,6 +66,7 @@ impl AppliedIndex {
 pub(crate) struct AppliedNote {
     index: AtomicU64,
     is_exact: AtomicBool,
+    stopped_at: AtomicU64,
     /// Whether this start has found a note that lags.
     has_lagged: bool,
     /// The file, with its content. `None`: it can't be opened, or the node has stopped.
@@ -71,26 +77,51 @@ impl AppliedNote {
     pub(crate) fn open(dir: &DataDir, is_replaying: bool) -> Self {
         let noted = AppliedIndex::read(dir);
         let path = dir.path().join(APPLIED);
-        let has_lagged = !noted.is_exact && dir.disk().exists(&path).unwrap_or(true);
+        let existed = dir.disk().exists(&path).unwrap_or(true);
+        let has_lagged = !noted.is_exact && existed;
         let is_exact = is_replaying && !has_lagged;
         let file = dir.disk().open_or_create(&path).ok();
+        if !existed {
+            // After a power cut, a missing file would look like the directory of an older release.
+            let _ = dir.disk().sync_dir(dir.path());
+        }
         let file = Mutex::new(file.map(|file| (file, noted)));
-        let note = Self { index: noted.index.into(), is_exact: is_exact.into(), has_lagged, file };
+        let note = Self {
+            index: noted.index.into(),
+            is_exact: is_exact.into(),
+            stopped_at: noted.stopped_at.into(),
+            has_lagged,
+            file,
+        };
         note.write();
         note
     }
 
-    /// Notes an entry before its replies leave. Waits for the disk only if the note is exact.
+    /// Notes an entry before its replies leave. Waits for the disk only if the note permits a skip.
     pub(crate) fn advance(&self, index: u64, is_replaying: bool) {
         self.index.fetch_max(index, Ordering::AcqRel);
+        if (1..=index).contains(&self.stopped_at.load(Ordering::Acquire)) {
+            self.stopped_at.store(0, Ordering::Release);
+            self.write();
+        }
         if self.is_exact.load(Ordering::Acquire) {
             self.is_exact.store(is_replaying && !self.has_lagged, Ordering::Release);
             self.write();
         }
     }
 
+    /// Notes that a command of the entry at `index` may stop the node.
+    pub(crate) fn stop_at(&self, index: u64, is_replaying: bool) {
+        if is_replaying && self.has_lagged {
+            self.stopped_at.store(index, Ordering::Release);
+            self.write();
+        } else {
+            self.make_exact();
+        }
+    }
+
     /// Makes the note exact until the next entry has been applied.
-    pub(crate) fn make_exact(&self) {
+    fn make_exact(&self) {
         self.is_exact.store(true, Ordering::Release);
         self.write();
     }
@@ -110,11 +141,13 @@ impl AppliedNote {
         let mut open = self.file.lock();
         let Some((file, noted)) = &mut *open else { return };
         let is_exact = self.is_exact.load(Ordering::Acquire);
-        let current = AppliedIndex { index: self.index.load(Ordering::Acquire), is_exact };
+        let stopped_at = self.stopped_at.load(Ordering::Acquire);
+        let current =
+            AppliedIndex { index: self.index.load(Ordering::Acquire), is_exact, stopped_at };
         if current == *noted || file.write_at(&current.encode(), 0).is_err() {
             return;
         }
-        let begins_to_lag = noted.is_exact && !is_exact;
+        let begins_to_lag = noted.is_exact && !is_exact || noted.stopped_at > stopped_at;
         if !begins_to_lag || file.sync().is_ok() {
             *noted = current;
         }
@@ -144,21 +177,41 @@ mod tests {
         let serving = AppliedNote::open(&dir, false);
         serving.advance(9, false);
         serving.write();
-        assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: false });
+        assert_eq!(
+            AppliedIndex::read(&dir),
+            AppliedIndex { index: 9, is_exact: false, stopped_at: 0 }
+        );
         serving.advance(10, false);
 
         let replay = AppliedNote::open(&dir, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was answered, but not noted");
         // A harmless command is named, and applied.
-        replay.make_exact();
+        replay.stop_at(4, true);
+        assert!(!AppliedIndex::read(&dir).is_exact, "a crash now must not expose entry 10");
         replay.advance(4, true);
         replay.close(true);
-        assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: false });
+        assert_eq!(
+            AppliedIndex::read(&dir),
+            AppliedIndex { index: 9, is_exact: false, stopped_at: 0 }
+        );
 
         // Once a command has stopped the node, further starts keep that knowledge.
-        AppliedNote::open(&dir, true).make_exact();
+        AppliedNote::open(&dir, true).stop_at(11, true);
         AppliedNote::open(&dir, true).advance(4, true);
-        assert_eq!(AppliedIndex::read(&dir), AppliedIndex { index: 9, is_exact: true });
+        assert_eq!(
+            AppliedIndex::read(&dir),
+            AppliedIndex { index: 9, is_exact: false, stopped_at: 11 }
+        );
+    }
+
+    #[test]
+    fn a_replay_after_an_early_power_cut_leaves_a_note_that_lags() {
+        let disk = MemDisk::new();
+        AppliedNote::open(&open(&disk), false).advance(9, false);
+        disk.crash(Loss::Unsynced);
+        let dir = open(&disk);
+        AppliedNote::open(&dir, true).advance(4, true);
+        assert!(!AppliedIndex::read(&dir).is_exact);
     }
 
     #[test]
@@ -173,12 +226,15 @@ mod tests {
         note.write();
         drop(dir);
         disk.crash(Loss::Unsynced);
-        assert_eq!(AppliedIndex::read(&open(&disk)), AppliedIndex { index: 5, is_exact: false });
+        assert_eq!(
+            AppliedIndex::read(&open(&disk)),
+            AppliedIndex { index: 5, is_exact: false, stopped_at: 0 }
+        );
     }
 
     #[test]
     fn a_note_keeps_its_bytes_and_damage_is_noticed() {
-        let bytes = AppliedIndex { index: 258, is_exact: true }.encode();
+        let bytes = AppliedIndex { index: 258, is_exact: true, stopped_at: 0 }.encode();
         assert_eq!(bytes[..10], [1, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();

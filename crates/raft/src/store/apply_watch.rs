@@ -177,7 +177,7 @@ impl ApplyWatch {
             "a command may stop this node: {why}. If the other nodes stop at it too, see \
              docs/operate/skip-a-command.md"
         ));
-        self.applied.make_exact();
+        self.applied.stop_at(entry.index(), self.is_replaying.load(Ordering::Relaxed));
         Some(id)
     }
 }

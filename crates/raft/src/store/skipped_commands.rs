@@ -150,7 +150,7 @@ impl SkippedCommands {
 fn check_unanswered(id: &CommandId, noted: AppliedIndex) -> Result<(), StartError> {
     let problem = if noted.index >= id.index {
         "has already applied it, and its caller may have been told so. Check the id"
-    } else if !noted.is_exact {
+    } else if !noted.is_exact && noted.stopped_at != id.index {
         "did not stop at a command, and may have applied this one and answered its caller. Start \
          the node without the id, until it serves or its log names the command"
     } else {
