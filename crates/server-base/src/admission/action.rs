@@ -1,6 +1,8 @@
 //! What a caller wants to do, as far as its admission depends on it.
 
-use jeton_wire::operation::Kind;
+use jeton_core::command::Operation as CoreOperation;
+use jeton_wire::decode::CheckedRequest;
+use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::{TransactOperation, transact_operation};
 
@@ -58,6 +60,7 @@ impl Action {
                 | Kind::Suspend
                 | Kind::RequireReauthentication
         );
+        debug_assert!(agrees_with_core(request, revokes), "core classifies {kind:?} differently");
         let is_audited = match request {
             Request::Resume(_) => true,
             Request::Transact(it) => it.then.iter().chain(&it.otherwise).any(ends_login),
@@ -95,6 +98,22 @@ impl Action {
     /// The same action, for which an OAuth client needs this right.
     pub fn for_clients_with(self, right: ClientRight) -> Self {
         Self { client_needs: Some(right), ..self }
+    }
+}
+
+/// Whether this module and [`CoreOperation::is_revocation`] agree on a request and its parts.
+/// Admission precedes decoding, so it needs its own list. Debug builds check each request.
+fn agrees_with_core(request: &Request, revokes: bool) -> bool {
+    let Ok(CheckedRequest::Write(write)) = operation::decode(Some(request.clone())) else {
+        return true;
+    };
+    match (request, &write.command.operation) {
+        (Request::Transact(sent), CoreOperation::Transact(decoded)) => {
+            let parts = decoded.then.iter().chain(&decoded.otherwise);
+            let expected = parts.map(|part| CoreOperation::from(part.clone()).is_revocation());
+            sent.then.iter().chain(&sent.otherwise).map(ends_login).eq(expected)
+        }
+        (_, decoded) => decoded.is_revocation() == revokes,
     }
 }
 
