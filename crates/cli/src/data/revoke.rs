@@ -114,7 +114,9 @@ pub struct RevokeCriteria {
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before"])]
     pub grant: Option<String>,
-    /// Every login of the tenant. Registered clients, consents, lockouts and used proofs stay.
+    /// Every login of the tenant. The adapters' registered clients, consents, lockouts and used
+    /// proofs stay. Your own records that expire end, even consents, unless their kind is declared
+    /// with `--logins false`.
     #[arg(long, conflicts_with = "tenant_wide")]
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before", "grant"])]
