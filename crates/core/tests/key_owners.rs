@@ -319,6 +319,8 @@ fn every_kind_of_logout_closes_a_unique_name_for_an_hour() {
         "RENAME s s2",
         "SET s @bob ; DEL s",
         "SET s {}",
+        "SET s null",
+        "SET s N;",
         // Passport saves the session without its user first.
         "SET s {} ; DEL s",
     ] {
@@ -378,24 +380,94 @@ fn a_logout_of_all_users_ends_their_sessions_and_keeps_other_keys() {
     assert_eq!(owners, ["gone", "gone", "nobody", "nobody", "alice"]);
 }
 
+const TEXT_LOGIN: &str = "SET s @alice EX 600";
+const HASH_LOGIN: &str = "HSET s id alice cart 1 ; EXPIRE s 600";
+const EXPIRING_LOGIN: &str = "HSET s id alice cart 1 ; HEXPIRE s 5 FIELDS 1 id";
+
+/// Runs `line` while the session `s` is suspended. Returns `ended`, or, if the session's rows are
+/// unchanged, `refused` or `ignored`.
+fn outcome_while_suspended(login: &str, line: &str, whole: bool) -> &'static str {
+    let mut app = App::new(PREFIXED);
+    app.run(login);
+    let session = [app.rows("redis_key"), app.rows("redis_page")].concat();
+    app.run("SET text {} ; RPUSH list 1 ; SADD members 1");
+    let what = Suspendable::Subject(alice());
+    app.state.ask(Operation::Suspend(Suspend { what, reason: None })).unwrap();
+    let ran = app.try_run(line, whole).unwrap();
+    let rows = [app.rows("redis_key"), app.rows("redis_page")].concat();
+    let refusal = RedisAnswer::from(RedisError::OwnerSuspended);
+    if !session.iter().all(|row| rows.contains(row)) {
+        "ended"
+    } else if ran.refused == Some(RedisError::OwnerSuspended) || ran.answers == Some(vec![refusal])
+    {
+        "refused"
+    } else {
+        "ignored"
+    }
+}
+
 #[test]
-fn every_deletion_ends_a_suspended_session_and_a_renewal_does_not() {
-    for (login, line, ends) in [
-        ("SET s @alice", "GETDEL s", true),
-        ("SET s @alice", "EXPIRE s 0", true),
-        ("SET s @alice", "GETEX s PXAT 1", true),
-        ("HSET s id alice", "HDEL s id", true),
-        ("SET s @alice", "EXPIRE s 900", false),
-        ("SET s @alice", "GETEX s EX 900", false),
-        ("HSET s id alice", "HGETEX s EX 900 FIELDS 1 id", false),
-        ("HSET s id alice", "HEXPIRE s 900 FIELDS 1 id", false),
+fn a_logout_ends_a_suspended_session_and_other_changes_are_refused() {
+    for (login, outcome, lines) in [
+        (TEXT_LOGIN, "ended", "DEL s, GETDEL s, EXPIRE s 0, GETEX s PXAT 1, MSET s {}"),
+        (TEXT_LOGIN, "ended", "SET s {}, SET s @bob, SET s {} XX, DEL s ; SETNX s {}"),
+        (TEXT_LOGIN, "ended", "RENAME text s, COPY text s REPLACE"),
+        (TEXT_LOGIN, "refused", "SET s {} NX, SET s @alice, SET s @alice XX, APPEND s {}"),
+        (TEXT_LOGIN, "refused", "RENAME s t, RENAMENX text s, COPY text s, PEXPIRE s 1"),
+        (TEXT_LOGIN, "refused", "RPOPLPUSH list s, SMOVE members s 1, SUNIONSTORE s none"),
+        (TEXT_LOGIN, "ignored", "EXPIRE s 900, GETEX s EX 900, COPY none s REPLACE, COPY s t"),
+        (HASH_LOGIN, "ended", "HDEL s id, HSET s id bob, HEXPIRE s 0 FIELDS 1 id"),
+        (HASH_LOGIN, "refused", "HSET s seen 1, HSET s id alice, HSETNX s id bob, HDEL s cart"),
+        (HASH_LOGIN, "refused", "HINCRBY s n 1, HPEXPIRE s 1 FIELDS 1 id"),
+        (HASH_LOGIN, "refused", "HSET s n 1 ; HDEL s n"),
+        (EXPIRING_LOGIN, "ended", "HDEL s cart id"),
+        (EXPIRING_LOGIN, "ignored", "HGETEX s EX 900 FIELDS 1 id, HEXPIRE s 900 FIELDS 1 id"),
     ] {
-        let mut app = App::new(PREFIXED);
-        app.run(login);
-        let what = Suspendable::Subject(alice());
-        app.state.ask(Operation::Suspend(Suspend { what, reason: None })).unwrap();
-        app.run(line);
-        assert_eq!(app.rows("redis_key").is_empty(), ends, "{line}");
+        for line in lines.split(", ") {
+            for whole in [false, true] {
+                assert_eq!(outcome_while_suspended(login, line, whole), outcome, "{line}");
+            }
+        }
+    }
+}
+
+#[test]
+fn no_write_command_ends_a_suspended_session_that_it_would_leave_active() {
+    let arguments = "s, s 1, s 1 1, s text, text s, list s, members s 1, s 1 members, \
+        list s LEFT LEFT, s BEFORE 1 1, s - +, s FIELDS 1 cart, s 1 FIELDS 1 cart, \
+        s FIELDS 1 cart 2, 1 s LEFT, 1 s MIN, s none 0 1, SYNC";
+    for spec in RedisCommandSpec::all().filter(|spec| spec.writes) {
+        let lines = arguments.split(", ").map(|words| format!("{} {words}", spec.name));
+        let lines: Vec<_> = lines.filter(|line| parse(line, 0).0.is_ok()).collect();
+        assert!(!lines.is_empty(), "add arguments for {}", spec.name);
+        for line in lines {
+            if outcome_while_suspended(HASH_LOGIN, &line, true) == "ended" {
+                // Some deletions accept only strings.
+                let is_logout = [HASH_LOGIN, TEXT_LOGIN].into_iter().any(|login| {
+                    let mut app = App::new(PREFIXED);
+                    app.run(&format!("{login} ; SET text {{}} ; RPUSH list 1 ; SADD members 1"));
+                    app.run(&line);
+                    app.owner("s") != "alice"
+                });
+                assert!(is_logout, "{line}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_expiry_of_the_users_field_closes_a_unique_name() {
+    for sweeps in [false, true] {
+        let mut app = App::new(UNIQUE);
+        app.run(EXPIRING_LOGIN);
+        assert_eq!(app.run("HSET s cart 2").late, 0);
+        app.state.now = app.state.now.plus(DurationMs::from_secs(6));
+        if sweeps {
+            app.wait(DurationMs(1));
+        }
+        assert_eq!(app.run("HSET s id alice").late, 1);
+        assert_eq!(app.run("HSET s cart 3").late, 0);
+        assert_eq!(app.run("HSET s id alice").late, 1);
     }
 }
 

@@ -63,7 +63,11 @@ impl AnyCommand {
                 (ends && keys.set_end(name, EndChange::Remove)?).into()
             }
             Self::Rename { from, to, only_new } => {
-                keys.get(from)?.ok_or(RedisError::NoSuchKey)?;
+                if keys.get(from)?.is_none() {
+                    // Spring Session ignores "no such key", and relies on the old name being gone.
+                    keys.refuse_if_suspended(from)?;
+                    return Err(RedisError::NoSuchKey.into());
+                }
                 if keys.get(to)?.is_some() && *only_new {
                     return Ok(false.into());
                 }

@@ -90,6 +90,7 @@ fn plan(
     let mut steps = &command.steps[..];
     loop {
         let mut draft = Draft::new(rows, ctx.now, ctx.position).within(max).at_level(ctx.level);
+        draft.owner_rules = &command.owner_rules;
         draft.searches = (searches && !command.whole).then_some(Work::NONE);
         let Run { answers, went_too_far } = draft.run_all(steps, enough)?;
         let budget = draft.budget().clone();
@@ -109,11 +110,17 @@ fn plan(
             return Ok(Plan { answers, flushed, changes, notices });
         }
         let (position, former) = (ctx.position, draft.former_owners());
+        let paged = draft.paged_sessions();
+        let changes_suspended = draft.changes_suspended_session();
         let adopted = std::mem::take(&mut draft.adopted);
         let (flushed, keys) = draft.into_changes();
         let assignment =
-            Assignment { rows, command, steps, former, adopted, position, budget: &budget };
-        let assigned = assignment.run(keys);
+            Assignment { rows, command, steps, former, paged, adopted, position, budget: &budget };
+        let assigned = if changes_suspended {
+            Err(Stop::Refused(RedisError::OwnerSuspended))
+        } else {
+            assignment.run(keys)
+        };
         *work = budget.spent().max(*work);
         // Only the step that causes a refusal gets it: the steps before it are tried without it.
         steps = match assigned {

@@ -8,8 +8,9 @@
 //! [`RedisError::TooCostly`], and the draft's changes must then be dropped.
 
 mod collections;
+mod suspended;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -17,7 +18,9 @@ use super::collection::Collection;
 use super::key::Key;
 use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyValue, PagesOrigin, version};
 use crate::budget::{Budget, Work};
-use crate::command::{ChannelMessage, EndChange, NewEnd, RedisCommand, RedisError, RedisKeyGuard};
+use crate::command::{
+    ChannelMessage, EndChange, NewEnd, OwnerRule, RedisCommand, RedisError, RedisKeyGuard,
+};
 use crate::context::level::Level;
 use crate::error::Error;
 use crate::ids::{Position, SubjectId, UnixMs};
@@ -57,6 +60,10 @@ struct Touched {
     was_read: bool,
     /// Whether the key in the row has passed its end.
     has_ended: bool,
+    /// Whether the row is a [suspended] session that no command has logged out.
+    is_protected: bool,
+    /// Whether the row has pages, as each hash with expiring fields does.
+    has_pages: bool,
     /// The owner in the row, and whether the key existed.
     owner: Option<(KeyOwner, KeyState)>,
     /// As [`Key::written_bytes`].
@@ -98,6 +105,10 @@ pub struct Draft<'a> {
     pub(super) searches: Option<Work>,
     /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
     pub(super) adopted: BTreeMap<Bytes, UnixMs>,
+    /// The rules that find the users of sessions. Only apply sets them.
+    pub(super) owner_rules: &'a [OwnerRule],
+    /// Whether any key that was read is a suspended session.
+    has_suspended: bool,
 }
 
 /// The answers to the first of some commands.
@@ -162,6 +173,8 @@ impl<'a> Draft<'a> {
             empty,
             searches,
             adopted: BTreeMap::new(),
+            owner_rules: &[],
+            has_suspended: false,
         }
     }
 
@@ -200,6 +213,7 @@ impl<'a> Draft<'a> {
             RedisCommand::Set(command) => command.run(self),
             RedisCommand::Sorted(command) => command.run(self),
         };
+        let ran = ran.and_then(|answer| self.settle_suspended(command, &answer).map(|()| answer));
         let answer = match ran {
             Ok(answer) => answer,
             Err(Stop::Refused(error)) => error.into(),
@@ -328,6 +342,10 @@ impl<'a> Draft<'a> {
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
                 touched.has_ended = key.ends_at().is_some_and(|end| end <= self.now);
                 touched.owner = key.owner.clone().map(|owner| (owner, state));
+                touched.has_pages = key.pages.is_some();
+                touched.is_protected =
+                    state == KeyState::Suspended && self.level >= Level::OF_HIDDEN_KEY_DELETION;
+                self.has_suspended |= touched.is_protected;
                 if state == KeyState::Exists {
                     let (changed, mut key) = (key.changed, Key::stored(name, key));
                     let ended = key.collection.as_mut().map_or(Ok(0), |collection| {
@@ -408,6 +426,8 @@ impl<'a> Draft<'a> {
             return Err(RedisError::new(words).into());
         }
         let touched = self.touch(name)?;
+        // An import may replace its copy of a suspended session.
+        touched.is_protected &= touched.is_changed;
         if touched.key.is_some() && touched.owner.is_none() {
             let writing = touched.change(name);
             self.pay(writing)?;
@@ -425,6 +445,7 @@ impl<'a> Draft<'a> {
 
     /// For commands that remove a key or a part of it: deletes the row of a key that has ended or
     /// is suspended. It would return unchanged if the clock was set back, or its user resumed.
+    /// For a suspended session, [`suspended`] then decides whether the deletion is refused.
     pub(super) fn delete_ended(&mut self, name: &Bytes) -> Result<(), Stop> {
         let level = self.level;
         let touched = self.touch(name)?;
@@ -482,6 +503,7 @@ impl<'a> Draft<'a> {
         self.flushed = Some(all || self.flushed == Some(true));
         self.budget.spend(Work::visited(self.touched.len()));
         for touched in self.touched.values_mut() {
+            touched.is_protected = false;
             (touched.key, touched.bytes) = (None, 0);
         }
     }
@@ -502,6 +524,12 @@ impl<'a> Draft<'a> {
             _ => None,
         });
         owners.collect()
+    }
+
+    /// The names of the sessions whose rows have pages.
+    pub(super) fn paged_sessions(&self) -> BTreeSet<Bytes> {
+        let paged = self.touched.iter().filter(|(_, key)| key.has_pages && key.owner.is_some());
+        paged.map(|(name, _)| name.clone()).collect()
     }
 
     /// Notes the subjects to which changed keys belong, as levels without rules do.

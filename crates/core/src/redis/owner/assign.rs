@@ -24,7 +24,7 @@ use crate::budget::{Budget, Work};
 use crate::command::{RedisCommand, RedisError, RunKeys};
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
-use crate::redis::draft::Stop;
+use crate::redis::draft::{KeySource, Stop};
 use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{KeyOwner, KeyState, KeyValue};
@@ -48,6 +48,8 @@ pub(in crate::redis) struct Assignment<'a> {
     pub(in crate::redis) steps: &'a [RedisCommand],
     /// The owners of the keys that existed before.
     pub(in crate::redis) former: BTreeMap<Bytes, KeyOwner>,
+    /// The sessions that were stored in pages. Only they can have lost a field by its expiry.
+    pub(in crate::redis) paged: BTreeSet<Bytes>,
     /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
     pub(in crate::redis) adopted: BTreeMap<Bytes, UnixMs>,
     pub(in crate::redis) position: Position,
@@ -129,6 +131,9 @@ impl Assignment<'_> {
             _ => return Ok(true),
         };
         let closes_name = rules.closes_name();
+        if closes_name && content != PlaceContent::Nothing && self.has_lost_user(name, &rules)? {
+            return Ok(false);
+        }
         // Most writes save an active session again. They need no more rows.
         if let (PlaceContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
             && former.subject == *subject
@@ -201,6 +206,22 @@ impl Assignment<'_> {
             Some(KeyState::Exists) => Ok(false),
             _ => Err(RedisError::OwnerRevoked.into()),
         }
+    }
+
+    /// Whether the stored hash still exists, but the field that named its user has expired.
+    fn has_lost_user(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, Stop> {
+        if !self.paged.contains(name)
+            || !self.former.contains_key(name)
+            || self.adopted.contains_key(name)
+        {
+            return Ok(false);
+        }
+        self.pay(Work::rows(3))?;
+        let Some(found) = self.rows.find(name)? else { return Ok(false) };
+        let mut stored = Key::stored(name, found.key);
+        let finding = rules.find_in_key(&mut stored, self.rows, self.budget)?;
+        self.pay(Work::NONE)?;
+        Ok(finding == OwnerFinding::Read(PlaceContent::Nothing))
     }
 
     /// Whether a session of this name has just ended, and no key has replaced it.

@@ -35,6 +35,8 @@ const DENYING_WORDS: [&str; 10] = [
 const LOCKING_WORDS: [&str; 5] = ["lock", "locks", "mutex", "redlock", "semaphore"];
 /// The fields in which libraries store a session in a hash. Its other fields may contain anything.
 const SESSION_FIELDS: [&str; 3] = ["data", "session", "sessionAttr:SPRING_SECURITY_CONTEXT"];
+/// Values by which apps clear a session, in JSON, PHP's format and msgpack.
+const CLEARED_VALUES: [&[u8]; 6] = [b"null", b"false", b"[]", b"\"\"", b"N;", b"\xc0"];
 
 /// Whose a key is, or why it is nobody's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,7 +110,13 @@ impl<'a> KeyRules<'a> {
         match value {
             KeyValue::Text(text) => {
                 let contents = self.rules.iter().map(|rule| in_text(text, &rule.place, budget));
-                OwnerFinding::Read(best(contents))
+                OwnerFinding::Read(match best(contents) {
+                    user @ PlaceContent::Subject(_) => user,
+                    _ if self.closes_name() && CLEARED_VALUES.contains(&&text[..]) => {
+                        PlaceContent::Nothing
+                    }
+                    content => content,
+                })
             }
             KeyValue::Hash(hash) => self
                 .in_known_fields(hash, budget)

@@ -1,0 +1,202 @@
+//! Decides what a write does to a session that a suspension hides.
+//!
+//! A write that deletes or replaces the session, or the field that names its user, is a logout and
+//! ends the session. Any other change is refused, so that the session is neither lost nor returns
+//! against the app's intent. A longer lifetime is ignored, because apps request it with each read.
+//!
+//! Commands run as if the key didn't exist. Afterwards, a logout clears the key's `is_protected`.
+//! Apply refuses a draft that has changed a protected key, so refusal is the default.
+
+use bytes::Bytes;
+
+use super::{Draft, Stop};
+use crate::budget::Work;
+use crate::command::{
+    AnyCommand, EndChange, EndWhen, FieldCommand, HashCommand, RedisCommand, RedisError, SetWhen,
+    TextCommand,
+};
+use crate::ids::UnixMs;
+use crate::redis::collection::Member;
+use crate::redis::key::Key;
+use crate::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
+use crate::redis::row::{KeyType, KeyValue};
+use crate::reply::RedisAnswer;
+
+impl Draft<'_> {
+    /// Whether a command other than a logout has changed a suspended session.
+    pub(in crate::redis) fn changes_suspended_session(&self) -> bool {
+        self.touched.values().any(|touched| touched.is_protected && touched.is_changed)
+    }
+
+    /// Fails if the key, which must have been read, is a suspended session.
+    pub(in crate::redis) fn refuse_if_suspended(&mut self, name: &Bytes) -> Result<(), Stop> {
+        if self.is_protected(name) {
+            self.mark_changed(name)?;
+            return Err(RedisError::OwnerSuspended.into());
+        }
+        Ok(())
+    }
+
+    /// Applies this module's rule to a command that has just succeeded.
+    pub(super) fn settle_suspended(
+        &mut self,
+        command: &RedisCommand,
+        answer: &RedisAnswer,
+    ) -> Result<(), Stop> {
+        use RedisCommand::{Any, Field, Hash, Text};
+        match command {
+            Any(AnyCommand::Delete { names }) => {
+                names.iter().try_for_each(|name| self.log_out(name))
+            }
+            Text(TextCommand::SetMany { pairs, only_new: false }) => {
+                pairs.iter().try_for_each(|(name, _)| self.log_out(name))
+            }
+            Text(TextCommand::GetDelete { name })
+            | Any(AnyCommand::Rename { to: name, only_new: false, .. }) => self.log_out(name),
+            Any(AnyCommand::Copy { to, replace: true, .. })
+                if *answer == RedisAnswer::from(true) =>
+            {
+                self.log_out(to)
+            }
+            Text(TextCommand::Set(set)) if self.is_protected(&set.name) => match set.when {
+                SetWhen::Always => self.log_out(&set.name),
+                SetWhen::Present
+                    if self.names_owner(&set.name, &KeyValue::Text(set.value.clone()))
+                        == Some(false) =>
+                {
+                    self.log_out(&set.name)
+                }
+                _ => self.mark_changed(&set.name),
+            },
+            Any(AnyCommand::SetEnd { name, end, when }) => {
+                self.settle_expiry(name, EndChange::Set(*end), *when)
+            }
+            Text(TextCommand::GetSetEnd { name, end }) => {
+                self.settle_expiry(name, *end, EndWhen::Always)
+            }
+            Hash(HashCommand::Delete { name, fields }) => self.settle_fields(name, fields.iter()),
+            Hash(HashCommand::Set { name, pairs, .. })
+            | Field(FieldCommand::Set { name, pairs, when: SetWhen::Always, .. }) => {
+                self.settle_fields(name, pairs.iter().map(|(field, _)| field))
+            }
+            Field(FieldCommand::Set { name, .. }) => self.mark_changed(name),
+            Field(FieldCommand::SetEnd { name, fields, end, when }) => {
+                self.settle_field_expiry(name, fields, EndChange::Set(*end), *when)
+            }
+            Field(FieldCommand::Get { name, fields, end }) => {
+                self.settle_field_expiry(name, fields, *end, EndWhen::Always)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_protected(&self, name: &Bytes) -> bool {
+        self.has_suspended && self.touched.get(name).is_some_and(|touched| touched.is_protected)
+    }
+
+    /// Marks a suspended session as changed, although the command has found no key.
+    fn mark_changed(&mut self, name: &Bytes) -> Result<(), Stop> {
+        if self.is_protected(name) {
+            let writing = self.touch(name)?.change(name);
+            self.pay(writing)?;
+        }
+        Ok(())
+    }
+
+    /// Lets the draft's key, or its absence, replace a suspended session.
+    fn log_out(&mut self, name: &Bytes) -> Result<(), Stop> {
+        if self.is_protected(name) {
+            self.mark_changed(name)?;
+            self.touch(name)?.is_protected = false;
+        }
+        Ok(())
+    }
+
+    fn settle_expiry(&mut self, name: &Bytes, to: EndChange, when: EndWhen) -> Result<(), Stop> {
+        let Some(end) = self.end(to, None) else { return Ok(()) };
+        let Some(session) = self.suspended_key(name)? else { return Ok(()) };
+        if !shortens(when, session.end.map(|old| old.at), end.at) {
+            return Ok(());
+        }
+        if end.at <= self.now { self.log_out(name) } else { self.mark_changed(name) }
+    }
+
+    fn settle_field_expiry(
+        &mut self,
+        name: &Bytes,
+        fields: &[Bytes],
+        to: EndChange,
+        when: EndWhen,
+    ) -> Result<(), Stop> {
+        let Some(end) = self.end(to, None) else { return Ok(()) };
+        let Some(mut stored) = self.suspended_fields(name, fields.iter())? else {
+            return self.mark_changed(name);
+        };
+        stored.retain(|field| {
+            shortens(when, (field.number > 0).then_some(UnixMs(field.number)), end.at)
+        });
+        if end.at <= self.now {
+            return self.settle_fields(name, stored.iter().map(|field| &field.name));
+        }
+        if stored.is_empty() { Ok(()) } else { self.mark_changed(name) }
+    }
+
+    /// Ends a suspended session if the deleted or replaced `fields` named its user.
+    fn settle_fields<'f>(
+        &mut self,
+        name: &Bytes,
+        fields: impl Iterator<Item = &'f Bytes>,
+    ) -> Result<(), Stop> {
+        let Some(stored) = self.suspended_fields(name, fields)? else { return Ok(()) };
+        let pairs = stored.into_iter().map(|field| (field.name, field.value));
+        if self.names_owner(name, &KeyValue::Hash(pairs.collect())) == Some(true) {
+            self.log_out(name)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a value names the user of the stored key. Returns `None` if it is unreadable.
+    fn names_owner(&self, name: &Bytes, value: &KeyValue) -> Option<bool> {
+        let (owner, _) = self.touched.get(name)?.owner.as_ref()?;
+        match KeyRules::of(self.owner_rules, name).find(value, &self.budget) {
+            OwnerFinding::Read(PlaceContent::Subject(subject)) => Some(subject == owner.subject),
+            OwnerFinding::Read(PlaceContent::Nothing) => Some(false),
+            _ => None,
+        }
+    }
+
+    /// Reads a suspended session from its row. Returns `None` for any other key.
+    fn suspended_key(&self, name: &Bytes) -> Result<Option<Key>, Stop> {
+        if !self.is_protected(name) {
+            return Ok(None);
+        }
+        let Some(found) = self.source.find(name)? else { return Ok(None) };
+        let value = &found.key.value;
+        self.pay(Work::rows(3) + Work::read(value.bytes()) + Work::built(value.elements()))?;
+        Ok(Some(Key::stored(name, found.key)))
+    }
+
+    /// Reads fields of a suspended hash. Returns `None` for any other key, and in the draft of a
+    /// script, which has no rules and leaves the decision to apply.
+    fn suspended_fields<'f>(
+        &self,
+        name: &Bytes,
+        fields: impl Iterator<Item = &'f Bytes>,
+    ) -> Result<Option<Vec<Member>>, Stop> {
+        let Some(mut session) = self.suspended_key(name)? else { return Ok(None) };
+        if self.owner_rules.is_empty() || session.value.kind() != KeyType::Hash {
+            return Ok(None);
+        }
+        let hash = session.unpack().open(&*self.source, &self.budget, self.now);
+        let mut stored = Vec::new();
+        for field in fields {
+            stored.extend(hash.get(field)?.cloned());
+        }
+        Ok(Some(stored))
+    }
+}
+
+/// Whether a command with the condition `when` moves an expiry to an earlier time.
+fn shortens(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
+    when.sets(old, new) && EndWhen::Earlier.sets(old, new)
+}
