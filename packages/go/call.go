@@ -28,6 +28,13 @@ func changeOf[R proto.Message, A any](request proto.Message, read func(R) A) ste
 	}
 }
 
+// invalidStep returns a step that fails with the violation before anything is sent.
+func invalidStep[A any](violation Violation) step[A] {
+	return func(*Tenant) (proto.Message, func(proto.Message) (A, error), error) {
+		return nil, nil, invalid(violation)
+	}
+}
+
 // rejectedIf returns a step that fails on a strict tenant if its arguments have a mistake.
 func (s step[A]) rejectedIf(isMistaken bool, warned *sync.Once, mistake Violation) step[A] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (A, error), error) {

@@ -49,8 +49,6 @@ type NewFamily struct {
 	Device, IP string
 	// Session is the session that the family is bound to: it ends with it at the latest.
 	Session string
-	// RequireSession makes an empty Session an error. Otherwise the family would outlast all sessions.
-	RequireSession bool
 	// Grant is your name for one consent: see [WhereGrant]. By default, it is that of Code.
 	Grant string
 	// Binding names the keys that its tokens are bound to.
@@ -106,6 +104,19 @@ func (t *Tenant) CreateFamily(ctx context.Context, family NewFamily) (IssuedToke
 	return change(ctx, t, createFamily(family))
 }
 
+// CreateSessionFamily creates a family that must end with a session, and returns its first token. Unlike [Tenant.CreateFamily],
+// it fails with [ErrInvalidRequest] if family.Session is empty.
+func (t *Tenant) CreateSessionFamily(ctx context.Context, family NewFamily) (IssuedToken, error) {
+	return change(ctx, t, createSessionFamily(family))
+}
+
+func createSessionFamily(family NewFamily) step[IssuedToken] {
+	if family.Session == "" {
+		return invalidStep[IssuedToken](Violation{"Session", "is empty, so the family would outlast its session's logout"})
+	}
+	return createFamily(family)
+}
+
 func createFamily(family NewFamily) step[IssuedToken] {
 	var secret [secretBytes]byte
 	_, _ = rand.Read(secret[:])
@@ -120,9 +131,6 @@ func createFamily(family NewFamily) step[IssuedToken] {
 
 func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedToken] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
-		if family.RequireSession && family.Session == "" {
-			return nil, nil, invalid(Violation{"Session", "is empty, so the family would outlast its session's logout"})
-		}
 		digest := Key(string(secret[:]))
 		if family.Token != "" {
 			if shown, err := presented(family.Token); err != nil || len(shown.OpaqueDigest) == 0 {

@@ -55,8 +55,6 @@ type NewRecord struct {
 	// IndexKeys are further keys to find it by: at most 8.
 	IndexKeys []Digest
 	Roots     Roots
-	// RequireSubject makes an empty Roots.Subject an error. Otherwise the record would outlast its user's logout.
-	RequireSubject bool
 	// Family is the one that the record is about.
 	Family FamilyID
 	// Preconditions must be shown to consume the record, such as the client: at most 8.
@@ -81,12 +79,20 @@ func (t *Tenant) PutRecord(ctx context.Context, record NewRecord) (StoredVersion
 	return change(ctx, t, putRecord(record))
 }
 
-func putRecord(record NewRecord) step[StoredVersion] {
-	if record.RequireSubject && record.Roots.Subject == "" {
-		return func(*Tenant) (proto.Message, func(proto.Message) (StoredVersion, error), error) {
-			return nil, nil, invalid(Violation{"Roots.Subject", "is empty, so the record would outlast its user's logout"})
-		}
+// PutSubjectRecord stores a record that must end with its user's logout, and returns its version. Unlike [Tenant.PutRecord], it
+// fails with [ErrInvalidRequest] if record.Roots.Subject is empty.
+func (t *Tenant) PutSubjectRecord(ctx context.Context, record NewRecord) (StoredVersion, error) {
+	return change(ctx, t, putSubjectRecord(record))
+}
+
+func putSubjectRecord(record NewRecord) step[StoredVersion] {
+	if record.Roots.Subject == "" {
+		return invalidStep[StoredVersion](Violation{"Roots.Subject", "is empty, so the record would outlast its user's logout"})
 	}
+	return putRecord(record)
+}
+
+func putRecord(record NewRecord) step[StoredVersion] {
 	request := &pb.PutRecordRequest{
 		Kind:                    record.Kind,
 		Key:                     record.Key[:],
@@ -389,19 +395,23 @@ type Proof struct {
 	ID Digest
 	// ExpiresAt is when the proof expires (`exp`).
 	ExpiresAt time.Time
-	// IssuedAt is when the proof was issued (`iat`). With it, a restored cluster can tell new proofs from old ones. Zero: unknown.
-	IssuedAt time.Time
 }
 
 // SeenOnce accepts a proof that is presented for the first time. Others are refused with [ErrReplay]. It returns the position.
 func (t *Tenant) SeenOnce(ctx context.Context, proof Proof) (uint64, error) {
-	return change(ctx, t, seenOnce(proof))
+	return change(ctx, t, seenOnce(proof, time.Time{}))
 }
 
-func seenOnce(proof Proof) step[uint64] {
+// SeenOnceIssuedAt is like [Tenant.SeenOnce], but also sends the proof's issue time (`iat`). A restored cluster uses that time to
+// distinguish new proofs from proofs whose use it may have lost. The zero time means unknown.
+func (t *Tenant) SeenOnceIssuedAt(ctx context.Context, proof Proof, issuedAt time.Time) (uint64, error) {
+	return change(ctx, t, seenOnce(proof, issuedAt))
+}
+
+func seenOnce(proof Proof, issuedAt time.Time) step[uint64] {
 	request := &pb.SeenOnceRequest{
 		Kind: proof.Kind, Issuer: proof.Issuer, Key: proof.ID[:], ExpiresAtUnixMs: uint64(max(0, proof.ExpiresAt.UnixMilli())),
-		IssuedAtUnixMs: unixMs(proof.IssuedAt),
+		IssuedAtUnixMs: unixMs(issuedAt),
 	}
 	return changeOf(request, (*pb.SeenOnceResponse).GetPosition)
 }

@@ -2,6 +2,7 @@ package jeton
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -169,7 +170,15 @@ func (t *Tenant) LogOut(ctx context.Context, subject, reason string) (MatchCount
 // lockouts and used proofs. The reason may be empty. It fails unless all nodes run release 0.4.0 or later.
 func (t *Tenant) LogOutAllUsers(ctx context.Context, reason string) (MatchCount, error) {
 	allUsers := setting(func(request *pb.RevokeWhereRequest) { request.AllUsers = true })
-	return t.Strict().RevokeWhere(ctx, allUsers, Because(reason))
+	count, err := t.Strict().RevokeWhere(ctx, allUsers, Because(reason))
+	// A node that doesn't know all_users advises whole_tenant, which would destroy the records that the caller wants to keep.
+	advisesWholeTenant := func(violation Violation) bool { return violation.Field == "whole_tenant" }
+	if callErr, ok := errors.AsType[*Error](err); ok && slices.ContainsFunc(callErr.Violations, advisesWholeTenant) {
+		advice := invalid(Violation{"all_users", "needs release 0.4.0: upgrade all nodes first"})
+		callErr.Message = advice.Message
+		callErr.Violations = advice.Violations
+	}
+	return count, err
 }
 
 // RevokeWhere revokes everything that matches all criteria, in one log entry, however much that is.

@@ -3,7 +3,10 @@ package jeton
 import (
 	"errors"
 	"reflect"
+	"strings"
 	"testing"
+
+	"connectrpc.com/connect"
 
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
@@ -30,16 +33,28 @@ func TestARequiredRootMustNotBeEmpty(t *testing.T) {
 	node := newFakeNode(t)
 	node.answers(stores)
 	tenant := clientOf(t, Config{Endpoints: []string{node.address}})
-	family := NewFamily{Subject: "alice", Client: "web", RequireSession: true}
-	if _, err := tenant.CreateFamily(t.Context(), family); !errors.Is(err, ErrInvalidRequest) {
+	family := NewFamily{Subject: "alice", Client: "web"}
+	if _, err := tenant.CreateSessionFamily(t.Context(), family); !errors.Is(err, ErrInvalidRequest) {
 		t.Errorf("a family without its session: %v", err)
 	}
-	owned := NewRecord{Kind: "code", Key: Key("a code"), RequireSubject: true}
-	if _, err := tenant.PutRecord(t.Context(), owned); !errors.Is(err, ErrInvalidRequest) {
+	owned := NewRecord{Kind: "code", Key: Key("a code")}
+	if _, err := tenant.PutSubjectRecord(t.Context(), owned); !errors.Is(err, ErrInvalidRequest) {
 		t.Errorf("a record without its subject: %v", err)
 	}
 	owned.Roots.Subject = "alice"
-	if _, err := tenant.PutRecord(t.Context(), owned); err != nil {
+	if _, err := tenant.PutSubjectRecord(t.Context(), owned); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestLogOutAllUsersAdvisesUpgradeOfOldNodes(t *testing.T) {
+	node := newFakeNode(t)
+	node.answers(fails(&pb.Failure{
+		Code: int32(connect.CodeInvalidArgument), Reason: "INVALID_REQUEST", Message: "set whole_tenant",
+		Violations: []*pb.FieldViolation{{Field: "whole_tenant", Description: "nothing is named"}},
+	}))
+	_, err := clientOf(t, Config{Endpoints: []string{node.address}}).LogOutAllUsers(t.Context(), "")
+	if !errors.Is(err, ErrInvalidRequest) || strings.Contains(err.Error(), "whole_tenant") || !strings.Contains(err.Error(), "upgrade") {
+		t.Errorf("got %v, want only the advice to upgrade", err)
 	}
 }

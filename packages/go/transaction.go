@@ -3,6 +3,7 @@ package jeton
 import (
 	"context"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -85,6 +86,11 @@ func add[A any](b *Branch, it step[A]) *A {
 // CreateFamily creates a family.
 func (b *Branch) CreateFamily(family NewFamily) *IssuedToken { return add(b, createFamily(family)) }
 
+// CreateSessionFamily adds a step that creates a family, which must have a session. See [Tenant.CreateSessionFamily].
+func (b *Branch) CreateSessionFamily(family NewFamily) *IssuedToken {
+	return add(b, createSessionFamily(family))
+}
+
 // Refresh exchanges a refresh token: at most one for each family.
 func (b *Branch) Refresh(token Token, by Presenter) *IssuedToken { return add(b, refresh(token, by)) }
 
@@ -104,6 +110,11 @@ func (b *Branch) RevokeFamily(id FamilyID, reason string) *RevocationResult {
 // PutRecord creates or replaces a record.
 func (b *Branch) PutRecord(record NewRecord) *StoredVersion { return add(b, putRecord(record)) }
 
+// PutSubjectRecord adds a step that stores a record, which must have a subject. See [Tenant.PutSubjectRecord].
+func (b *Branch) PutSubjectRecord(record NewRecord) *StoredVersion {
+	return add(b, putSubjectRecord(record))
+}
+
 // UpdateRecord changes only the given parts of a record.
 func (b *Branch) UpdateRecord(kind string, key Digest, to RecordChange) *StoredVersion {
 	return add(b, updateRecord(kind, key, to))
@@ -121,7 +132,10 @@ func (b *Branch) DeleteRecords(kind string, indexKey Digest) { add(b, deleteReco
 func (b *Branch) Consume(record Consumption) *ConsumedRecord { return add(b, consume(record)) }
 
 // SeenOnce accepts a proof that is presented for the first time.
-func (b *Branch) SeenOnce(proof Proof) { add(b, seenOnce(proof)) }
+func (b *Branch) SeenOnce(proof Proof) { add(b, seenOnce(proof, time.Time{})) }
+
+// SeenOnceIssuedAt adds a step that marks a proof with a known issue time as used. See [Tenant.SeenOnceIssuedAt].
+func (b *Branch) SeenOnceIssuedAt(proof Proof, issuedAt time.Time) { add(b, seenOnce(proof, issuedAt)) }
 
 // CreateSession starts a session.
 func (b *Branch) CreateSession(session NewSession) *CreatedSession {

@@ -130,7 +130,8 @@ func ofRecords(ctx context.Context, tenant *jeton.Tenant, asked question) (respo
 	case "seen_once":
 		proof := jeton.Proof{Kind: kind, Issuer: asked.Issuer, ID: key, ExpiresAt: time.UnixMilli(asked.ExpiresAt)}
 		if asked.IssuedAt != nil {
-			proof.IssuedAt = time.UnixMilli(*asked.IssuedAt)
+			_, err := tenant.SeenOnceIssuedAt(ctx, proof, time.UnixMilli(*asked.IssuedAt))
+			return response{"outcome": "first"}, err
 		}
 		_, err := tenant.SeenOnce(ctx, proof)
 		return response{"outcome": "first"}, err
