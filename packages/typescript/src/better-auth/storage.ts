@@ -53,6 +53,9 @@ export class JetonStorage {
 
   /** The value of a key; `null` if there is none. */
   readonly get = async (key: string): Promise<string | null> => {
+    if (key.startsWith(REVOKED_BEFORE)) {
+      return await this.#readCutoff(key);
+    }
     const reading = isSessionList(key) ? beginReading(key) : undefined;
     const { text } = await (reading
       ? this.#readList(key)
@@ -71,9 +74,8 @@ export class JetonStorage {
       await this.#merge(key, value);
     } else if (SESSION.test(key)) {
       await this.#sessions.save(key, value, living(ttl));
-    } else if (key.startsWith(REVOKED_BEFORE) && this.#previous === undefined) {
-      // The logout must go on in a suspended tenant. Only a previous storage can have unlisted sessions.
-      acceptedOr(await this.#records.put(key, value, living(ttl)), "SUSPENDED");
+    } else if (key.startsWith(REVOKED_BEFORE)) {
+      await this.#writeCutoff(key, value, ttl);
     } else {
       accepted(await this.#records.put(key, value, living(ttl)));
       await this.#previous?.delete(key);
@@ -154,6 +156,32 @@ export class JetonStorage {
     }
   }
 
+  /** Reads the time of a user's last logout of all sessions. Either storage may have the later time. */
+  async #readCutoff(key: string): Promise<string | null> {
+    const { text, found } = await this.#sessions.read(key, false);
+    const fallback = found && (await this.#previous?.get(key));
+    const isLater = typeof fallback === "string" && Number(fallback) > Number(text ?? 0);
+    return isLater ? fallback : (text ?? null);
+  }
+
+  /**
+   * Stores the time of a logout of all sessions. A suspended tenant refuses the write, but the logout must succeed.
+   * Only the previous storage can have unlisted sessions, so the time is then stored there.
+   */
+  async #writeCutoff(key: string, value: string, ttl: number | undefined): Promise<void> {
+    const previous: (PreviousStorage & Partial<Pick<JetonStorage, "set">>) | undefined =
+      this.#previous;
+    const response = await this.#records.put(key, value, living(ttl));
+    if (acceptedOr(response, "SUSPENDED") !== undefined) {
+      await previous?.delete(key);
+    } else if (previous?.set !== undefined) {
+      await previous.set(key, value, ttl);
+    } else if (previous !== undefined) {
+      // Unlisted sessions would survive, so the caller must get the refusal.
+      accepted(response);
+    }
+  }
+
   /** Reads the list of a user's sessions, also during a suspension: a logout needs it, and it grants no access. */
   async #readList(key: string): Promise<Current> {
     return await this.#sessions.read(key, false, { includeSuspended: true });
@@ -172,9 +200,9 @@ export class JetonStorage {
         }
       } catch (error) {
         // A logout must not fail in a suspended tenant. better-auth skips the entries of ended sessions.
-        // The stored list is hidden then, so `list` has only what this request adds.
+        const onlyRemoves = merged(key, value, undefined) === undefined;
         const isSuspended = error instanceof RefusedError && error.refusal.code === "SUSPENDED";
-        if (isSuspended && list === undefined) {
+        if (isSuspended && onlyRemoves) {
           return;
         }
         throw error;

@@ -1,7 +1,7 @@
 /** Revocation: in force at the position of the answer, on every node, however much it hits. */
 
 import { blank, isEmpty, UNIX_MS_MIN, usable } from "../arguments.js";
-import { invalid, malformed } from "../error.js";
+import { invalid, JetonError, malformed } from "../error.js";
 import type {
   MatchCount,
   Revocation as WireRevocation,
@@ -135,7 +135,22 @@ export class Revocations extends Operations {
   /** @internal Sends the request of `Tenant.logOutAllUsers`. */
   async revokeAllUsers(options?: ReasonOptions): Promise<RevokedWhere | Refused> {
     const request = this.#request({ where: {} }, false, options?.reason);
-    return await this.#revoke({ ...request, allUsers: true }, options);
+    try {
+      return await this.#revoke({ ...request, allUsers: true }, options);
+    } catch (error) {
+      // A node that doesn't know `all_users` advises `whole_tenant`, which destroys registered clients.
+      if (
+        error instanceof JetonError &&
+        error.violations.some(({ field }) => field === "whole_tenant")
+      ) {
+        const upgrade = invalid({
+          field: "all_users",
+          problem: "needs release 0.4.0: upgrade all nodes first",
+        });
+        throw Object.assign(upgrade, { outcomeKnown: error.outcomeKnown });
+      }
+      throw error;
+    }
   }
 
   async #revoke(

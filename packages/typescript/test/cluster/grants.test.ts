@@ -102,3 +102,16 @@ test("a session knows how its user has signed in, and where", async () => {
   assert.equal(accepted(await sessions.get(session)).session.signIn?.context, "high");
   assert.deepEqual(accepted(await sessions.end(session)).clients, ["web"]);
 });
+
+test("a login that is repeated as the same request returns the same token and evicts no family", async () => {
+  const cap = { max: 2, of: "subject", beyond: "evict oldest" } as const;
+  const family = { subject: randomUUID(), client: "web", cap };
+  const earlier = accepted(await tenant.tokens.issue(family));
+  const login = { steps: [step.issue(family)] } as const;
+  const options = { requestId: crypto.getRandomValues(new Uint8Array(16)) };
+  const first = await tenant.transact(login, options);
+  const repeated = await tenant.transact(login, options);
+  assert(first.outcome === "done" && repeated.outcome === "done");
+  assert(first.answers[0].token.equals(repeated.answers[0].token));
+  assert.equal((await tenant.tokens.validate(earlier.token)).outcome, "active");
+});

@@ -284,6 +284,53 @@ test("better-auth: a new process logs users out during a suspension", async () =
   assert.deepEqual(left.map(Boolean), [false, true, false]);
 });
 
+test("better-auth: logouts during a suspension end sessions in the previous storage", async () => {
+  const values = new Map<string, string>();
+  const previous = {
+    get: (key: string) => values.get(key),
+    set: (key: string, value: string) => values.set(key, value),
+    delete: (key: string) => {
+      values.delete(key);
+    },
+    getAndDelete: unused,
+    increment: unused,
+  };
+  const database = memoryAdapter({ user: [], account: [], session: [], verification: [] });
+  const options = { baseURL: "http://127.0.0.1:3000", secret: SECRET, database };
+  const secondaryStorage = jetonStorage(tenant(0), { secret: SECRET, previous });
+  const { internalAdapter: former } = await betterAuth({ ...options, secondaryStorage: previous })
+    .$context;
+  const { internalAdapter: current } = await betterAuth({ ...options, secondaryStorage }).$context;
+  const sessionOf = async (userId: string): Promise<string> => {
+    const { token, ...session } = await former.createSession(userId);
+    const createdAt = new Date(Date.now() - 1_000);
+    values.set(
+      token,
+      JSON.stringify({ session: { ...session, token, createdAt }, user: { id: userId } }),
+    );
+    return token;
+  };
+  const single = await sessionOf("carol");
+  const remaining = await sessionOf("carol");
+  const unlisted = await sessionOf("dave");
+  values.delete("active-sessions-dave");
+  const listed = await sessionOf("dave");
+  // The time of an earlier logout in Jeton must not hide the new time in the previous storage.
+  await secondaryStorage.set("revoked-sessions-before-dave", "1", 60);
+  assert(await current.findSession(unlisted));
+  await tenant(1).revocations.suspend("whole tenant");
+  try {
+    await current.deleteSession(single);
+    await current.deleteUserSessions("dave");
+  } finally {
+    await tenant(1).revocations.resume("whole tenant");
+  }
+  const sessions = await Promise.all(
+    [single, remaining, unlisted, listed].map((token) => current.findSession(token)),
+  );
+  assert.deepEqual(sessions.map(Boolean), [false, true, false, false]);
+});
+
 test("Auth.js: a logout during a slow request stays a logout", async () => {
   // As @auth/pg-adapter has it, whatever the types say.
   const alice: AdapterUser = {

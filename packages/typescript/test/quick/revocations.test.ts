@@ -64,3 +64,26 @@ test("a misspelt criterion is an error, even as a getter", async (t) => {
   const revoked = client.tenant("acme").revocations.revoke({ where: new Where() });
   await assert.rejects(revoked, /where\.subjectId/u);
 });
+
+test("logOutAllUsers on an older node advises an upgrade instead of whole_tenant", async (t) => {
+  const fake = await FakeNode.start(() => ({
+    $case: "failure",
+    value: {
+      code: 3,
+      reason: "INVALID_REQUEST",
+      message: "whole_tenant is false: set it",
+      notExecuted: true,
+      violations: [{ field: "whole_tenant", description: "is false: set it" }],
+      metadata: new Map<string, string>(),
+    },
+  }));
+  const client = await connect({ endpoints: [fake.address] });
+  t.after(async () => {
+    client.close();
+    await fake.stop();
+  });
+  await assert.rejects(client.tenant("acme").logOutAllUsers(), {
+    reason: "INVALID_REQUEST",
+    message: "the request is invalid: all_users needs release 0.4.0: upgrade all nodes first",
+  });
+});
