@@ -9,8 +9,9 @@ import threading
 from datetime import datetime
 from typing import Any
 
+import grpc
 import pytest
-from fake_node import FakeNode, family
+from fake_node import FakeNode, failure, family
 from nodes import Cluster
 
 import jeton
@@ -39,6 +40,7 @@ def test_wrong_arguments_are_named() -> None:
         lambda: acme.put_record("code", "c", version="1"),
         lambda: acme.create_family("alice", "web", attributes="paid"),
         lambda: acme.create_family("alice", "web", token="a text that is long enough"),
+        lambda: acme.create_family("alice", "web", idempotency_key="guessable"),
         lambda: acme.refresh(5, "web"),
         lambda: acme.revoke_family("alice's"),
         lambda: acme.revoke_where(subject="alice", except_sessions="s1"),
@@ -224,3 +226,15 @@ def test_one_client_in_several_event_loops_at_once() -> None:
             thread.join()
         assert not errors, errors
         assert node.streams == loops
+
+
+def test_log_out_all_users_never_recommends_whole_tenant() -> None:
+    violations = [{"field": "whole_tenant", "description": "must be set"}]
+    old_node = failure(grpc.StatusCode.INVALID_ARGUMENT, "INVALID_REQUEST", violations=violations)
+    with (
+        FakeNode(old_node) as node,
+        Client(node.endpoint) as client,
+        pytest.raises(jeton.InvalidRequest, match="upgrade all nodes") as error,
+    ):
+        client.tenant("acme").log_out_all_users()
+    assert "whole_tenant" not in str(error.value)

@@ -143,3 +143,9 @@ def test_headers_of_the_standard() -> None:
         (b"location", b"https://www.example.com"),
     ]
     assert decoder.decode(bytes.fromhex("4883640effc1c0bf")) == [(b":status", b"307"), *first[1:]]
+
+
+def test_request_headers_are_never_logged(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("DEBUG")
+    Connection("http", "a:1", [(b"authorization", b"Bearer key")]).open("/x", RecordingSink())
+    assert not caplog.records

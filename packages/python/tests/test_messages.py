@@ -6,6 +6,7 @@ import random
 import re
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -72,17 +73,38 @@ def test_a_message_is_written_and_read_as_others_do(made: type[Message]) -> None
         assert made.__name__ in ("Any", "Duration")
         return
     source = random.Random(made.__name__)
-    has_all = {field.name for field in theirs.DESCRIPTOR.fields} <= {
-        name.rstrip("_") for name in made.__slots__
-    }
     for _ in range(20):
         message = fill(theirs(), source)
-        data = message.SerializeToString(deterministic=True)
-        read = made.decode(data)  # type: ignore[attr-defined]
-        written = read.encode()
-        if has_all:
-            assert theirs.FromString(written) == message
-        assert made.decode(written).encode() == written  # type: ignore[attr-defined]
+        expected = convert(message)
+        if "encode" in vars(made):
+            assert theirs.FromString(expected.encode()) == message
+        if hasattr(made, "decode"):
+            assert as_plain(made.decode(message.SerializeToString())) == as_plain(expected)
+
+
+def convert(value: Any) -> Any:
+    """Copies a value of Google's protobuf into the generated classes, without encoding it."""
+    if isinstance(value, int):
+        return value % (1 << 64)
+    if isinstance(value, str | bytes):
+        return value
+    if isinstance(value, Mapping):
+        return dict(value)
+    if not hasattr(value, "DESCRIPTOR"):
+        return [convert(item) for item in value]
+    message = getattr(own, re.sub(r"^[a-z0-9.]+|\.", "", value.DESCRIPTOR.full_name))()
+    present = {field.name: item for field, item in value.ListFields()}
+    for slot in message.__slots__:
+        if (name := slot.rstrip("_")) in present:
+            setattr(message, slot, convert(present[name]))
+    return message
+
+
+def as_plain(value: Any) -> Any:
+    """Converts generated messages to dictionaries, which can be compared."""
+    if isinstance(value, Message):
+        return {slot: as_plain(getattr(value, slot)) for slot in value.__slots__}
+    return [as_plain(item) for item in value] if isinstance(value, list) else value
 
 
 def test_every_message_of_the_pipeline_is_there() -> None:

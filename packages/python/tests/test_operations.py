@@ -6,6 +6,7 @@ import os
 import secrets
 import time
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from nodes import Cluster
 
 import jeton
 from jeton import RefusalCode, When, unwrap
+from jeton._clock import uptime
 from jeton.sync import Client
 
 
@@ -398,3 +400,26 @@ def test_the_face_for_threads_has_everything(nodes: Cluster) -> None:
         assert [it.id for it in acme.list_families(subject=alice)] == [issued.family]
         assert acme.refresh(issued.token, "web")
         assert list(acme.list_sessions(alice)) == []
+
+
+def test_login_retried_with_an_idempotency_key_evicts_nothing(
+    nodes: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Client(nodes.endpoints) as client:
+        tenant = client.tenant("acme").strict()
+        log_in = partial(tenant.create_family, name("alice"), "web", cap=jeton.Cap(2))
+        other_login = unwrap(log_in())
+        key = jeton.IdempotencyKey()
+        first = unwrap(log_in(idempotency_key=key))
+        assert unwrap(log_in(idempotency_key=key)).token == first.token
+        assert tenant.validate(other_login.token)
+        assert tenant.validate(first.token)
+
+        with pytest.raises(jeton.Error) as error:
+            tenant.create_family(name("bob"), "web", idempotency_key=key)
+        assert error.value.reason == "NAME_REUSED"
+
+        monkeypatch.setattr("jeton._operations.families.uptime", lambda: uptime() + 601)
+        with pytest.raises(jeton.Error) as error:
+            log_in(idempotency_key=key)
+        assert error.value.reason == "STALE_REQUEST"

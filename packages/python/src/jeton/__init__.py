@@ -12,7 +12,7 @@ answer at all is an exception, an `Error`.
 """
 
 from jeton._operations.asker import Listing
-from jeton._operations.families import Code, Refreshed
+from jeton._operations.families import Code, IdempotencyKey, Refreshed
 from jeton._transport.identity import Tls
 from jeton._version import __version__
 from jeton.client import Client
@@ -103,6 +103,7 @@ __all__ = [
     "Everywhere",
     "Family",
     "Grant",
+    "IdempotencyKey",
     "InvalidRequest",
     "InvalidToken",
     "Issued",

@@ -164,7 +164,13 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         Raises an `Error` if it didn't, as in a cluster with a node of release 0.3.0 or older.
         """
         request = m.RevokeWhereRequest(all_users=True, reason=reason)
-        return unwrap(await self.strict()._revoke(request, timeout, request_id))
+        try:
+            return unwrap(await self.strict()._revoke(request, timeout, request_id))
+        except InvalidRequest as error:
+            # Older nodes recommend `whole_tenant`, which would also destroy registered clients.
+            if any(violation.field == "whole_tenant" for violation in error.violations):
+                raise invalid("all_users", "needs release 0.4.0: upgrade all nodes first") from None
+            raise
 
     async def wait_for_all(
         self, position: int, *, wait: Seconds = 10.0, timeout: Seconds | None = None

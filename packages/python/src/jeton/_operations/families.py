@@ -9,6 +9,7 @@ from functools import partial
 from time import monotonic
 
 from jeton import _sealing as sealing
+from jeton._clock import uptime
 from jeton._operations.asker import (
     Asker,
     Key,
@@ -24,7 +25,7 @@ from jeton._operations.asker import (
     with_criteria,
 )
 from jeton._wire import messages as m
-from jeton.errors import ProtocolError, SealError, encoded, invalid, mistyped
+from jeton.errors import Error, ProtocolError, SealError, encoded, invalid, mistyped
 from jeton.model import (
     Binding,
     Cap,
@@ -46,6 +47,7 @@ from jeton.tokens import (
     InvalidToken,
     OpaqueToken,
     RefreshToken,
+    Secret,
     Token,
     digest,
     parse_token,
@@ -55,6 +57,8 @@ from jeton.tokens import (
 Refreshed = Issued | Superseded | Refusal
 """What became of a presented token."""
 NO_TOKEN = Refusal(RefusalCode.NOT_FOUND, "there is no such token")
+_REQUEST_ID_TTL = 600.0
+"""Seconds for which the cluster remembers a request ID."""
 
 
 class _Unbound(str):
@@ -103,6 +107,32 @@ class Code:
         )
 
 
+class IdempotencyKey(Secret):
+    """A random key that makes retries of one `create_family` call take effect only once.
+
+    Create a new key for each login. It is valid for 10 minutes. It contains the secret of the
+    first token, so it cannot be printed or pickled.
+    """
+
+    __slots__ = ("_expires_at", "_family_id", "_request_id")
+
+    def __init__(self) -> None:
+        super().__init__(sealing.draw(32))
+        self._family_id = sealing.draw(16)
+        self._request_id = sealing.draw(16)
+        self._expires_at = uptime() + _REQUEST_ID_TTL
+
+
+def _check_idempotency_key(key: IdempotencyKey) -> None:
+    if not isinstance(key, IdempotencyKey):
+        raise mistyped("idempotency_key", key, "a jeton.IdempotencyKey")
+    if uptime() > key._expires_at:
+        error = Error("the idempotency key is older than 10 minutes: start a new login")
+        error.reason = "STALE_REQUEST"
+        error.outcome_known = False
+        raise error
+
+
 class Families(Asker):
     """See `docs/reference/tokens.md` and `families.md`."""
 
@@ -127,6 +157,7 @@ class Families(Asker):
         grant: str = "",
         parent: bytes | str = b"",
         token: OpaqueToken | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: Seconds | None = None,
     ) -> Issued | Refusal:
         """Starts a family of refresh tokens, and gives its first one.
@@ -141,8 +172,15 @@ class Families(Asker):
         if not session and session is not _UNBOUND:
             error = invalid("session", "is None or empty: leave it out if you don't mean it")
             self._raise_if_strict(error, "the family outlasts all sessions")
-        own = _opaque(token, "token") or sealing.draw(32)
-        family = sealing.draw(16)
+        if idempotency_key is None:
+            own = _opaque(token, "token") or sealing.draw(32)
+            family = sealing.draw(16)
+            request_id = None
+        else:
+            _check_idempotency_key(idempotency_key)
+            own = _opaque(token, "token") or idempotency_key._bytes
+            family = idempotency_key._family_id
+            request_id = idempotency_key._request_id
         request = m.CreateFamilyRequest(
             family_id=family,
             secret_digest=_digest(own),
@@ -165,7 +203,7 @@ class Families(Asker):
             grant=grant,
             parent_family_id=family_id(parent),
         )
-        answer = await self._ask(m.CREATE_FAMILY, request, timeout)
+        answer = await self._ask(m.CREATE_FAMILY, request, timeout, request_id)
         if answer.refusal is not None:
             return Refusal.of(answer.refusal)
         created = given(answer.created, "token")

@@ -33,7 +33,6 @@ _WINDOW_FIRST = 65_535
 _WINDOW_MAX = (1 << 31) - 1
 _OWN_WINDOW = 16 * 1024 * 1024
 """How much a node may send before the client confirms it."""
-_HEADERS_MAX = 256 * 1024
 MESSAGE_BYTES_MAX = 8 * 1024 * 1024
 """Largest message that is accepted. Nodes send about one megabyte at most."""
 
@@ -254,7 +253,7 @@ class Connection:
     def _headers(self, flags: int) -> None:
         assert self._block is not None
         id, first_flags, block = self._block
-        if len(block) > _HEADERS_MAX:
+        if len(block) > hpack.HEADER_BYTES_MAX:
             raise WireError("headers are too large")
         if not flags & _END_HEADERS:
             return

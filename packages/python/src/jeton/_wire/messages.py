@@ -192,14 +192,6 @@ class Any(Message):
         self.type_url = type_url
         self.value = value
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.type_url not in ("", None):
-            put_text(out, b"\x0a", self.type_url, 'type_url')
-        if self.value:
-            put_bytes(out, b"\x12", self.value, 'value')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> Any:
         self = cls()
@@ -224,14 +216,6 @@ class Duration(Message):
     ) -> None:
         self.seconds = seconds
         self.nanos = nanos
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.seconds:
-            put_signed(out, b"\x08", self.seconds, 'seconds')
-        if self.nanos:
-            put_signed(out, b"\x10", self.nanos, 'nanos')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Duration:
@@ -319,26 +303,6 @@ class PresentedToken(Message):
             put_text(out, b"\x3a", self.text, 'text')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> PresentedToken:
-        self = cls()
-        for key, value in fields(data):
-            if key == 8:
-                self.kid = value
-            elif key == 18:
-                self.family_id = value
-            elif key == 24:
-                self.generation = value
-            elif key == 34:
-                self.secret_digest = value
-            elif key == 42:
-                self.mac = value
-            elif key == 50:
-                self.opaque_digest = value
-            elif key == 58:
-                self.text = text(value)
-        return self
-
 
 class Binding(Message):
     """Keys that a token is bound to."""
@@ -395,16 +359,6 @@ class Origin(Message):
             put_text(out, b"\x12", self.ip, 'ip')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> Origin:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.device = text(value)
-            elif key == 18:
-                self.ip = text(value)
-        return self
-
 
 class Consistency(Message):
     """How fresh a read must be. Default: linearizable."""
@@ -432,18 +386,6 @@ class Consistency(Message):
             put_number(out, b"\x18", self.bounded_max_age_ms, 'bounded_max_age_ms')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> Consistency:
-        self = cls()
-        for key, value in fields(data):
-            if key == 8:
-                self.linearizable = value != 0
-            elif key == 16:
-                self.at_least_position = value
-            elif key == 24:
-                self.bounded_max_age_ms = value
-        return self
-
 
 class Successor(Message):
     """A successor that the caller has generated: its digest, and the token itself, sealed for replays."""
@@ -466,16 +408,6 @@ class Successor(Message):
         if self.seal:
             put_bytes(out, b"\x12", self.seal, 'seal')
         return bytes(out)
-
-    @classmethod
-    def decode(cls, data: bytes) -> Successor:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.secret_digest = value
-            elif key == 18:
-                self.seal = value
-        return self
 
 
 class Refusal(Message):
@@ -511,34 +443,6 @@ class Refusal(Message):
         self.already = already
         self.retry_after_ms = retry_after_ms
         self.held = held
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.code:
-            put_number(out, b"\x08", self.code, 'code')
-        if self.message not in ("", None):
-            put_text(out, b"\x12", self.message, 'message')
-        if self.revoked is not None:
-            put_bytes(out, b"\x1a", self.revoked.encode())
-        if self.expired is not None:
-            put_bytes(out, b"\x22", self.expired.encode())
-        if self.reused is not None:
-            put_bytes(out, b"\x2a", self.reused.encode())
-        if self.current_version:
-            put_number(out, b"\x30", self.current_version, 'current_version')
-        if self.head_generation:
-            put_number(out, b"\x38", self.head_generation, 'head_generation')
-        if self.limit not in ("", None):
-            put_text(out, b"\x42", self.limit, 'limit')
-        if self.limit_max:
-            put_number(out, b"\x48", self.limit_max, 'limit_max')
-        if self.already is not None:
-            put_bytes(out, b"\xc2\x02", self.already.encode())
-        if self.retry_after_ms:
-            put_number(out, b"\xc8\x02", self.retry_after_ms, 'retry_after_ms')
-        if self.held is not None:
-            put_bytes(out, b"\x92\x03", self.held.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Refusal:
@@ -585,14 +489,6 @@ class Held(Message):
         self.holder = holder
         self.remaining_ms = remaining_ms
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.holder not in ("", None):
-            put_text(out, b"\x0a", self.holder, 'holder')
-        if self.remaining_ms:
-            put_number(out, b"\x10", self.remaining_ms, 'remaining_ms')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> Held:
         self = cls()
@@ -617,14 +513,6 @@ class Already(Message):
     ) -> None:
         self.at_unix_ms = at_unix_ms
         self.family_id = family_id
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.at_unix_ms:
-            put_number(out, b"\x08", self.at_unix_ms, 'at_unix_ms')
-        if self.family_id:
-            put_bytes(out, b"\x12", self.family_id, 'family_id')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Already:
@@ -658,16 +546,6 @@ class Precondition(Message):
         if self.digest:
             put_bytes(out, b"\x12", self.digest, 'digest')
         return bytes(out)
-
-    @classmethod
-    def decode(cls, data: bytes) -> Precondition:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.name = text(value)
-            elif key == 18:
-                self.digest = value
-        return self
 
 
 class Consumption(Message):
@@ -708,24 +586,6 @@ class Consumption(Message):
             put_number(out, b"\x30", self.keep_value, 'keep_value')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> Consumption:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.kind = text(value)
-            elif key == 18:
-                self.key = value
-            elif key == 26:
-                self.preconditions.append(Precondition.decode(value))
-            elif key == 34:
-                self.guesser = value
-            elif key == 40:
-                self.revoke_on_replay = value != 0
-            elif key == 48:
-                self.keep_value = value != 0
-        return self
-
 
 class RecordKey(Message):
     """A record by its key."""
@@ -749,16 +609,6 @@ class RecordKey(Message):
             put_bytes(out, b"\x12", self.key, 'key')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RecordKey:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.kind = text(value)
-            elif key == 18:
-                self.key = value
-        return self
-
 
 class Revoked(Message):
     """What revoked, ended or suspended something."""
@@ -777,18 +627,6 @@ class Revoked(Message):
         self.position = position
         self.at_unix_ms = at_unix_ms
         self.reason = reason
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.cause:
-            put_number(out, b"\x08", self.cause, 'cause')
-        if self.position:
-            put_number(out, b"\x10", self.position, 'position')
-        if self.at_unix_ms:
-            put_number(out, b"\x18", self.at_unix_ms, 'at_unix_ms')
-        if self.reason not in ("", None):
-            put_text(out, b"\x22", self.reason, 'reason')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Revoked:
@@ -818,14 +656,6 @@ class Expired(Message):
     ) -> None:
         self.absolute_unix_ms = absolute_unix_ms
         self.idle_unix_ms = idle_unix_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.absolute_unix_ms:
-            put_number(out, b"\x08", self.absolute_unix_ms, 'absolute_unix_ms')
-        if self.idle_unix_ms:
-            put_number(out, b"\x10", self.idle_unix_ms, 'idle_unix_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Expired:
@@ -859,22 +689,6 @@ class Reused(Message):
         self.same_device = same_device
         self.same_ip = same_ip
         self.revoked = revoked
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.class_:
-            put_number(out, b"\x08", self.class_, 'class_')
-        if self.age_ms is not None:
-            put_number(out, b"\x10", self.age_ms, 'age_ms')
-        if self.generation_gap:
-            put_number(out, b"\x18", self.generation_gap, 'generation_gap')
-        if self.same_device is not None:
-            put_number(out, b"\x20", self.same_device, 'same_device')
-        if self.same_ip is not None:
-            put_number(out, b"\x28", self.same_ip, 'same_ip')
-        if self.revoked:
-            put_number(out, b"\x30", self.revoked, 'revoked')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Reused:
@@ -1005,60 +819,6 @@ class CreateFamilyRequest(Message):
             put_number(out, b"\xe0\x02", self.issued_at_unix_ms, 'issued_at_unix_ms')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> CreateFamilyRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.family_id = value
-            elif key == 34:
-                self.secret_digest = value
-            elif key == 42:
-                self.subject = text(value)
-            elif key == 50:
-                self.client = text(value)
-            elif key == 58:
-                self.device = text(value)
-            elif key == 66:
-                self.binding = Binding.decode(value)
-            elif key == 74:
-                self.ip = text(value)
-            elif key == 82:
-                put_pair(self.attributes, value)
-            elif key == 90:
-                self.payload = value
-            elif key == 96:
-                self.lifetime_ms = value
-            elif key == 104:
-                self.idle_ms = value
-            elif key == 112:
-                self.grace_ms = value
-            elif key == 128:
-                self.grace_until_used = value != 0
-            elif key == 120:
-                self.authenticated_at_position = value
-            elif key == 242:
-                self.cap = FamilyCap.decode(value)
-            elif key == 162:
-                self.session = text(value)
-            elif key == 248:
-                self.opaque = value != 0
-            elif key == 322:
-                self.code = Consumption.decode(value)
-            elif key == 330:
-                self.grant = text(value)
-            elif key == 338:
-                self.parent_family_id = value
-            elif key == 344:
-                self.mint = value != 0
-            elif key == 352:
-                self.issued_at_unix_ms = value
-        return self
-
 
 class FamilyCap(Message):
     """A limit for active families, checked by the command that creates one."""
@@ -1086,18 +846,6 @@ class FamilyCap(Message):
             put_number(out, b"\x18", self.policy, 'policy')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> FamilyCap:
-        self = cls()
-        for key, value in fields(data):
-            if key == 8:
-                self.max = value
-            elif key == 16:
-                self.scope = FamilyCapScope(value)
-            elif key == 24:
-                self.policy = FamilyCapPolicy(value)
-        return self
-
 
 class CreateFamilyResponse(Message):
     """See TokenService.CreateFamily."""
@@ -1120,22 +868,6 @@ class CreateFamilyResponse(Message):
         self.evicted_family_ids = evicted_family_ids if evicted_family_ids is not None else []
         self.over_soft_quota = over_soft_quota
         self.token = token
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.created is not None:
-            put_bytes(out, b"\x12", self.created.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        for in_evicted_family_ids in self.evicted_family_ids:
-            put_bytes(out, b"\xf2\x01", in_evicted_family_ids, 'evicted_family_ids')
-        if self.over_soft_quota:
-            put_number(out, b"\xf8\x01", self.over_soft_quota, 'over_soft_quota')
-        if self.token not in ("", None):
-            put_text(out, b"\x82\x02", self.token, 'token')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> CreateFamilyResponse:
@@ -1177,22 +909,6 @@ class IssuedToken(Message):
         self.expires_at_unix_ms = expires_at_unix_ms
         self.idle_expires_at_unix_ms = idle_expires_at_unix_ms
         self.family_id = family_id
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.generation:
-            put_number(out, b"\x08", self.generation, 'generation')
-        if self.kid:
-            put_number(out, b"\x10", self.kid, 'kid')
-        if self.mac:
-            put_bytes(out, b"\x1a", self.mac, 'mac')
-        if self.expires_at_unix_ms:
-            put_number(out, b"\x20", self.expires_at_unix_ms, 'expires_at_unix_ms')
-        if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x28", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
-        if self.family_id:
-            put_bytes(out, b"\x32", self.family_id, 'family_id')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> IssuedToken:
@@ -1259,28 +975,6 @@ class RotateRequest(Message):
             put_number(out, b"\xf0\x01", self.losers, 'losers')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RotateRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.token = PresentedToken.decode(value)
-            elif key == 34:
-                self.successor = Successor.decode(value)
-            elif key == 42:
-                self.client = text(value)
-            elif key == 50:
-                self.binding = Binding.decode(value)
-            elif key == 58:
-                self.origin = Origin.decode(value)
-            elif key == 240:
-                self.losers = Losers(value)
-        return self
-
 
 class RotateResponse(Message):
     """See TokenService.Rotate."""
@@ -1305,24 +999,6 @@ class RotateResponse(Message):
         self.refusal = refusal
         self.adopted = adopted
         self.token = token
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.rotated is not None:
-            put_bytes(out, b"\x12", self.rotated.encode())
-        if self.replayed is not None:
-            put_bytes(out, b"\x1a", self.replayed.encode())
-        if self.superseded is not None:
-            put_bytes(out, b"\x22", self.superseded.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x2a", self.refusal.encode())
-        if self.adopted is not None:
-            put_bytes(out, b"\xf2\x01", self.adopted.encode())
-        if self.token not in ("", None):
-            put_text(out, b"\xfa\x01", self.token, 'token')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RotateResponse:
@@ -1359,14 +1035,6 @@ class ReplayedToken(Message):
         self.token = token
         self.seal = seal
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.token is not None:
-            put_bytes(out, b"\x0a", self.token.encode())
-        if self.seal:
-            put_bytes(out, b"\x12", self.seal, 'seal')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> ReplayedToken:
         self = cls()
@@ -1389,12 +1057,6 @@ class Superseded(Message):
         head_generation: int = 0,
     ) -> None:
         self.head_generation = head_generation
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.head_generation:
-            put_number(out, b"\x08", self.head_generation, 'head_generation')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Superseded:
@@ -1439,22 +1101,6 @@ class ValidateRequest(Message):
             put_bytes(out, b"\x2a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> ValidateRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.token = PresentedToken.decode(value)
-            elif key == 26:
-                self.client = text(value)
-            elif key == 34:
-                self.binding = Binding.decode(value)
-            elif key == 42:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class ValidateResponse(Message):
     """See TokenService.Validate."""
@@ -1471,16 +1117,6 @@ class ValidateResponse(Message):
         self.read = read
         self.active = active
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.active is not None:
-            put_bytes(out, b"\x12", self.active.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ValidateResponse:
@@ -1508,14 +1144,6 @@ class ReadMark(Message):
     ) -> None:
         self.position = position
         self.age_ms = age_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.age_ms is not None:
-            put_number(out, b"\x10", self.age_ms, 'age_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ReadMark:
@@ -1554,18 +1182,6 @@ class TouchRequest(Message):
             put_bytes(out, b"\x1a", self.token.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> TouchRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.token = PresentedToken.decode(value)
-        return self
-
 
 class TouchResponse(Message):
     """See TokenService.Touch."""
@@ -1580,14 +1196,6 @@ class TouchResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> TouchResponse:
@@ -1617,14 +1225,6 @@ class Attributes(Message):
         for name, text in self.values.items():
             put_entry(out, b"\x0a", name, text, 'values')
         return bytes(out)
-
-    @classmethod
-    def decode(cls, data: bytes) -> Attributes:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                put_pair(self.values, value)
-        return self
 
 
 class UpdateFamilyRequest(Message):
@@ -1673,28 +1273,6 @@ class UpdateFamilyRequest(Message):
             put_number(out, b"\x40", self.grace_until_used, 'grace_until_used')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> UpdateFamilyRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.family_id = value
-            elif key == 32:
-                self.version = value
-            elif key == 42:
-                self.attributes = Attributes.decode(value)
-            elif key == 50:
-                self.payload = value
-            elif key == 56:
-                self.grace_ms = value
-            elif key == 64:
-                self.grace_until_used = value != 0
-        return self
-
 
 class UpdateFamilyResponse(Message):
     """See TokenService.UpdateFamily."""
@@ -1711,16 +1289,6 @@ class UpdateFamilyResponse(Message):
         self.position = position
         self.version = version
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.version:
-            put_number(out, b"\x10", self.version, 'version')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> UpdateFamilyResponse:
@@ -1765,20 +1333,6 @@ class GetFamilyRequest(Message):
             put_bytes(out, b"\xf2\x01", self.token.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> GetFamilyRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.family_id = value
-            elif key == 26:
-                self.consistency = Consistency.decode(value)
-            elif key == 242:
-                self.token = PresentedToken.decode(value)
-        return self
-
 
 class GetFamilyResponse(Message):
     """See TokenService.GetFamily."""
@@ -1795,16 +1349,6 @@ class GetFamilyResponse(Message):
         self.read = read
         self.family = family
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.family is not None:
-            put_bytes(out, b"\x12", self.family.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> GetFamilyResponse:
@@ -1876,58 +1420,6 @@ class Family(Message):
         self.opaque = opaque
         self.grant = grant
         self.parent_family_id = parent_family_id
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.family_id:
-            put_bytes(out, b"\x0a", self.family_id, 'family_id')
-        if self.subject not in ("", None):
-            put_text(out, b"\x12", self.subject, 'subject')
-        if self.client not in ("", None):
-            put_text(out, b"\x1a", self.client, 'client')
-        if self.device not in ("", None):
-            put_text(out, b"\x22", self.device, 'device')
-        if self.binding is not None:
-            put_bytes(out, b"\x2a", self.binding.encode())
-        if self.ip not in ("", None):
-            put_text(out, b"\x32", self.ip, 'ip')
-        for name, text in self.attributes.items():
-            put_entry(out, b"\x3a", name, text, 'attributes')
-        if self.payload:
-            put_bytes(out, b"\x42", self.payload, 'payload')
-        if self.version:
-            put_number(out, b"\x48", self.version, 'version')
-        if self.generation:
-            put_number(out, b"\x50", self.generation, 'generation')
-        if self.created_position:
-            put_number(out, b"\x58", self.created_position, 'created_position')
-        if self.created_at_unix_ms:
-            put_number(out, b"\x60", self.created_at_unix_ms, 'created_at_unix_ms')
-        if self.origin_position:
-            put_number(out, b"\x68", self.origin_position, 'origin_position')
-        if self.rotated_at_unix_ms:
-            put_number(out, b"\x70", self.rotated_at_unix_ms, 'rotated_at_unix_ms')
-        if self.expires_at_unix_ms:
-            put_number(out, b"\x78", self.expires_at_unix_ms, 'expires_at_unix_ms')
-        if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x80\x01", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
-        if self.grace_ms:
-            put_number(out, b"\x88\x01", self.grace_ms, 'grace_ms')
-        if self.dead is not None:
-            put_bytes(out, b"\x92\x01", self.dead.encode())
-        if self.grace_until_used:
-            put_number(out, b"\x98\x01", self.grace_until_used, 'grace_until_used')
-        if self.session not in ("", None):
-            put_text(out, b"\xa2\x01", self.session, 'session')
-        if self.authenticated_at_position is not None:
-            put_number(out, b"\xa8\x01", self.authenticated_at_position, 'authenticated_at_position')
-        if self.opaque:
-            put_number(out, b"\xf0\x01", self.opaque, 'opaque')
-        if self.grant not in ("", None):
-            put_text(out, b"\xfa\x01", self.grant, 'grant')
-        if self.parent_family_id:
-            put_bytes(out, b"\x82\x02", self.parent_family_id, 'parent_family_id')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Family:
@@ -2018,22 +1510,6 @@ class ListFamiliesRequest(Message):
             put_bytes(out, b"\x2a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> ListFamiliesRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.filter = FamilyFilter.decode(value)
-            elif key == 24:
-                self.page_size = value
-            elif key == 34:
-                self.page_token = text(value)
-            elif key == 42:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class FamilyFilter(Message):
     """Selects families. All given criteria must match."""
@@ -2077,26 +1553,6 @@ class FamilyFilter(Message):
             put_text(out, b"\x3a", self.grant, 'grant')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> FamilyFilter:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.subject = text(value)
-            elif key == 18:
-                self.client = text(value)
-            elif key == 26:
-                self.device = text(value)
-            elif key == 34:
-                self.session = text(value)
-            elif key == 42:
-                put_pair(self.attributes, value)
-            elif key == 48:
-                self.include_dead = value != 0
-            elif key == 58:
-                self.grant = text(value)
-        return self
-
 
 class ListFamiliesResponse(Message):
     """See TokenService.ListFamilies."""
@@ -2113,16 +1569,6 @@ class ListFamiliesResponse(Message):
         self.read = read
         self.page = page
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.page is not None:
-            put_bytes(out, b"\x12", self.page.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ListFamiliesResponse:
@@ -2150,14 +1596,6 @@ class FamilyPage(Message):
     ) -> None:
         self.families = families if families is not None else []
         self.next_page_token = next_page_token
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_families in self.families:
-            put_bytes(out, b"\x0a", in_families.encode())
-        if self.next_page_token not in ("", None):
-            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> FamilyPage:
@@ -2196,18 +1634,6 @@ class CountFamiliesRequest(Message):
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> CountFamiliesRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.filter = FamilyFilter.decode(value)
-            elif key == 26:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class CountFamiliesResponse(Message):
     """See TokenService.CountFamilies."""
@@ -2224,16 +1650,6 @@ class CountFamiliesResponse(Message):
         self.read = read
         self.count = count
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.count is not None:
-            put_bytes(out, b"\x12", self.count.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> CountFamiliesResponse:
@@ -2261,14 +1677,6 @@ class FamilyCount(Message):
     ) -> None:
         self.families = families
         self.at_least = at_least
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.families:
-            put_number(out, b"\x08", self.families, 'families')
-        if self.at_least:
-            put_number(out, b"\x10", self.at_least, 'at_least')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> FamilyCount:
@@ -2315,22 +1723,6 @@ class RevokeAccessTokenRequest(Message):
             put_number(out, b"\x28", self.expires_at_unix_ms, 'expires_at_unix_ms')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RevokeAccessTokenRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.jti = text(value)
-            elif key == 34:
-                self.client = text(value)
-            elif key == 40:
-                self.expires_at_unix_ms = value
-        return self
-
 
 class RevokeAccessTokenResponse(Message):
     """See RevocationService.RevokeAccessToken."""
@@ -2347,16 +1739,6 @@ class RevokeAccessTokenResponse(Message):
         self.position = position
         self.result = result
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.result is not None:
-            put_number(out, b"\x10", self.result, 'result')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RevokeAccessTokenResponse:
@@ -2396,18 +1778,6 @@ class CheckAccessRequest(Message):
         if self.consistency is not None:
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
-
-    @classmethod
-    def decode(cls, data: bytes) -> CheckAccessRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.tokens.append(AccessClaims.decode(value))
-            elif key == 26:
-                self.consistency = Consistency.decode(value)
-        return self
 
 
 class AccessClaims(Message):
@@ -2456,28 +1826,6 @@ class AccessClaims(Message):
             put_text(out, b"\x42", self.session, 'session')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> AccessClaims:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.jti = text(value)
-            elif key == 18:
-                self.subject = text(value)
-            elif key == 26:
-                self.client = text(value)
-            elif key == 34:
-                self.device = text(value)
-            elif key == 42:
-                self.family_id = value
-            elif key == 48:
-                self.position = value
-            elif key == 56:
-                self.issued_at_unix_ms = value
-            elif key == 66:
-                self.session = text(value)
-        return self
-
 
 class CheckAccessResponse(Message):
     """See RevocationService.CheckAccess."""
@@ -2494,16 +1842,6 @@ class CheckAccessResponse(Message):
         self.read = read
         self.answers = answers if answers is not None else []
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        for in_answers in self.answers:
-            put_bytes(out, b"\x12", in_answers.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> CheckAccessResponse:
@@ -2532,14 +1870,6 @@ class Access(Message):
         self.active = active
         self.denied = denied
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.active is not None:
-            put_number(out, b"\x08", self.active, 'active')
-        if self.denied is not None:
-            put_bytes(out, b"\x12", self.denied.encode())
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> Access:
         self = cls()
@@ -2564,14 +1894,6 @@ class AccessDenied(Message):
     ) -> None:
         self.basis = basis
         self.revoked = revoked
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.basis:
-            put_number(out, b"\x08", self.basis, 'basis')
-        if self.revoked is not None:
-            put_bytes(out, b"\x12", self.revoked.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> AccessDenied:
@@ -2614,20 +1936,6 @@ class TrackAccessTokenRequest(Message):
             put_number(out, b"\x20", self.expires_at_unix_ms, 'expires_at_unix_ms')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> TrackAccessTokenRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.claims = AccessClaims.decode(value)
-            elif key == 32:
-                self.expires_at_unix_ms = value
-        return self
-
 
 class TrackAccessTokenResponse(Message):
     """See RevocationService.TrackAccessToken."""
@@ -2644,16 +1952,6 @@ class TrackAccessTokenResponse(Message):
         self.position = position
         self.place = place
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.place is not None:
-            put_bytes(out, b"\x12", self.place.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> TrackAccessTokenResponse:
@@ -2681,14 +1979,6 @@ class StatusPlace(Message):
     ) -> None:
         self.uri = uri
         self.idx = idx
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.uri not in ("", None):
-            put_text(out, b"\x0a", self.uri, 'uri')
-        if self.idx:
-            put_number(out, b"\x10", self.idx, 'idx')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> StatusPlace:
@@ -2731,20 +2021,6 @@ class RevokeTokenRequest(Message):
             put_text(out, b"\x22", self.client, 'client')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RevokeTokenRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.token = PresentedToken.decode(value)
-            elif key == 34:
-                self.client = text(value)
-        return self
-
 
 class RevokeTokenResponse(Message):
     """See RevocationService.RevokeToken."""
@@ -2761,16 +2037,6 @@ class RevokeTokenResponse(Message):
         self.position = position
         self.result = result
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.result is not None:
-            put_number(out, b"\x10", self.result, 'result')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RevokeTokenResponse:
@@ -2815,20 +2081,6 @@ class RevokeFamilyRequest(Message):
             put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RevokeFamilyRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.family_id = value
-            elif key == 34:
-                self.reason = text(value)
-        return self
-
 
 class RevokeFamilyResponse(Message):
     """See RevocationService.RevokeFamily."""
@@ -2845,16 +2097,6 @@ class RevokeFamilyResponse(Message):
         self.position = position
         self.result = result
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.result is not None:
-            put_number(out, b"\x10", self.result, 'result')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RevokeFamilyResponse:
@@ -3014,22 +2256,6 @@ class MatchCount(Message):
         self.redis_keys = redis_keys
         self.others_exact = others_exact
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.families:
-            put_number(out, b"\x08", self.families, 'families')
-        if self.sessions:
-            put_number(out, b"\x10", self.sessions, 'sessions')
-        if self.exact:
-            put_number(out, b"\x18", self.exact, 'exact')
-        if self.records:
-            put_number(out, b"\x20", self.records, 'records')
-        if self.redis_keys:
-            put_number(out, b"\x28", self.redis_keys, 'redis_keys')
-        if self.others_exact:
-            put_number(out, b"\x30", self.others_exact, 'others_exact')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> MatchCount:
         self = cls()
@@ -3070,22 +2296,6 @@ class RevokeWhereResponse(Message):
         self.predicate = predicate
         self.kept_family_ids = kept_family_ids if kept_family_ids is not None else []
         self.kept_sessions = kept_sessions if kept_sessions is not None else []
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        if self.matched is not None:
-            put_bytes(out, b"\xb2\x04", self.matched.encode())
-        if self.predicate:
-            put_number(out, b"\xb8\x04", self.predicate, 'predicate')
-        for in_kept_family_ids in self.kept_family_ids:
-            put_bytes(out, b"\xc2\x04", in_kept_family_ids, 'kept_family_ids')
-        for in_kept_sessions in self.kept_sessions:
-            put_text(out, b"\xca\x04", in_kept_sessions, 'kept_sessions')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RevokeWhereResponse:
@@ -3132,18 +2342,6 @@ class GetRevocationRequest(Message):
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> GetRevocationRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 16:
-                self.revocation = value
-            elif key == 26:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class GetRevocationResponse(Message):
     """See RevocationService.GetRevocation."""
@@ -3160,16 +2358,6 @@ class GetRevocationResponse(Message):
         self.read = read
         self.revocation = revocation
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.revocation is not None:
-            put_bytes(out, b"\x12", self.revocation.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> GetRevocationResponse:
@@ -3207,24 +2395,6 @@ class Revocation(Message):
         self.kept_family_ids = kept_family_ids if kept_family_ids is not None else []
         self.kept_sessions = kept_sessions if kept_sessions is not None else []
         self.sweep = sweep
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.revocation:
-            put_number(out, b"\x08", self.revocation, 'revocation')
-        if self.at_unix_ms:
-            put_number(out, b"\x10", self.at_unix_ms, 'at_unix_ms')
-        if self.reason not in ("", None):
-            put_text(out, b"\x1a", self.reason, 'reason')
-        if self.criteria is not None:
-            put_bytes(out, b"\x22", self.criteria.encode())
-        for in_kept_family_ids in self.kept_family_ids:
-            put_bytes(out, b"\x2a", in_kept_family_ids, 'kept_family_ids')
-        for in_kept_sessions in self.kept_sessions:
-            put_text(out, b"\x32", in_kept_sessions, 'kept_sessions')
-        if self.sweep is not None:
-            put_bytes(out, b"\x3a", self.sweep.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Revocation:
@@ -3267,20 +2437,6 @@ class RevocationSweep(Message):
         self.sessions_marked = sessions_marked
         self.done_at_unix_ms = done_at_unix_ms
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.rows_looked_at:
-            put_number(out, b"\x08", self.rows_looked_at, 'rows_looked_at')
-        if self.rows_estimate:
-            put_number(out, b"\x10", self.rows_estimate, 'rows_estimate')
-        if self.families_marked:
-            put_number(out, b"\x18", self.families_marked, 'families_marked')
-        if self.sessions_marked:
-            put_number(out, b"\x20", self.sessions_marked, 'sessions_marked')
-        if self.done_at_unix_ms is not None:
-            put_number(out, b"\x28", self.done_at_unix_ms, 'done_at_unix_ms')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> RevocationSweep:
         self = cls()
@@ -3320,16 +2476,6 @@ class WaitForAllRequest(Message):
             put_number(out, b"\x10", self.wait_ms, 'wait_ms')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> WaitForAllRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 8:
-                self.position = value
-            elif key == 16:
-                self.wait_ms = value
-        return self
-
 
 class WaitForAllResponse(Message):
     """See RevocationService.WaitForAll."""
@@ -3344,14 +2490,6 @@ class WaitForAllResponse(Message):
     ) -> None:
         self.pending = pending if pending is not None else []
         self.bounded_reads_safe_after_ms = bounded_reads_safe_after_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_pending in self.pending:
-            put_bytes(out, b"\x0a", in_pending.encode())
-        if self.bounded_reads_safe_after_ms:
-            put_number(out, b"\x10", self.bounded_reads_safe_after_ms, 'bounded_reads_safe_after_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> WaitForAllResponse:
@@ -3377,14 +2515,6 @@ class PendingNode(Message):
     ) -> None:
         self.node = node
         self.client_addr = client_addr
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.node:
-            put_number(out, b"\x08", self.node, 'node')
-        if self.client_addr not in ("", None):
-            put_text(out, b"\x12", self.client_addr, 'client_addr')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> PendingNode:
@@ -3427,20 +2557,6 @@ class Suspendable(Message):
             put_number(out, b"\x20", self.whole_tenant, 'whole_tenant')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> Suspendable:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.subject = text(value)
-            elif key == 18:
-                self.client = text(value)
-            elif key == 26:
-                self.family_id = value
-            elif key == 32:
-                self.whole_tenant = value != 0
-        return self
-
 
 class SuspendRequest(Message):
     """See RevocationService.Suspend."""
@@ -3472,20 +2588,6 @@ class SuspendRequest(Message):
             put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> SuspendRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.what = Suspendable.decode(value)
-            elif key == 34:
-                self.reason = text(value)
-        return self
-
 
 class SuspendResponse(Message):
     """See RevocationService.Suspend."""
@@ -3502,16 +2604,6 @@ class SuspendResponse(Message):
         self.position = position
         self.already = already
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.already:
-            put_number(out, b"\x10", self.already, 'already')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> SuspendResponse:
@@ -3552,18 +2644,6 @@ class ResumeRequest(Message):
             put_bytes(out, b"\x1a", self.what.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> ResumeRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.what = Suspendable.decode(value)
-        return self
-
 
 class ResumeResponse(Message):
     """See RevocationService.Resume."""
@@ -3580,16 +2660,6 @@ class ResumeResponse(Message):
         self.position = position
         self.already = already
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.already:
-            put_number(out, b"\x10", self.already, 'already')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ResumeResponse:
@@ -3634,20 +2704,6 @@ class RequireReauthenticationRequest(Message):
             put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RequireReauthenticationRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.subject = text(value)
-            elif key == 34:
-                self.reason = text(value)
-        return self
-
 
 class RequireReauthenticationResponse(Message):
     """See RevocationService.RequireReauthentication."""
@@ -3662,14 +2718,6 @@ class RequireReauthenticationResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RequireReauthenticationResponse:
@@ -3716,22 +2764,6 @@ class SendSignalRequest(Message):
             put_text(out, b"\x2a", self.details, 'details')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> SendSignalRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.subject = text(value)
-            elif key == 34:
-                self.event = text(value)
-            elif key == 42:
-                self.details = text(value)
-        return self
-
 
 class SendSignalResponse(Message):
     """See RevocationService.SendSignal."""
@@ -3746,14 +2778,6 @@ class SendSignalResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> SendSignalResponse:
@@ -3824,34 +2848,6 @@ class CreateSessionRequest(Message):
             put_bytes(out, b"\x5a", self.proof.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> CreateSessionRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.session = text(value)
-            elif key == 34:
-                self.subject = text(value)
-            elif key == 42:
-                self.device = text(value)
-            elif key == 50:
-                put_pair(self.attributes, value)
-            elif key == 58:
-                self.payload = value
-            elif key == 64:
-                self.lifetime_ms = value
-            elif key == 72:
-                self.idle_ms = value
-            elif key == 80:
-                self.authenticated_at_position = value
-            elif key == 90:
-                self.proof = Proof.decode(value)
-        return self
-
 
 class Proof(Message):
     """How a user has authenticated, for services that ask for more."""
@@ -3908,16 +2904,6 @@ class CreateSessionResponse(Message):
         self.created = created
         self.refusal = refusal
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.created is not None:
-            put_bytes(out, b"\x12", self.created.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> CreateSessionResponse:
         self = cls()
@@ -3944,14 +2930,6 @@ class CreatedSession(Message):
     ) -> None:
         self.expires_at_unix_ms = expires_at_unix_ms
         self.idle_expires_at_unix_ms = idle_expires_at_unix_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.expires_at_unix_ms:
-            put_number(out, b"\x08", self.expires_at_unix_ms, 'expires_at_unix_ms')
-        if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x10", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> CreatedSession:
@@ -4010,28 +2988,6 @@ class TouchSessionRequest(Message):
             put_bytes(out, b"\x42", self.proof.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> TouchSessionRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.session = text(value)
-            elif key == 32:
-                self.version = value
-            elif key == 42:
-                self.attributes = Attributes.decode(value)
-            elif key == 50:
-                self.payload = value
-            elif key == 58:
-                self.client = text(value)
-            elif key == 66:
-                self.proof = Proof.decode(value)
-        return self
-
 
 class TouchSessionResponse(Message):
     """See SessionService.TouchSession."""
@@ -4048,16 +3004,6 @@ class TouchSessionResponse(Message):
         self.position = position
         self.touched = touched
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.touched is not None:
-            put_bytes(out, b"\x12", self.touched.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> TouchSessionResponse:
@@ -4085,14 +3031,6 @@ class TouchedSession(Message):
     ) -> None:
         self.version = version
         self.idle_expires_at_unix_ms = idle_expires_at_unix_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.version:
-            put_number(out, b"\x08", self.version, 'version')
-        if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x10", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> TouchedSession:
@@ -4135,20 +3073,6 @@ class EndSessionRequest(Message):
             put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> EndSessionRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.session = text(value)
-            elif key == 34:
-                self.reason = text(value)
-        return self
-
 
 class EndSessionResponse(Message):
     """See SessionService.EndSession."""
@@ -4165,16 +3089,6 @@ class EndSessionResponse(Message):
         self.position = position
         self.ended = ended
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.ended is not None:
-            put_bytes(out, b"\x12", self.ended.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> EndSessionResponse:
@@ -4204,16 +3118,6 @@ class EndedSession(Message):
         self.result = result
         self.clients = clients if clients is not None else []
         self.next_page_token = next_page_token
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.result:
-            put_number(out, b"\x08", self.result, 'result')
-        for in_clients in self.clients:
-            put_text(out, b"\x12", in_clients, 'clients')
-        if self.next_page_token not in ("", None):
-            put_text(out, b"\x1a", self.next_page_token, 'next_page_token')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> EndedSession:
@@ -4254,18 +3158,6 @@ class GetSessionRequest(Message):
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> GetSessionRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.session = text(value)
-            elif key == 26:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class GetSessionResponse(Message):
     """See SessionService.GetSession."""
@@ -4282,16 +3174,6 @@ class GetSessionResponse(Message):
         self.read = read
         self.session = session
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.session is not None:
-            put_bytes(out, b"\x12", self.session.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> GetSessionResponse:
@@ -4345,40 +3227,6 @@ class Session(Message):
         self.idle_expires_at_unix_ms = idle_expires_at_unix_ms
         self.dead = dead
         self.proof = proof
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.session not in ("", None):
-            put_text(out, b"\x0a", self.session, 'session')
-        if self.subject not in ("", None):
-            put_text(out, b"\x12", self.subject, 'subject')
-        if self.device not in ("", None):
-            put_text(out, b"\x1a", self.device, 'device')
-        for name, text in self.attributes.items():
-            put_entry(out, b"\x22", name, text, 'attributes')
-        if self.payload:
-            put_bytes(out, b"\x2a", self.payload, 'payload')
-        if self.version:
-            put_number(out, b"\x30", self.version, 'version')
-        if self.clients:
-            put_number(out, b"\x38", self.clients, 'clients')
-        if self.created_position:
-            put_number(out, b"\x40", self.created_position, 'created_position')
-        if self.created_at_unix_ms:
-            put_number(out, b"\x48", self.created_at_unix_ms, 'created_at_unix_ms')
-        if self.authenticated_at_position:
-            put_number(out, b"\x50", self.authenticated_at_position, 'authenticated_at_position')
-        if self.touched_at_unix_ms:
-            put_number(out, b"\x58", self.touched_at_unix_ms, 'touched_at_unix_ms')
-        if self.expires_at_unix_ms:
-            put_number(out, b"\x60", self.expires_at_unix_ms, 'expires_at_unix_ms')
-        if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x68", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
-        if self.dead is not None:
-            put_bytes(out, b"\x72", self.dead.encode())
-        if self.proof is not None:
-            put_bytes(out, b"\x7a", self.proof.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Session:
@@ -4455,24 +3303,6 @@ class ListSessionsRequest(Message):
             put_bytes(out, b"\x32", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> ListSessionsRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.subject = text(value)
-            elif key == 24:
-                self.include_ended = value != 0
-            elif key == 32:
-                self.page_size = value
-            elif key == 42:
-                self.page_token = text(value)
-            elif key == 50:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class ListSessionsResponse(Message):
     """See SessionService.ListSessions."""
@@ -4489,16 +3319,6 @@ class ListSessionsResponse(Message):
         self.read = read
         self.page = page
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.page is not None:
-            put_bytes(out, b"\x12", self.page.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ListSessionsResponse:
@@ -4526,14 +3346,6 @@ class SessionPage(Message):
     ) -> None:
         self.sessions = sessions if sessions is not None else []
         self.next_page_token = next_page_token
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_sessions in self.sessions:
-            put_bytes(out, b"\x0a", in_sessions.encode())
-        if self.next_page_token not in ("", None):
-            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> SessionPage:
@@ -4580,22 +3392,6 @@ class ListSessionClientsRequest(Message):
             put_bytes(out, b"\x2a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> ListSessionClientsRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.session = text(value)
-            elif key == 24:
-                self.page_size = value
-            elif key == 34:
-                self.page_token = text(value)
-            elif key == 42:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class ListSessionClientsResponse(Message):
     """See SessionService.ListSessionClients."""
@@ -4612,16 +3408,6 @@ class ListSessionClientsResponse(Message):
         self.read = read
         self.page = page
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.page is not None:
-            put_bytes(out, b"\x12", self.page.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ListSessionClientsResponse:
@@ -4649,14 +3435,6 @@ class ClientPage(Message):
     ) -> None:
         self.clients = clients if clients is not None else []
         self.next_page_token = next_page_token
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_clients in self.clients:
-            put_text(out, b"\x0a", in_clients, 'clients')
-        if self.next_page_token not in ("", None):
-            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ClientPage:
@@ -4808,46 +3586,6 @@ class PutRecordRequest(Message):
             put_number(out, b"\x88\x01", self.created_position, 'created_position')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> PutRecordRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.kind = text(value)
-            elif key == 34:
-                self.key = value
-            elif key == 40:
-                self.absent = value != 0
-            elif key == 48:
-                self.version = value
-            elif key == 58:
-                self.value = value
-            elif key == 64:
-                self.lifetime_ms = value
-            elif key == 74:
-                self.index_keys.append(value)
-            elif key == 82:
-                self.roots = RecordRoots.decode(value)
-            elif key == 90:
-                self.family_id = value
-            elif key == 98:
-                self.preconditions.append(Precondition.decode(value))
-            elif key == 104:
-                self.authenticated_at_position = value
-            elif key == 112:
-                self.expires_at_unix_ms = value
-            elif key == 120:
-                self.idle_ms = value
-            elif key == 130:
-                self.made_from = RecordKey.decode(value)
-            elif key == 136:
-                self.created_position = value
-        return self
-
 
 class PutRecordResponse(Message):
     """See RecordService.PutRecord."""
@@ -4864,16 +3602,6 @@ class PutRecordResponse(Message):
         self.position = position
         self.version = version
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.version:
-            put_number(out, b"\x10", self.version, 'version')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> PutRecordResponse:
@@ -4905,14 +3633,6 @@ class IndexKeys(Message):
         for in_keys in self.keys:
             put_bytes(out, b"\x0a", in_keys, 'keys')
         return bytes(out)
-
-    @classmethod
-    def decode(cls, data: bytes) -> IndexKeys:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.keys.append(value)
-        return self
 
 
 class UpdateRecordRequest(Message):
@@ -4969,32 +3689,6 @@ class UpdateRecordRequest(Message):
             put_number(out, b"\x50", self.created_position, 'created_position')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> UpdateRecordRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.kind = text(value)
-            elif key == 34:
-                self.key = value
-            elif key == 40:
-                self.version = value
-            elif key == 50:
-                self.value = value
-            elif key == 56:
-                self.lifetime_ms = value
-            elif key == 64:
-                self.expires_at_unix_ms = value
-            elif key == 74:
-                self.index_keys = IndexKeys.decode(value)
-            elif key == 80:
-                self.created_position = value
-        return self
-
 
 class UpdateRecordResponse(Message):
     """See RecordService.UpdateRecord."""
@@ -5011,16 +3705,6 @@ class UpdateRecordResponse(Message):
         self.position = position
         self.version = version
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.version:
-            put_number(out, b"\x10", self.version, 'version')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> UpdateRecordResponse:
@@ -5072,38 +3756,6 @@ class Record(Message):
         self.roots = roots
         self.family_id = family_id
         self.idle_ms = idle_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.kind not in ("", None):
-            put_text(out, b"\x0a", self.kind, 'kind')
-        if self.key:
-            put_bytes(out, b"\x12", self.key, 'key')
-        if self.value:
-            put_bytes(out, b"\x1a", self.value, 'value')
-        if self.version:
-            put_number(out, b"\x20", self.version, 'version')
-        if self.created_position:
-            put_number(out, b"\x28", self.created_position, 'created_position')
-        if self.created_at_unix_ms:
-            put_number(out, b"\x30", self.created_at_unix_ms, 'created_at_unix_ms')
-        if self.origin_position:
-            put_number(out, b"\x38", self.origin_position, 'origin_position')
-        if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x40", self.expires_at_unix_ms, 'expires_at_unix_ms')
-        if self.expired:
-            put_number(out, b"\x48", self.expired, 'expired')
-        if self.consumed_at_unix_ms is not None:
-            put_number(out, b"\x50", self.consumed_at_unix_ms, 'consumed_at_unix_ms')
-        for in_index_keys in self.index_keys:
-            put_bytes(out, b"\x5a", in_index_keys, 'index_keys')
-        if self.roots is not None:
-            put_bytes(out, b"\x62", self.roots.encode())
-        if self.family_id:
-            put_bytes(out, b"\x6a", self.family_id, 'family_id')
-        if self.idle_ms is not None:
-            put_number(out, b"\x70", self.idle_ms, 'idle_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Record:
@@ -5178,24 +3830,6 @@ class GetRecordRequest(Message):
             put_number(out, b"\x30", self.include_suspended, 'include_suspended')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> GetRecordRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.kind = text(value)
-            elif key == 26:
-                self.key = value
-            elif key == 34:
-                self.consistency = Consistency.decode(value)
-            elif key == 42:
-                self.index_key = value
-            elif key == 48:
-                self.include_suspended = value != 0
-        return self
-
 
 class GetRecordResponse(Message):
     """See RecordService.GetRecord."""
@@ -5212,16 +3846,6 @@ class GetRecordResponse(Message):
         self.read = read
         self.record = record
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.record is not None:
-            put_bytes(out, b"\x12", self.record.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> GetRecordResponse:
@@ -5278,26 +3902,6 @@ class FindRecordsRequest(Message):
             put_number(out, b"\x38", self.include_suspended, 'include_suspended')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> FindRecordsRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.kind = text(value)
-            elif key == 26:
-                self.index_key = value
-            elif key == 32:
-                self.page_size = value
-            elif key == 42:
-                self.page_token = text(value)
-            elif key == 50:
-                self.consistency = Consistency.decode(value)
-            elif key == 56:
-                self.include_suspended = value != 0
-        return self
-
 
 class RecordPage(Message):
     """A page of the records with an index key, in the order of their keys."""
@@ -5312,14 +3916,6 @@ class RecordPage(Message):
     ) -> None:
         self.records = records if records is not None else []
         self.next_page_token = next_page_token
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_records in self.records:
-            put_bytes(out, b"\x0a", in_records.encode())
-        if self.next_page_token not in ("", None):
-            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RecordPage:
@@ -5347,16 +3943,6 @@ class FindRecordsResponse(Message):
         self.read = read
         self.page = page
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.page is not None:
-            put_bytes(out, b"\x12", self.page.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> FindRecordsResponse:
@@ -5409,24 +3995,6 @@ class LookUpRecordRequest(Message):
             put_bytes(out, b"\x32", self.guesser, 'guesser')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> LookUpRecordRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.kind = text(value)
-            elif key == 34:
-                self.key = value
-            elif key == 42:
-                self.index_key = value
-            elif key == 50:
-                self.guesser = value
-        return self
-
 
 class LookUpRecordResponse(Message):
     """See RecordService.LookUpRecord."""
@@ -5443,16 +4011,6 @@ class LookUpRecordResponse(Message):
         self.position = position
         self.record = record
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.record is not None:
-            put_bytes(out, b"\x12", self.record.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> LookUpRecordResponse:
@@ -5505,24 +4063,6 @@ class DeleteRecordRequest(Message):
             put_number(out, b"\x30", self.created_position, 'created_position')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> DeleteRecordRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.kind = text(value)
-            elif key == 34:
-                self.key = value
-            elif key == 40:
-                self.version = value
-            elif key == 48:
-                self.created_position = value
-        return self
-
 
 class DeleteRecordResponse(Message):
     """See RecordService.DeleteRecord."""
@@ -5539,16 +4079,6 @@ class DeleteRecordResponse(Message):
         self.position = position
         self.existed = existed
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.existed:
-            put_number(out, b"\x10", self.existed, 'existed')
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> DeleteRecordResponse:
@@ -5593,20 +4123,6 @@ class DeleteRecordsRequest(Message):
             put_bytes(out, b"\x22", self.index_key, 'index_key')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> DeleteRecordsRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.kind = text(value)
-            elif key == 34:
-                self.index_key = value
-        return self
-
 
 class DeleteRecordsResponse(Message):
     """See RecordService.DeleteRecords."""
@@ -5621,14 +4137,6 @@ class DeleteRecordsResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> DeleteRecordsResponse:
@@ -5675,22 +4183,6 @@ class CollectExpiredRequest(Message):
             put_number(out, b"\x28", self.records_max, 'records_max')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> CollectExpiredRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.kind = text(value)
-            elif key == 32:
-                self.before_unix_ms = value
-            elif key == 40:
-                self.records_max = value
-        return self
-
 
 class CollectExpiredResponse(Message):
     """See RecordService.CollectExpired."""
@@ -5709,18 +4201,6 @@ class CollectExpiredResponse(Message):
         self.count = count
         self.more = more
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.count:
-            put_number(out, b"\x10", self.count, 'count')
-        if self.more:
-            put_number(out, b"\x18", self.more, 'more')
-        if self.refusal is not None:
-            put_bytes(out, b"\x22", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> CollectExpiredResponse:
@@ -5767,20 +4247,6 @@ class ConsumeRequest(Message):
             put_bytes(out, b"\x22", self.family_id, 'family_id')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> ConsumeRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.record = Consumption.decode(value)
-            elif key == 34:
-                self.family_id = value
-        return self
-
 
 class ConsumedRecord(Message):
     """A consumed record, as only the caller that consumed it gets it."""
@@ -5801,20 +4267,6 @@ class ConsumedRecord(Message):
         self.origin_position = origin_position
         self.authenticated_at_position = authenticated_at_position
         self.expires_at_unix_ms = expires_at_unix_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.value:
-            put_bytes(out, b"\x0a", self.value, 'value')
-        if self.created_at_unix_ms:
-            put_number(out, b"\x10", self.created_at_unix_ms, 'created_at_unix_ms')
-        if self.origin_position:
-            put_number(out, b"\x18", self.origin_position, 'origin_position')
-        if self.authenticated_at_position is not None:
-            put_number(out, b"\x20", self.authenticated_at_position, 'authenticated_at_position')
-        if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x28", self.expires_at_unix_ms, 'expires_at_unix_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ConsumedRecord:
@@ -5848,16 +4300,6 @@ class ConsumeResponse(Message):
         self.position = position
         self.first = first
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.first is not None:
-            put_bytes(out, b"\x12", self.first.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ConsumeResponse:
@@ -5914,26 +4356,6 @@ class SeenOnceRequest(Message):
             put_number(out, b"\x38", self.issued_at_unix_ms, 'issued_at_unix_ms')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> SeenOnceRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.kind = text(value)
-            elif key == 34:
-                self.issuer = text(value)
-            elif key == 42:
-                self.key = value
-            elif key == 48:
-                self.expires_at_unix_ms = value
-            elif key == 56:
-                self.issued_at_unix_ms = value
-        return self
-
 
 class SeenOnceResponse(Message):
     """See RecordService.SeenOnce."""
@@ -5948,14 +4370,6 @@ class SeenOnceResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> SeenOnceResponse:
@@ -5994,18 +4408,6 @@ class LeaseName(Message):
             put_number(out, b"\x18", self.fence, 'fence')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> LeaseName:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.lock = text(value)
-            elif key == 18:
-                self.holder = text(value)
-            elif key == 24:
-                self.fence = value
-        return self
-
 
 class LockHold(Message):
     """The lease of a lock that is held."""
@@ -6024,18 +4426,6 @@ class LockHold(Message):
         self.fence = fence
         self.ttl_ms = ttl_ms
         self.remaining_ms = remaining_ms
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.holder not in ("", None):
-            put_text(out, b"\x0a", self.holder, 'holder')
-        if self.fence:
-            put_number(out, b"\x10", self.fence, 'fence')
-        if self.ttl_ms:
-            put_number(out, b"\x18", self.ttl_ms, 'ttl_ms')
-        if self.remaining_ms:
-            put_number(out, b"\x20", self.remaining_ms, 'remaining_ms')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> LockHold:
@@ -6090,24 +4480,6 @@ class AcquireRequest(Message):
             put_number(out, b"\x30", self.wait_ms, 'wait_ms')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> AcquireRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.lock = text(value)
-            elif key == 34:
-                self.holder = text(value)
-            elif key == 40:
-                self.ttl_ms = value
-            elif key == 48:
-                self.wait_ms = value
-        return self
-
 
 class LockGrant(Message):
     """A granted lock."""
@@ -6124,16 +4496,6 @@ class LockGrant(Message):
         self.fence = fence
         self.ttl_ms = ttl_ms
         self.waited = waited
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.fence:
-            put_number(out, b"\x08", self.fence, 'fence')
-        if self.ttl_ms:
-            put_number(out, b"\x10", self.ttl_ms, 'ttl_ms')
-        if self.waited:
-            put_number(out, b"\x18", self.waited, 'waited')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> LockGrant:
@@ -6163,16 +4525,6 @@ class AcquireResponse(Message):
         self.position = position
         self.granted = granted
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.granted is not None:
-            put_bytes(out, b"\x12", self.granted.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> AcquireResponse:
@@ -6213,18 +4565,6 @@ class RenewRequest(Message):
             put_bytes(out, b"\x1a", in_leases.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RenewRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.leases.append(LeaseName.decode(value))
-        return self
-
 
 class RenewResponse(Message):
     """See LockService.Renew."""
@@ -6241,16 +4581,6 @@ class RenewResponse(Message):
         self.position = position
         self.lost = lost if lost is not None else []
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.lost:
-            put_packed(out, b"\x12", self.lost)
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RenewResponse:
@@ -6293,18 +4623,6 @@ class ReleaseRequest(Message):
             put_bytes(out, b"\x1a", self.lease.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> ReleaseRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.lease = LeaseName.decode(value)
-        return self
-
 
 class ReleaseResponse(Message):
     """See LockService.Release."""
@@ -6319,14 +4637,6 @@ class ReleaseResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> ReleaseResponse:
@@ -6369,20 +4679,6 @@ class WithdrawRequest(Message):
             put_bytes(out, b"\x22", self.acquire_id, 'acquire_id')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> WithdrawRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.lock = text(value)
-            elif key == 34:
-                self.acquire_id = value
-        return self
-
 
 class WithdrawResponse(Message):
     """See LockService.Withdraw."""
@@ -6397,14 +4693,6 @@ class WithdrawResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> WithdrawResponse:
@@ -6455,24 +4743,6 @@ class PublishRequest(Message):
             put_number(out, b"\x30", self.release, 'release')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> PublishRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.lease = LeaseName.decode(value)
-            elif key == 34:
-                self.sealed_result = value
-            elif key == 40:
-                self.ttl_ms = value
-            elif key == 48:
-                self.release = value != 0
-        return self
-
 
 class PublishResponse(Message):
     """See LockService.Publish."""
@@ -6487,14 +4757,6 @@ class PublishResponse(Message):
     ) -> None:
         self.position = position
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.refusal is not None:
-            put_bytes(out, b"\x12", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> PublishResponse:
@@ -6541,22 +4803,6 @@ class AwaitRequest(Message):
             put_bytes(out, b"\x2a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> AwaitRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.lock = text(value)
-            elif key == 24:
-                self.after_fence = value
-            elif key == 32:
-                self.wait_ms = value
-            elif key == 42:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class FlightResult(Message):
     """A published result."""
@@ -6571,14 +4817,6 @@ class FlightResult(Message):
     ) -> None:
         self.fence = fence
         self.sealed_result = sealed_result
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.fence:
-            put_number(out, b"\x08", self.fence, 'fence')
-        if self.sealed_result:
-            put_bytes(out, b"\x12", self.sealed_result, 'sealed_result')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> FlightResult:
@@ -6610,20 +4848,6 @@ class AwaitResponse(Message):
         self.flying = flying
         self.grounded = grounded
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.landed is not None:
-            put_bytes(out, b"\x12", self.landed.encode())
-        if self.flying is not None:
-            put_bytes(out, b"\x1a", self.flying.encode())
-        if self.grounded is not None:
-            put_number(out, b"\x20", self.grounded, 'grounded')
-        if self.refusal is not None:
-            put_bytes(out, b"\x2a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> AwaitResponse:
@@ -6668,18 +4892,6 @@ class GetLockRequest(Message):
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> GetLockRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.lock = text(value)
-            elif key == 26:
-                self.consistency = Consistency.decode(value)
-        return self
-
 
 class Lock(Message):
     """The state of a lock."""
@@ -6694,14 +4906,6 @@ class Lock(Message):
     ) -> None:
         self.held = held
         self.waiters = waiters
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.held is not None:
-            put_bytes(out, b"\x0a", self.held.encode())
-        if self.waiters:
-            put_number(out, b"\x10", self.waiters, 'waiters')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Lock:
@@ -6729,16 +4933,6 @@ class GetLockResponse(Message):
         self.read = read
         self.lock = lock
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.read is not None:
-            put_bytes(out, b"\x0a", self.read.encode())
-        if self.lock is not None:
-            put_bytes(out, b"\x12", self.lock.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x1a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> GetLockResponse:
@@ -6787,22 +4981,6 @@ class TransactRequest(Message):
             put_bytes(out, b"\x2a", in_otherwise.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> TransactRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.request = RequestName.decode(value)
-            elif key == 26:
-                self.compare.append(Comparison.decode(value))
-            elif key == 34:
-                self.then.append(TransactOperation.decode(value))
-            elif key == 42:
-                self.otherwise.append(TransactOperation.decode(value))
-        return self
-
 
 class Comparison(Message):
     """A condition. It can't be about records of kinds that count misses, since that would be a guess."""
@@ -6838,22 +5016,6 @@ class Comparison(Message):
             put_bytes(out, b"\x2a", self.lock_held.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> Comparison:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.record_version = RecordAtVersion.decode(value)
-            elif key == 18:
-                self.record_exists = RecordKey.decode(value)
-            elif key == 26:
-                self.record_absent = RecordKey.decode(value)
-            elif key == 34:
-                self.family_alive = value
-            elif key == 42:
-                self.lock_held = HeldLock.decode(value)
-        return self
-
 
 class RecordAtVersion(Message):
     """A record at a version."""
@@ -6885,20 +5047,6 @@ class RecordAtVersion(Message):
             put_number(out, b"\x20", self.created_position, 'created_position')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> RecordAtVersion:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.kind = text(value)
-            elif key == 18:
-                self.key = value
-            elif key == 24:
-                self.version = value
-            elif key == 32:
-                self.created_position = value
-        return self
-
 
 class HeldLock(Message):
     """A lock that is held, with its fence."""
@@ -6921,16 +5069,6 @@ class HeldLock(Message):
         if self.fence:
             put_number(out, b"\x10", self.fence, 'fence')
         return bytes(out)
-
-    @classmethod
-    def decode(cls, data: bytes) -> HeldLock:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.lock = text(value)
-            elif key == 16:
-                self.fence = value
-        return self
 
 
 class TransactOperation(Message):
@@ -7003,40 +5141,6 @@ class TransactOperation(Message):
             put_bytes(out, b"\x72", self.update_record.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> TransactOperation:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.put_record = PutRecordRequest.decode(value)
-            elif key == 18:
-                self.delete_record = DeleteRecordRequest.decode(value)
-            elif key == 26:
-                self.delete_records = DeleteRecordsRequest.decode(value)
-            elif key == 34:
-                self.consume = ConsumeRequest.decode(value)
-            elif key == 42:
-                self.seen_once = SeenOnceRequest.decode(value)
-            elif key == 50:
-                self.create_family = CreateFamilyRequest.decode(value)
-            elif key == 58:
-                self.rotate = RotateRequest.decode(value)
-            elif key == 66:
-                self.touch = TouchRequest.decode(value)
-            elif key == 74:
-                self.update_family = UpdateFamilyRequest.decode(value)
-            elif key == 82:
-                self.revoke_family = RevokeFamilyRequest.decode(value)
-            elif key == 90:
-                self.create_session = CreateSessionRequest.decode(value)
-            elif key == 98:
-                self.touch_session = TouchSessionRequest.decode(value)
-            elif key == 106:
-                self.end_session = EndSessionRequest.decode(value)
-            elif key == 114:
-                self.update_record = UpdateRecordRequest.decode(value)
-        return self
-
 
 class TransactAnswer(Message):
     """The answer to an operation of a transaction."""
@@ -7075,38 +5179,6 @@ class TransactAnswer(Message):
         self.touch_session = touch_session
         self.end_session = end_session
         self.update_record = update_record
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.put_record is not None:
-            put_bytes(out, b"\x0a", self.put_record.encode())
-        if self.delete_record is not None:
-            put_bytes(out, b"\x12", self.delete_record.encode())
-        if self.delete_records is not None:
-            put_bytes(out, b"\x1a", self.delete_records.encode())
-        if self.consume is not None:
-            put_bytes(out, b"\x22", self.consume.encode())
-        if self.seen_once is not None:
-            put_bytes(out, b"\x2a", self.seen_once.encode())
-        if self.create_family is not None:
-            put_bytes(out, b"\x32", self.create_family.encode())
-        if self.rotate is not None:
-            put_bytes(out, b"\x3a", self.rotate.encode())
-        if self.touch is not None:
-            put_bytes(out, b"\x42", self.touch.encode())
-        if self.update_family is not None:
-            put_bytes(out, b"\x4a", self.update_family.encode())
-        if self.revoke_family is not None:
-            put_bytes(out, b"\x52", self.revoke_family.encode())
-        if self.create_session is not None:
-            put_bytes(out, b"\x5a", self.create_session.encode())
-        if self.touch_session is not None:
-            put_bytes(out, b"\x62", self.touch_session.encode())
-        if self.end_session is not None:
-            put_bytes(out, b"\x6a", self.end_session.encode())
-        if self.update_record is not None:
-            put_bytes(out, b"\x72", self.update_record.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> TransactAnswer:
@@ -7155,12 +5227,6 @@ class Transacted(Message):
     ) -> None:
         self.answers = answers if answers is not None else []
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_answers in self.answers:
-            put_bytes(out, b"\x0a", in_answers.encode())
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> Transacted:
         self = cls()
@@ -7183,14 +5249,6 @@ class TransactionStopped(Message):
     ) -> None:
         self.operation = operation
         self.answer = answer
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.operation:
-            put_number(out, b"\x08", self.operation, 'operation')
-        if self.answer is not None:
-            put_bytes(out, b"\x12", self.answer.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> TransactionStopped:
@@ -7222,20 +5280,6 @@ class TransactResponse(Message):
         self.done = done
         self.stopped = stopped
         self.refusal = refusal
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.position:
-            put_number(out, b"\x08", self.position, 'position')
-        if self.unmet is not None:
-            put_number(out, b"\x10", self.unmet, 'unmet')
-        if self.done is not None:
-            put_bytes(out, b"\x1a", self.done.encode())
-        if self.stopped is not None:
-            put_bytes(out, b"\x22", self.stopped.encode())
-        if self.refusal is not None:
-            put_bytes(out, b"\x2a", self.refusal.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> TransactResponse:
@@ -7315,16 +5359,6 @@ class WatchRequest(Message):
             put_bytes(out, b"\x12", self.probe.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> WatchRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.start = WatchStart.decode(value)
-            elif key == 18:
-                self.probe = WatchProbe.decode(value)
-        return self
-
 
 class WatchStart(Message):
     """What to watch."""
@@ -7348,16 +5382,6 @@ class WatchStart(Message):
             put_bytes(out, b"\x12", self.from_.encode())
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> WatchStart:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-            elif key == 18:
-                self.from_ = FeedPosition.decode(value)
-        return self
-
 
 class WatchProbe(Message):
     """Asks how fresh the stream is. At most 64 probes may be unanswered."""
@@ -7377,14 +5401,6 @@ class WatchProbe(Message):
             put_number(out, b"\x08", self.nonce, 'nonce')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> WatchProbe:
-        self = cls()
-        for key, value in fields(data):
-            if key == 8:
-                self.nonce = value
-        return self
-
 
 class WatchResponse(Message):
     """A message to the watcher."""
@@ -7401,16 +5417,6 @@ class WatchResponse(Message):
         self.started = started
         self.event = event
         self.echo = echo
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.started is not None:
-            put_bytes(out, b"\x0a", self.started.encode())
-        if self.event is not None:
-            put_bytes(out, b"\x12", self.event.encode())
-        if self.echo is not None:
-            put_bytes(out, b"\x1a", self.echo.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> WatchResponse:
@@ -7447,22 +5453,6 @@ class WatchEcho(Message):
         self.incomplete = incomplete
         self.formed_unix_ms = formed_unix_ms
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.nonce:
-            put_number(out, b"\x08", self.nonce, 'nonce')
-        if self.at is not None:
-            put_bytes(out, b"\x12", self.at.encode())
-        if self.horizon_unix_ms:
-            put_number(out, b"\x18", self.horizon_unix_ms, 'horizon_unix_ms')
-        if self.horizon_position:
-            put_number(out, b"\x20", self.horizon_position, 'horizon_position')
-        if self.incomplete:
-            put_number(out, b"\x28", self.incomplete, 'incomplete')
-        if self.formed_unix_ms:
-            put_number(out, b"\x30", self.formed_unix_ms, 'formed_unix_ms')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> WatchEcho:
         self = cls()
@@ -7497,16 +5487,6 @@ class RevocationEvent(Message):
         self.at = at
         self.until_unix_ms = until_unix_ms
         self.changes = changes if changes is not None else []
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.at is not None:
-            put_bytes(out, b"\x0a", self.at.encode())
-        if self.until_unix_ms is not None:
-            put_number(out, b"\x10", self.until_unix_ms, 'until_unix_ms')
-        for in_changes in self.changes:
-            put_bytes(out, b"\x1a", in_changes.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> RevocationEvent:
@@ -7545,24 +5525,6 @@ class RevocationChange(Message):
         self.suspended = suspended
         self.resumed = resumed
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.family_revoked is not None:
-            put_bytes(out, b"\x0a", self.family_revoked.encode())
-        if self.session_ended is not None:
-            put_text(out, b"\x12", self.session_ended, 'session_ended')
-        if self.cutoff is not None:
-            put_bytes(out, b"\x1a", self.cutoff.encode())
-        if self.reauthentication_of is not None:
-            put_text(out, b"\x22", self.reauthentication_of, 'reauthentication_of')
-        if self.access_token_revoked is not None:
-            put_bytes(out, b"\x2a", self.access_token_revoked.encode())
-        if self.suspended is not None:
-            put_bytes(out, b"\x32", self.suspended.encode())
-        if self.resumed is not None:
-            put_bytes(out, b"\x3a", self.resumed.encode())
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> RevocationChange:
         self = cls()
@@ -7598,14 +5560,6 @@ class FamilyRevoked(Message):
         self.family_id = family_id
         self.cause = cause
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.family_id:
-            put_bytes(out, b"\x0a", self.family_id, 'family_id')
-        if self.cause:
-            put_number(out, b"\x10", self.cause, 'cause')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> FamilyRevoked:
         self = cls()
@@ -7638,22 +5592,6 @@ class CutoffMade(Message):
         self.session = session
         self.except_family_ids = except_family_ids if except_family_ids is not None else []
         self.except_sessions = except_sessions if except_sessions is not None else []
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.subject not in ("", None):
-            put_text(out, b"\x0a", self.subject, 'subject')
-        if self.client not in ("", None):
-            put_text(out, b"\x12", self.client, 'client')
-        if self.device not in ("", None):
-            put_text(out, b"\x1a", self.device, 'device')
-        if self.session not in ("", None):
-            put_text(out, b"\x22", self.session, 'session')
-        for in_except_family_ids in self.except_family_ids:
-            put_bytes(out, b"\x2a", in_except_family_ids, 'except_family_ids')
-        for in_except_sessions in self.except_sessions:
-            put_text(out, b"\x32", in_except_sessions, 'except_sessions')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> CutoffMade:
@@ -7688,14 +5626,6 @@ class AccessTokenRevoked(Message):
         self.jti = jti
         self.client = client
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.jti not in ("", None):
-            put_text(out, b"\x0a", self.jti, 'jti')
-        if self.client not in ("", None):
-            put_text(out, b"\x12", self.client, 'client')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> AccessTokenRevoked:
         self = cls()
@@ -7724,18 +5654,6 @@ class SuspendedRoot(Message):
         self.client = client
         self.family_id = family_id
         self.whole_tenant = whole_tenant
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.subject is not None:
-            put_text(out, b"\x0a", self.subject, 'subject')
-        if self.client is not None:
-            put_text(out, b"\x12", self.client, 'client')
-        if self.family_id is not None:
-            put_bytes(out, b"\x1a", self.family_id, 'family_id')
-        if self.whole_tenant is not None:
-            put_number(out, b"\x20", self.whole_tenant, 'whole_tenant')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> SuspendedRoot:
@@ -7770,14 +5688,6 @@ class SnapshotRevocationsRequest(Message):
             put_text(out, b"\x0a", self.tenant, 'tenant')
         return bytes(out)
 
-    @classmethod
-    def decode(cls, data: bytes) -> SnapshotRevocationsRequest:
-        self = cls()
-        for key, value in fields(data):
-            if key == 10:
-                self.tenant = text(value)
-        return self
-
 
 class SnapshotRevocationsResponse(Message):
     """A part of the snapshot."""
@@ -7792,14 +5702,6 @@ class SnapshotRevocationsResponse(Message):
     ) -> None:
         self.events = events if events is not None else []
         self.complete_at = complete_at
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_events in self.events:
-            put_bytes(out, b"\x0a", in_events.encode())
-        if self.complete_at is not None:
-            put_bytes(out, b"\x12", self.complete_at.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> SnapshotRevocationsResponse:
@@ -7836,24 +5738,6 @@ class Failure(Message):
         self.violations = violations if violations is not None else []
         self.metadata = metadata if metadata is not None else {}
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.code:
-            put_signed(out, b"\x08", self.code, 'code')
-        if self.message not in ("", None):
-            put_text(out, b"\x12", self.message, 'message')
-        if self.reason not in ("", None):
-            put_text(out, b"\x1a", self.reason, 'reason')
-        if self.retry_after_ms is not None:
-            put_number(out, b"\x20", self.retry_after_ms, 'retry_after_ms')
-        if self.not_executed:
-            put_number(out, b"\x28", self.not_executed, 'not_executed')
-        for in_violations in self.violations:
-            put_bytes(out, b"\x32", in_violations.encode())
-        for name, text in self.metadata.items():
-            put_entry(out, b"\x3a", name, text, 'metadata')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> Failure:
         self = cls()
@@ -7889,14 +5773,6 @@ class FieldViolation(Message):
         self.field = field
         self.description = description
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.field not in ("", None):
-            put_text(out, b"\x0a", self.field, 'field')
-        if self.description not in ("", None):
-            put_text(out, b"\x12", self.description, 'description')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> FieldViolation:
         self = cls()
@@ -7923,16 +5799,6 @@ class Status(Message):
         self.code = code
         self.message = message
         self.details = details if details is not None else []
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.code:
-            put_signed(out, b"\x08", self.code, 'code')
-        if self.message not in ("", None):
-            put_text(out, b"\x12", self.message, 'message')
-        for in_details in self.details:
-            put_bytes(out, b"\x1a", in_details.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Status:
@@ -7963,16 +5829,6 @@ class ErrorInfo(Message):
         self.domain = domain
         self.metadata = metadata if metadata is not None else {}
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.reason not in ("", None):
-            put_text(out, b"\x0a", self.reason, 'reason')
-        if self.domain not in ("", None):
-            put_text(out, b"\x12", self.domain, 'domain')
-        for name, text in self.metadata.items():
-            put_entry(out, b"\x1a", name, text, 'metadata')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> ErrorInfo:
         self = cls()
@@ -7998,12 +5854,6 @@ class RetryInfo(Message):
     ) -> None:
         self.retry_delay = retry_delay
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.retry_delay is not None:
-            put_bytes(out, b"\x0a", self.retry_delay.encode())
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> RetryInfo:
         self = cls()
@@ -8027,14 +5877,6 @@ class BadRequestFieldViolation(Message):
         self.field = field
         self.description = description
 
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.field not in ("", None):
-            put_text(out, b"\x0a", self.field, 'field')
-        if self.description not in ("", None):
-            put_text(out, b"\x12", self.description, 'description')
-        return bytes(out)
-
     @classmethod
     def decode(cls, data: bytes) -> BadRequestFieldViolation:
         self = cls()
@@ -8057,12 +5899,6 @@ class BadRequest(Message):
         field_violations: list[BadRequestFieldViolation] | None = None,
     ) -> None:
         self.field_violations = field_violations if field_violations is not None else []
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        for in_field_violations in self.field_violations:
-            put_bytes(out, b"\x0a", in_field_violations.encode())
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> BadRequest:
@@ -8090,18 +5926,6 @@ class GetStatusResponse(Message):
         self.leader_id = leader_id
         self.members = members if members is not None else []
         self.ready = ready
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.cluster_id:
-            put_bytes(out, b"\x0a", self.cluster_id, 'cluster_id')
-        if self.leader_id:
-            put_number(out, b"\x18", self.leader_id, 'leader_id')
-        for in_members in self.members:
-            put_bytes(out, b"\x42", in_members.encode())
-        if self.ready:
-            put_number(out, b"\x78", self.ready, 'ready')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> GetStatusResponse:
@@ -8131,14 +5955,6 @@ class Member(Message):
     ) -> None:
         self.node_id = node_id
         self.client_address = client_address
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        if self.node_id:
-            put_number(out, b"\x08", self.node_id, 'node_id')
-        if self.client_address not in ("", None):
-            put_text(out, b"\x1a", self.client_address, 'client_address')
-        return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> Member:
