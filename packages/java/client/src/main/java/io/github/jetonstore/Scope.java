@@ -56,7 +56,7 @@ record Scope(
   /** Performs a step by itself. */
   <T> Answer<T> perform(Step<T> step) {
     Step.Plan<T> plan = step.plan(this);
-    return change(step.method, plan.request(), plan.value());
+    return change(step.method, plan.request().copy(), plan.value());
   }
 
   /** Reads something. */

@@ -61,9 +61,17 @@ public final class Tenant {
    */
   public long logOutAllUsers(String reason) {
     RevokeWhere allUsers = new RevokeWhere().with("allUsers", true).reason(reason);
-    Answer<?> answer = strict().revocations().revoke(allUsers);
-    answer.orElseThrow();
-    return answer.position();
+    try {
+      Answer<?> answer = strict().revocations().revoke(allUsers);
+      answer.orElseThrow();
+      return answer.position();
+    } catch (JetonException e) {
+      if (e.isAboutUnknownField("allUsers")) {
+        String message = "logOutAllUsers needs release 0.4.0: upgrade all nodes first";
+        throw new JetonException("INVALID_REQUEST", message, e);
+      }
+      throw e;
+    }
   }
 
   /** Calls may take so long, with all retries: at most 10 minutes. */
@@ -141,6 +149,19 @@ public final class Tenant {
     Answer<Done> answer = scope.read("RevocationService/CheckAccess", request, json -> Done.DONE);
     answer.orElseThrow();
     return answer.position();
+  }
+
+  /**
+   * Performs a single step. Use it with {@link #withRequestId} to retry a login whose outcome is
+   * unknown: the same step under the same id creates one family, and returns the same token.
+   *
+   * @param <T> the type of the step's result
+   * @param step the operation to perform
+   * @return the step's result, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
+  public <T> Answer<T> perform(Step<T> step) {
+    return scope.perform(step);
   }
 
   /** Performs several steps at one position: all of them take effect, or none. */

@@ -433,6 +433,19 @@ class OperationsTest {
   }
 
   @Test
+  void retriedLoginReturnsTheSameTokenAndEvictsNoOtherLogin() {
+    FamilyCap cap = new FamilyCap(2, FamilyCap.Scope.SUBJECT, FamilyCap.Policy.EVICT_OLDEST);
+    NewFamily family = new NewFamily("retrying-user", "web").cap(cap);
+    RefreshToken earlier = tenant.tokens().issue(family).orElseThrow().token();
+    Tenant idempotent = tenant.withRequestId(RandomBytes.draw(16));
+    Step<IssuedToken<RefreshToken>> login = Step.issue(family);
+    RefreshToken token = idempotent.perform(login).orElseThrow().token();
+    assertEquals(token, idempotent.perform(login).orElseThrow().token());
+    tenant.tokens().validate(token).orElseThrow();
+    tenant.tokens().validate(earlier).orElseThrow();
+  }
+
+  @Test
   void aRepeatedChangeHappensOnce() {
     Tenant named = tenant.withRequestId(new byte[16]);
     NewRecord record = new NewRecord(RecordKey.of("note", "n")).value("1");

@@ -23,6 +23,20 @@ class RevokeWhereTest {
     assertThrows(IllegalArgumentException.class, () -> SuspendableFormat.write(null));
   }
 
+  @Test
+  void logOutAllUsersAdvisesAnUpgradeOfOlderNodes() throws Exception {
+    String problem =
+        """
+        {"reason": "UNDECODABLE_MESSAGE", "detail": "unrecognized field name 'allUsers'"}""";
+    try (FakeNode node = new FakeNode(request -> new FakeNode.Reply(400, problem));
+        JetonClient client = JetonClient.connect(node.address())) {
+      JetonException error =
+          assertThrows(JetonException.class, () -> client.tenant("acme").logOutAllUsers(""));
+      assertEquals(
+          "logOutAllUsers needs release 0.4.0: upgrade all nodes first", error.getMessage());
+    }
+  }
+
   /** Java lets a static method end a chain of calls, which then discards the criteria. */
   @Test
   void noFactoryCanEndAChainWithoutAWarning() {
