@@ -9,9 +9,9 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// Claims are those of an access token. The store doesn't keep access tokens, and decides from their claims. A missing claim
-// matches nothing: give all that the token has. A [View] needs each, and is exact only with Position. docs/reference/access.md
-// says what to put into access tokens.
+// Claims holds the claims of an access token. The cluster doesn't store access tokens, and decides from their claims
+// alone. A missing claim matches no revocation, so set every claim that the token has. A [View] needs all of them, and
+// is exact only with Position. See docs/reference/access.md for the claims to put into access tokens.
 type Claims struct {
 	ID       string    // `jti`; needs Client.
 	Subject  string    // `sub`
@@ -19,79 +19,84 @@ type Claims struct {
 	Device   string    // The device that it was issued to.
 	Session  string    // `sid`
 	Family   FamilyID  // `jeton_family`: the family of refresh tokens that it was issued with.
-	Position uint64    // `jpos`: [IssuedToken.Position] of the answer that it was issued with.
+	Position uint64    // `jpos`: [IssuedToken.Position] of the response that it was issued with.
 	IssuedAt time.Time // `iat`
 }
 
-func (c Claims) wire() *pb.AccessClaims {
+func (c Claims) toProto() *pb.AccessClaims {
 	return &pb.AccessClaims{
 		Jti: c.ID, Subject: c.Subject, Client: c.Client, Device: c.Device, Session: c.Session,
 		FamilyId: c.Family.bytes(), Position: optional(c.Position), IssuedAtUnixMs: unixMs(c.IssuedAt),
 	}
 }
 
-// AccessDenied is the error of an access token that must not be accepted. errors.Is finds [ErrRevoked].
+// AccessDenied is the error for an access token that must be rejected. It matches [ErrRevoked] in [errors.Is].
 type AccessDenied struct {
-	// Basis is the claim that decided: JTI, FAMILY, SESSION, POSITION, SUSPENSION, or IAT, which compares clocks.
+	// Basis is the reason for the denial: JTI, FAMILY, SESSION, POSITION, SUSPENSION or IAT. Only IAT depends on
+	// clocks.
 	Basis string
 	Revocation
 }
 
+// Error implements the error interface.
 func (d *AccessDenied) Error() string {
 	return fmt.Sprintf("jeton: the access token is revoked: %s, by its %s", d.Cause, d.Basis)
 }
 
-// Is makes errors.Is work with [ErrRevoked].
+// Is reports whether target is [ErrRevoked].
 func (d *AccessDenied) Is(target error) bool { return target == error(ErrRevoked) }
 
-// CheckAccess checks up to 256 access tokens in one call. For each, it returns nil or why the token must not be accepted.
+// CheckAccess checks up to 256 access tokens for revocation. It returns one element per token: nil if the token is
+// active, or the reason for its denial. If the call fails, no token was checked.
 func (t *Tenant) CheckAccess(ctx context.Context, tokens []Claims, options ...ReadOption) ([]*AccessDenied, error) {
-	request := &pb.CheckAccessRequest{Tokens: convert(tokens, Claims.wire), Consistency: consistency(options)}
+	request := &pb.CheckAccessRequest{Tokens: mapSlice(tokens, Claims.toProto), Consistency: consistency(options)}
 	response, err := call[*pb.CheckAccessResponse](ctx, t, request)
 	if err != nil {
 		return nil, err
 	}
-	lacksVerdict := func(it *pb.Access) bool { return !it.GetActive() && it.GetDenied() == nil }
+	lacksVerdict := func(access *pb.Access) bool { return !access.GetActive() && access.GetDenied() == nil }
 	if len(response.Answers) != len(tokens) || slices.ContainsFunc(response.Answers, lacksVerdict) {
-		return nil, malformed("not every token was judged")
+		return nil, malformedResponse("a token has no result")
 	}
-	return convert(response.Answers, func(it *pb.Access) *AccessDenied {
-		if it.GetActive() {
+	return mapSlice(response.Answers, func(access *pb.Access) *AccessDenied {
+		if access.GetActive() {
 			return nil
 		}
-		denied := it.GetDenied()
-		return &AccessDenied{nameOf(denied.GetBasis(), "BASIS_"), *revocationOf(denied.GetRevoked())}
+		denied := access.GetDenied()
+		return &AccessDenied{enumName(denied.GetBasis(), "BASIS_"), *decodeRevocation(denied.GetRevoked())}
 	}), nil
 }
 
-// Position returns the cluster's position. Read it before you check a password, and give it to [NewFamily.AuthenticatedAt]:
-// then a revocation that happens meanwhile applies to the new login, too.
+// Position returns the cluster's current position in its order of writes. Read it before you check a password, and pass
+// it as [NewFamily.AuthenticatedAt], so that a concurrent revocation also applies to the new login.
 func (t *Tenant) Position(ctx context.Context) (uint64, error) {
 	response, err := call[*pb.CheckAccessResponse](ctx, t, &pb.CheckAccessRequest{Tokens: []*pb.AccessClaims{{}}})
 	return response.GetRead().GetPosition(), err
 }
 
-// RevokeAccessToken revokes an access token (RFC 7009) by its `jti` and client, until it expires. The zero time stands for the
-// latest expiry that the tenant allows. So does any other time before 2001, which was made from the wrong unit.
+// RevokeAccessToken revokes an access token (RFC 7009), identified by its `jti` and client, until expiresAt. The zero
+// time means the latest expiry that the tenant allows, as does any time before 2001, which indicates a wrong unit. An
+// expiry beyond the tenant's limit fails with [ErrInvalidRequest].
 func (t *Tenant) RevokeAccessToken(ctx context.Context, id, client string, expiresAt time.Time) (RevocationResult, error) {
 	if expiresAt.UnixMilli() < plausibleUnixMsMin {
 		expiresAt = time.Time{}
 	}
 	request := &pb.RevokeAccessTokenRequest{Jti: id, Client: client, ExpiresAtUnixMs: unixMs(expiresAt)}
 	response, err := call[*pb.RevokeAccessTokenResponse](ctx, t, request)
-	return revokedOf(response.GetResult(), response.GetPosition()), err
+	return decodeRevocationResult(response.GetResult(), response.GetPosition()), err
 }
 
-// StatusPlace is an access token's place in a status list: the content of its claim `status.status_list`.
+// StatusPlace is an access token's entry in a status list. Its JSON form is the value of the claim
+// `status.status_list`.
 type StatusPlace struct {
 	URI      string `json:"uri"`
 	Index    uint32 `json:"idx"`
 	Position uint64 `json:"-"`
 }
 
-// TrackAccessToken gives an access token that is being issued a place in a status list.
+// TrackAccessToken allocates a status list entry for an access token that is being issued, and returns the entry.
 func (t *Tenant) TrackAccessToken(ctx context.Context, claims Claims, expiresAt time.Time) (StatusPlace, error) {
-	request := &pb.TrackAccessTokenRequest{Claims: claims.wire(), ExpiresAtUnixMs: unixMs(expiresAt)}
+	request := &pb.TrackAccessTokenRequest{Claims: claims.toProto(), ExpiresAtUnixMs: unixMs(expiresAt)}
 	response, err := call[*pb.TrackAccessTokenResponse](ctx, t, request)
 	return StatusPlace{response.GetPlace().GetUri(), response.GetPlace().GetIdx(), response.GetPosition()}, err
 }

@@ -17,38 +17,38 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// step is a change, described once: its request in a tenant, and what the response means. A method of [Tenant] performs it
-// alone, a method of [Branch] as part of a transaction.
+// step describes a write. It builds the request for a tenant, and returns a decoder for the response. [Tenant] executes
+// a step on its own, and [Branch] adds it to a transaction.
 type step[A any] func(*Tenant) (proto.Message, func(proto.Message) (A, error), error)
 
-// changeOf makes a step of a request and of what its response means. Refusals don't reach that function.
-func changeOf[R proto.Message, A any](request proto.Message, read func(R) A) step[A] {
+// newStep builds a step from a request and a response decoder. The decoder is not called for refusals.
+func newStep[R proto.Message, A any](request proto.Message, decode func(R) A) step[A] {
 	return func(*Tenant) (proto.Message, func(proto.Message) (A, error), error) {
-		return request, func(response proto.Message) (A, error) { return read(response.(R)), nil }, nil
+		return request, func(response proto.Message) (A, error) { return decode(response.(R)), nil }, nil
 	}
 }
 
 // invalidStep returns a step that fails with the violation before anything is sent.
 func invalidStep[A any](violation Violation) step[A] {
 	return func(*Tenant) (proto.Message, func(proto.Message) (A, error), error) {
-		return nil, nil, invalid(violation)
+		return nil, nil, invalidRequest(violation)
 	}
 }
 
-// rejectedIf returns a step that fails on a strict tenant if its arguments have a mistake.
-func (s step[A]) rejectedIf(isMistaken bool, warned *sync.Once, mistake Violation) step[A] {
+// rejectedIf returns a step that fails on a strict tenant if its arguments are invalid. Other tenants log a warning.
+func (s step[A]) rejectedIf(isInvalid bool, warned *sync.Once, mistake Violation) step[A] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (A, error), error) {
-		if isMistaken && t.rejects(warned, invalid(mistake)) {
-			return nil, nil, invalid(mistake)
+		if isInvalid && t.rejectOrWarn(warned, invalidRequest(mistake)) {
+			return nil, nil, invalidRequest(mistake)
 		}
 		return s(t)
 	}
 }
 
-// change performs a step alone.
-func change[A any](ctx context.Context, t *Tenant, it step[A]) (A, error) {
+// execute runs a step outside a transaction, and returns its decoded result.
+func execute[A any](ctx context.Context, t *Tenant, write step[A]) (A, error) {
 	var none A
-	request, read, err := it(t)
+	request, decode, err := write(t)
 	if err != nil {
 		return none, err
 	}
@@ -56,51 +56,54 @@ func change[A any](ctx context.Context, t *Tenant, it step[A]) (A, error) {
 	if err != nil {
 		return none, err
 	}
-	return read(response)
+	return decode(response)
 }
 
 // call sends a request whose response needs no further checks.
 func call[R proto.Message](ctx context.Context, t *Tenant, request proto.Message) (R, error) {
-	return paced[R](ctx, t, request, 0)
+	return callWithAttemptTimeout[R](ctx, t, request, 0)
 }
 
-// paced is call with the time for the first attempt.
-func paced[R proto.Message](ctx context.Context, t *Tenant, request proto.Message, pace time.Duration) (R, error) {
-	response, err := t.send(ctx, request, pace)
+// callWithAttemptTimeout sends a request with a custom timeout for the first attempt.
+func callWithAttemptTimeout[R proto.Message](ctx context.Context, t *Tenant, request proto.Message, attemptTimeout time.Duration) (R, error) {
+	response, err := t.send(ctx, request, attemptTimeout)
 	typed, _ := response.(R)
 	return typed, err
 }
 
-// ReadOption says how fresh a read must be. By default, it sees everything that was acknowledged before the call.
+// ReadOption sets the consistency of a read. By default, a read is linearizable: it sees every write acknowledged
+// before the call.
 type ReadOption func(*pb.Consistency)
 
-// AtLeast makes a read see everything up to a position, such as that of your own change.
+// AtLeast makes a read see all writes up to a position, such as the position of your own write.
 func AtLeast(position uint64) ReadOption {
-	return func(it *pb.Consistency) { it.Level = &pb.Consistency_AtLeastPosition{AtLeastPosition: position} }
+	return func(consistency *pb.Consistency) {
+		consistency.Level = &pb.Consistency_AtLeastPosition{AtLeastPosition: position}
+	}
 }
 
-// MaxAge lets any node answer by itself, from data of at most this age: up to a minute.
+// MaxAge lets any node serve a read from local data that is at most age old. The maximum is one minute.
 func MaxAge(age time.Duration) ReadOption {
-	return func(it *pb.Consistency) {
-		it.Level = &pb.Consistency_BoundedMaxAgeMs{BoundedMaxAgeMs: uint64(age.Milliseconds())}
+	return func(consistency *pb.Consistency) {
+		consistency.Level = &pb.Consistency_BoundedMaxAgeMs{BoundedMaxAgeMs: uint64(age.Milliseconds())}
 	}
 }
 
 func consistency(options []ReadOption) *pb.Consistency {
 	var last *pb.Consistency
 	for _, option := range options {
-		it := new(pb.Consistency)
-		option(it)
-		if last != nil && reflect.TypeOf(it.Level) != reflect.TypeOf(last.Level) {
-			return nil // A request has room for one bound. The default satisfies both.
+		consistency := new(pb.Consistency)
+		option(consistency)
+		if last != nil && reflect.TypeOf(consistency.Level) != reflect.TypeOf(last.Level) {
+			return nil // A request can carry only one bound. The default satisfies both.
 		}
-		last = it
+		last = consistency
 	}
 	return last
 }
 
-// pages iterates over a listing. It fetches pages as they are needed.
-func pages[T any](fetch func(pageToken string) ([]T, string, error)) iter.Seq2[T, error] {
+// paginate iterates over a listing. It fetches pages as they are needed.
+func paginate[T any](fetch func(pageToken string) ([]T, string, error)) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		for token, more := "", true; more; more = token != "" {
 			items, next, err := fetch(token)
@@ -119,38 +122,39 @@ func pages[T any](fetch func(pageToken string) ([]T, string, error)) iter.Seq2[T
 	}
 }
 
-// send performs a request of the pipeline for the tenant, and returns refusals as errors. The first attempt has `pace`, or
-// the configured time if that is 0.
-func (t *Tenant) send(ctx context.Context, request proto.Message, pace time.Duration) (proto.Message, error) {
-	name, ok := ctx.Value(requestIDKey{}).(*requestID)
-	if !ok || name.id == [16]byte{} {
-		name = new(requestID)
-		_, _ = rand.Read(name.id[:]) // It never fails.
+// send sends a request over the pipeline, and returns refusals as errors. If attemptTimeout is 0, the first attempt
+// uses [Config.AttemptTimeout].
+func (t *Tenant) send(ctx context.Context, request proto.Message, attemptTimeout time.Duration) (proto.Message, error) {
+	id, ok := ctx.Value(requestIDKey{}).(*requestID)
+	if !ok || id.id == [16]byte{} {
+		id = new(requestID)
+		_, _ = rand.Read(id.id[:]) // rand.Read never fails.
 	}
-	o, err := encodeRequest(t.name, request, name.id)
+	o, err := encodeRequest(t.name, request, id.id)
 	if err != nil {
 		return nil, err
 	}
 	if parent := t.client.config.Traceparent; parent != nil {
 		o.Traceparent = strings.ToValidUTF8(parent(ctx), "")
 	}
-	response, err := t.client.call(ctx, o, pace)
+	response, err := t.client.call(ctx, o, attemptTimeout)
 	if err == nil {
 		err = refusalIn(response)
-		if isReused := errors.Is(err, ErrNameReused); isReused && name.decided.Load() {
-			// The context has outlived the change that it named. Only the cluster can tell a repetition from another change.
-			return t.send(unnamed(ctx), request, pace)
+		if isReused := errors.Is(err, ErrNameReused); isReused && id.hasResponse.Load() {
+			// The context is being reused for another write, which needs its own id. Only the cluster can distinguish
+			// that from a retry.
+			return t.send(withoutRequestID(ctx), request, attemptTimeout)
 		} else if !isReused && o.name != nil && !errors.Is(err, ErrMalformedResponse) {
-			name.decided.Store(true)
+			id.hasResponse.Store(true)
 		}
 	}
-	if it, ok := err.(*Refusal); ok && (it.Code == ErrTenantUnknown || it.Code == ErrNameReused || it.Code == ErrStaleRequest) {
-		if t.rejects(&warnedOfRefusal, it) {
-			err = &Error{Code: it.Code, Message: it.Message, OutcomeKnown: it.Code != ErrStaleRequest}
+	if refusal, ok := err.(*Refusal); ok && (refusal.Code == ErrTenantUnknown || refusal.Code == ErrNameReused || refusal.Code == ErrStaleRequest) {
+		if t.rejectOrWarn(&warnedOfRefusal, refusal) {
+			err = &Error{Code: refusal.Code, Message: refusal.Message, OutcomeKnown: refusal.Code != ErrStaleRequest}
 		}
 	}
-	if failed, ok := err.(*Error); ok && o.name != nil {
-		failed.RequestID = name.id
+	if callErr, ok := err.(*Error); ok && o.name != nil {
+		callErr.RequestID = id.id
 	}
 	if err != nil {
 		return nil, err
@@ -158,41 +162,41 @@ func (t *Tenant) send(ctx context.Context, request proto.Message, pace time.Dura
 	return response, nil
 }
 
-// encodeRequest completes a request. Reads have no id.
+// encodeRequest sets the tenant and, for a write, the request id. It fails if the request can't be encoded.
 func encodeRequest(tenant string, request proto.Message, id [16]byte) (*operation, error) {
 	message := request.ProtoReflect()
 	fields := message.Descriptor().Fields()
 	message.Set(fields.ByName("tenant"), protoreflect.ValueOfString(tenant))
-	o := &operation{Operation: new(pb.Operation), began: monotonic()}
-	if name := fields.ByName("request"); name != nil {
+	o := &operation{Operation: new(pb.Operation), startedAt: monotonic()}
+	if field := fields.ByName("request"); field != nil {
 		o.name = &pb.RequestName{Id: id[:]}
-		message.Set(name, protoreflect.ValueOfMessage(o.name.ProtoReflect()))
+		message.Set(field, protoreflect.ValueOfMessage(o.name.ProtoReflect()))
 	}
-	wrap(o.Operation, "request", request)
+	setOneof(o.Operation, "request", request)
 	if _, err := o.encode(0, 0); err != nil {
-		return nil, invalid(Violation{string(message.Descriptor().Name()), err.Error()})
+		return nil, invalidRequest(Violation{string(message.Descriptor().Name()), err.Error()})
 	}
 	return o, nil
 }
 
-// call sends an operation until it is answered.
-func (c *Client) call(ctx context.Context, o *operation, pace time.Duration) (response proto.Message, err error) {
+// call sends an operation, with retries, and returns its response.
+func (c *Client) call(ctx context.Context, o *operation, attemptTimeout time.Duration) (response proto.Message, err error) {
 	ctx, cancel := c.withDeadline(ctx, 0)
 	defer cancel()
-	err = c.try(ctx, o.name == nil, cmp.Or(pace, c.config.AttemptTimeout), func(ctx context.Context, n *node) (failed *failure) {
-		response, failed = n.pipe.call(ctx, o)
-		return failed
+	err = c.withRetries(ctx, o.name == nil, cmp.Or(attemptTimeout, c.config.AttemptTimeout), func(ctx context.Context, n *node) (attemptErr *failure) {
+		response, attemptErr = n.pipe.call(ctx, o)
+		return attemptErr
 	})
-	if err == nil && !responds(response, unwrap(o.Operation, "request")) {
-		return nil, malformed("it is that of another operation")
+	if err == nil && !isResponseTo(response, getOneof(o.Operation, "request")) {
+		return nil, malformedResponse("it belongs to another operation")
 	}
 	return response, err
 }
 
-// withDeadline gives a context the configured timeout and the time of a wait, unless it has a deadline. Ten minutes are the
-// maximum.
+// withDeadline applies the configured timeout plus wait to a context that has no deadline. It caps every deadline at 10
+// minutes.
 func (c *Client) withDeadline(ctx context.Context, wait time.Duration) (context.Context, context.CancelFunc) {
-	timeout := timeoutMax
+	timeout := callTimeoutMax
 	if _, ok := ctx.Deadline(); !ok {
 		timeout = min(timeout, c.config.Timeout+wait)
 	}
@@ -202,45 +206,46 @@ func (c *Client) withDeadline(ctx context.Context, wait time.Duration) (context.
 // refusalIn returns the refusal in a response, or an error if the response has no outcome at all.
 func refusalIn(response proto.Message) error {
 	position := uint64(0)
-	switch it := response.(type) {
+	switch typed := response.(type) {
 	case interface{ GetPosition() uint64 }:
-		position = it.GetPosition()
+		position = typed.GetPosition()
 	case interface{ GetRead() *pb.ReadMark }:
-		position = it.GetRead().GetPosition()
+		position = typed.GetRead().GetPosition()
 	}
-	if it, ok := response.(interface{ GetRefusal() *pb.Refusal }); ok && it.GetRefusal() != nil {
-		return refusalOf(it.GetRefusal(), position)
+	if message, ok := response.(interface{ GetRefusal() *pb.Refusal }); ok && message.GetRefusal() != nil {
+		return decodeRefusal(message.GetRefusal(), position)
 	}
-	message, isDecided := response.ProtoReflect(), position != 0
+	message := response.ProtoReflect()
+	isDecided := position != 0
 	if outcome := message.Descriptor().Oneofs().ByName("outcome"); outcome != nil {
 		isDecided = message.WhichOneof(outcome) != nil
 	}
 	if !isDecided {
-		return malformed("it has neither a result nor a refusal")
+		return malformedResponse("it has neither a result nor a refusal")
 	}
 	return nil
 }
 
-// responds returns whether a response is of the same operation as a request.
-func responds(response, request proto.Message) bool {
+// isResponseTo reports whether a response belongs to the same operation as a request.
+func isResponseTo(response, request proto.Message) bool {
 	return string(proto.MessageName(response)) == strings.TrimSuffix(string(proto.MessageName(request)), "Request")+"Response"
 }
 
-// wrap sets a oneof to the field that has messages of the type of `value`.
-func wrap(in proto.Message, oneof protoreflect.Name, value proto.Message) {
-	fields := in.ProtoReflect().Descriptor().Oneofs().ByName(oneof).Fields()
+// setOneof stores value in the field of a oneof that has value's message type. It panics if there is no such field.
+func setOneof(parent proto.Message, oneof protoreflect.Name, value proto.Message) {
+	fields := parent.ProtoReflect().Descriptor().Oneofs().ByName(oneof).Fields()
 	for i := range fields.Len() {
 		if field := fields.Get(i); field.Message() == value.ProtoReflect().Descriptor() {
-			in.ProtoReflect().Set(field, protoreflect.ValueOfMessage(value.ProtoReflect()))
+			parent.ProtoReflect().Set(field, protoreflect.ValueOfMessage(value.ProtoReflect()))
 			return
 		}
 	}
 	panic("jeton: " + string(proto.MessageName(value)) + " is not one of " + string(oneof))
 }
 
-// unwrap returns the message in a oneof, or nil if there is none that this release knows.
-func unwrap(in proto.Message, oneof protoreflect.Name) proto.Message {
-	message := in.ProtoReflect()
+// getOneof returns the message in a oneof, or nil if the oneof is unset or its field is unknown to this release.
+func getOneof(parent proto.Message, oneof protoreflect.Name) proto.Message {
+	message := parent.ProtoReflect()
 	field := message.WhichOneof(message.Descriptor().Oneofs().ByName(oneof))
 	if field == nil || field.Message() == nil {
 		return nil

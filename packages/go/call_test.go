@@ -20,8 +20,11 @@ func TestAResponseWithoutItsOutcomeIsMalformed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	acme, ctx, token := client.Tenant("acme"), t.Context(), Token(strings.Repeat("a", 32))
-	read, adopted := &pb.ReadMark{Position: 7}, &pb.RotateResponse_Adopted{Adopted: new(pb.IssuedToken)}
+	acme := client.Tenant("acme")
+	ctx := t.Context()
+	token := Token(strings.Repeat("a", 32))
+	read := &pb.ReadMark{Position: 7}
+	adopted := &pb.RotateResponse_Adopted{Adopted: new(pb.IssuedToken)}
 	for response, call := range map[proto.Message]func() (any, error){
 		&pb.ValidateResponse{Read: read}:     func() (any, error) { return acme.Validate(ctx, token, "") },
 		&pb.RevokeTokenResponse{Position: 7}: func() (any, error) { return acme.RevokeToken(ctx, token, "web") },
@@ -30,9 +33,9 @@ func TestAResponseWithoutItsOutcomeIsMalformed(t *testing.T) {
 			return acme.Refresh(ctx, token, Presenter{Client: "web", Successor: token + "b"})
 		},
 	} {
-		fake.answers(func(*pb.Operation) (*pb.OperationResult, error) {
+		fake.setHandler(func(*pb.Operation) (*pb.OperationResult, error) {
 			result := new(pb.OperationResult)
-			wrap(result, "response", response)
+			setOneof(result, "response", response)
 			return result, nil
 		})
 		if _, err := call(); !errors.Is(err, ErrMalformedResponse) {
@@ -41,14 +44,14 @@ func TestAResponseWithoutItsOutcomeIsMalformed(t *testing.T) {
 	}
 }
 
-func TestAReadWithBothBoundsIsLinearizable(t *testing.T) {
-	if it := consistency([]ReadOption{AtLeast(7), MaxAge(time.Second)}); it != nil {
-		t.Error(it)
+func TestReadWithAtLeastAndMaxAgeIsLinearizable(t *testing.T) {
+	if message := consistency([]ReadOption{AtLeast(7), MaxAge(time.Second)}); message != nil {
+		t.Error(message)
 	}
 }
 
-func TestAnOddMemberCostsNoRefreshToken(t *testing.T) {
-	text, err := json.Marshal(entryOf(&Grant{RefreshToken: "r", Rest: map[string]any{"odd": math.NaN(), "scope": "all"}}, 1))
+func TestVaultEntryDropsUnencodableMembers(t *testing.T) {
+	text, err := json.Marshal(newVaultEntry(&Grant{RefreshToken: "r", Rest: map[string]any{"odd": math.NaN(), "scope": "all"}}, 1))
 	if string(text) != `{"refreshToken":"r","fence":"1","rest":{"scope":"all"}}` {
 		t.Error(string(text), err)
 	}

@@ -12,30 +12,33 @@ type Client struct {
 	hidden
 	config Config
 	router *router
-	// vaults has a *vaultState for each tenant and key.
+	// vaults maps each pair of tenant and vault key to its *vaultState.
 	vaults sync.Map
-	// refreshes counts the upstream tokens that vaults are refreshing. None begins once the client is closing.
+	// refreshes tracks the vault refreshes in progress. No refresh starts once the client is closing.
 	refreshes sync.WaitGroup
 	mu        sync.Mutex
 	closing   bool
 }
 
-// New checks the configuration. The client connects with its first call.
+// New returns a client, which connects on its first call. It fails with [ErrInvalidRequest] if the configuration is
+// invalid.
 func New(config Config) (*Client, error) {
-	checked, err := config.checked()
+	checked, err := config.validate()
 	if err != nil {
 		return nil, err
 	}
 	return &Client{config: checked, router: newRouter(checked)}, nil
 }
 
-// Tenant returns the operations of one tenant. Call [Tenant.Strict] on the result.
+// Tenant returns a handle for the named tenant, without checking that it exists. New programs should call
+// [Tenant.Strict] on the result.
 func (c *Client) Tenant(name string) *Tenant {
 	return &Tenant{client: c, name: name}
 }
 
-// Close disconnects the client. Calls that are still waiting fail. If a [Vault] is refreshing an upstream token, Close first
-// waits until the answer is stored, since nobody else has it. So call it before the process exits, also after SIGTERM.
+// Close disconnects the client, and fails pending calls. If a [Vault] is refreshing an upstream token, Close first
+// waits until the new tokens are stored, because they exist nowhere else. Call Close before the process exits,
+// including after SIGTERM.
 func (c *Client) Close() {
 	c.mu.Lock()
 	c.closing = true
@@ -44,14 +47,15 @@ func (c *Client) Close() {
 	ctx, cancel := c.withDeadline(context.Background(), 0)
 	defer cancel()
 	for _, state := range c.vaults.Range {
-		for _, answer := range state.(*vaultState).unsaved.Range {
-			_, _ = answer.(*refreshed).save(ctx) // The last chance for an answer that an outage has left over.
+		for _, pending := range state.(*vaultState).unsaved.Range {
+			_, _ = pending.(*unsavedGrant).save(ctx) // Last attempt to save tokens that were refreshed during an outage.
 		}
 	}
 	c.router.close()
 }
 
-// beginRefresh makes Close wait for c.refreshes.Done. It returns false if the client is closing.
+// beginRefresh registers a refresh that Close must wait for. It returns false if the client is closing. Otherwise the
+// caller must call c.refreshes.Done.
 func (c *Client) beginRefresh() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -61,7 +65,10 @@ func (c *Client) beginRefresh() bool {
 	return !c.closing
 }
 
-// Tenant has the operations of one tenant. It is safe for concurrent use.
+// Tenant provides the operations of one tenant. It is safe for concurrent use.
+//
+// Methods that call the cluster return a [*Refusal] if the cluster refuses the operation, and an [*Error] if the
+// arguments are invalid or no usable response arrives. Iterators yield the error and then stop.
 type Tenant struct {
 	hidden
 	client *Client
@@ -76,20 +83,22 @@ type requestIDKey struct{}
 
 type requestID struct {
 	id [16]byte
-	// decided: the cluster has answered a change with this id.
-	decided atomic.Bool
+	// hasResponse is set once the cluster has responded to a write with this id.
+	hasResponse atomic.Bool
 }
 
-// WithRequestID names the change that the next call makes. Without it, each call gets a random id. Repeat a call with the id
-// of its [Error], and it takes effect only once, whatever became of the first one. Do so within 10 minutes, and for a refresh
-// within the grace period. Once the cluster has answered that change, other changes with this context get random ids.
-// It doesn't help with [Tenant.CreateFamily], which generates another token
-// each time: call that again without an id. The zero id counts as none.
+// WithRequestID returns a context that sets the request id of the next write. By default, or if id is zero, each call
+// gets a random id. A write that is retried with its [Error.RequestID] takes effect only once. Retry within 10 minutes,
+// or within the grace period for a refresh. After the cluster has responded to the write, different writes with this
+// context get random ids.
+//
+// [Tenant.CreateFamily] generates a new token on each call, and can't be retried in this way. Use
+// [Tenant.PrepareFamily] instead.
 func WithRequestID(ctx context.Context, id [16]byte) context.Context {
 	return context.WithValue(ctx, requestIDKey{}, &requestID{id: id})
 }
 
-// unnamed removes the id of [WithRequestID], which is for one call, from the context of several.
-func unnamed(ctx context.Context) context.Context {
+// withoutRequestID removes the id set by [WithRequestID], for operations that send several requests.
+func withoutRequestID(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requestIDKey{}, nil)
 }

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// suspendedMin is how far the wall clock must have advanced beyond the monotonic one to show that the machine was suspended.
-const suspendedMin = time.Second
+// suspendThreshold is the smallest jump of the wall clock, relative to the monotonic clock, that counts as a system
+// suspend.
+const suspendThreshold = time.Second
 
 var clock struct {
 	sync.Mutex
@@ -17,16 +18,16 @@ var clock struct {
 
 var processStart = time.Now()
 
-// monotonic returns the time since the process began, by which leases and views age. Go's monotonic clock stands still while
-// a machine is suspended, as the cluster doesn't. A wall clock that jumps ahead shows that. If it was only set, leases and
-// views end too early, which does no harm; setting it back has no effect.
+// monotonic returns the time since process start, including system suspends. Leases and views expire by this clock.
+// Go's monotonic clock stops during a suspend, so forward jumps of the wall clock are added to it. Setting the wall
+// clock forward only expires leases and views early, which is safe. Setting it back has no effect.
 func monotonic() time.Duration {
 	now := time.Now()
 	running := now.Sub(processStart)
 	ahead := now.Round(0).Sub(processStart.Round(0)) - running
 	clock.Lock()
 	defer clock.Unlock()
-	if ahead-clock.ahead >= suspendedMin {
+	if ahead-clock.ahead >= suspendThreshold {
 		clock.suspended += ahead - clock.ahead
 	}
 	clock.ahead = ahead

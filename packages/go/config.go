@@ -16,57 +16,63 @@ import (
 )
 
 const (
-	// timeoutMax is how long nodes remember a request's id for its retries.
-	timeoutMax = 10 * time.Minute
+	// callTimeoutMax is the longest time for which a request may be retried with the same id.
+	callTimeoutMax = 10 * time.Minute
 	// endpointsMax limits the addresses that a client keeps, including those that it learned.
 	endpointsMax = 64
 )
 
-// Config says how to reach a cluster. Only Endpoints is required.
+// Config configures a [Client]. Only Endpoints is required.
 type Config struct {
-	// Endpoints are client addresses of nodes, as host:port. One text may have several, separated by commas. Any node serves
-	// everything. When its node fails, the client switches to another one, or to a member of which it has learned.
+	// Endpoints lists the client addresses of nodes, as host:port. One string may contain several addresses, separated
+	// by commas. Every node serves every call. If its node fails, the client switches to another endpoint or to a
+	// discovered member.
 	Endpoints []string
-	// TLS returns the settings of a new connection, for example [TLSFiles]. The client calls it for each connection. Nil: no
-	// encryption, or the system's authorities if an endpoint begins with https://.
+	// TLS returns the TLS configuration for each new connection; see [TLSFiles]. If it is nil, connections are
+	// unencrypted, unless an endpoint begins with https://. In that case, the client trusts the system's CAs.
 	TLS func() (*tls.Config, error)
-	// APIKey identifies the client. It is sent only over TLS or within one machine.
+	// APIKey authenticates the client. It is sent only over TLS or to a loopback address.
 	APIKey Secret
-	// APIKeyFile contains the API key. The client reads it for each connection.
+	// APIKeyFile is the path of a file that contains the API key. The client reads the file for each new connection.
 	APIKeyFile string
-	// Timeout is for a call with all its retries, if its context has no deadline: 5 s, at most 10 min.
+	// Timeout limits a call, including retries, if its context has no deadline. The default is 5 s, and the maximum is
+	// 10 min.
 	Timeout time.Duration
-	// AttemptTimeout is for the first attempt, before another node is tried: 3 s. After each that took all its time, the
-	// next one may take twice as long.
+	// AttemptTimeout limits the first attempt, after which the client tries another node. It doubles after each attempt
+	// that times out. The default is 3 s.
 	AttemptTimeout time.Duration
-	// ConnectTimeout is how long a node may take to accept a connection: 1 s.
+	// ConnectTimeout limits the time to connect to a node. The default is 1 s.
 	ConnectTimeout time.Duration
-	// KeepAlive is the time without a sign of life after which a connection is probed, and for the answer: 1 s.
+	// KeepAlive is the idle time after which the client pings a connection, and also the timeout of the ping. The
+	// default is 1 s.
 	KeepAlive time.Duration
-	// OnlyEndpoints forbids connections to other members of the cluster, as is needed behind address translation.
+	// OnlyEndpoints prevents connections to members that Endpoints doesn't list. Set it behind network address
+	// translation.
 	OnlyEndpoints bool
-	// Traceparent returns the span that a context belongs to, as a traceparent header: the nodes' spans become its children.
-	// Set jetonotel.Traceparent if the program uses OpenTelemetry. Nil: calls belong to no trace.
+	// Traceparent returns a context's span as a traceparent header, so that the nodes' spans become its children. Use
+	// jetonotel.Traceparent with OpenTelemetry. If it is nil, no trace context is sent.
 	Traceparent func(context.Context) string
-	// PreferLeader says when to use the leader. Otherwise the client uses one of its nearest endpoints.
+	// PreferLeader controls when calls go directly to the leader instead of a nearby endpoint. The default is [Auto].
 	PreferLeader Preference
 }
 
-// Preference is a decision that is the client's unless you make it.
+// Preference is a routing policy for [Config.PreferLeader].
 type Preference int
 
 const (
-	// Auto uses the leader if it is an endpoint, and at most 5 ms farther than the nearest one.
+	// Auto uses the leader if it is a configured endpoint whose round-trip time is within 5 ms of the nearest
+	// endpoint's.
 	Auto Preference = iota
-	// Always uses the leader, however far it is, and also if only the cluster's status names it.
+	// Always uses the leader regardless of latency, even if it is not a configured endpoint.
 	Always
 	// Never keeps clients spread over their nearest endpoints, whichever node leads.
 	Never
 )
 
-// TLSFiles reads PEM files for each connection, so that renewed ones are used without a restart. The first has the
-// authorities that sign the nodes' certificates; if it is empty, the system's are trusted. The other two are the client's
-// own certificate and key, or empty.
+// TLSFiles returns a function for [Config.TLS] that reads PEM files for each connection, so renewed files need no
+// restart. The file ca contains the CAs that sign the nodes' certificates. If ca is empty, the system's CAs are
+// trusted. The files cert and key are the optional client certificate and its key. The function fails if a file is
+// unreadable or invalid.
 func TLSFiles(ca, cert, key string) func() (*tls.Config, error) {
 	return func() (*tls.Config, error) {
 		config := &tls.Config{}
@@ -91,59 +97,59 @@ func TLSFiles(ca, cert, key string) func() (*tls.Config, error) {
 	}
 }
 
-// checked returns the configuration with all defaults, and endpoints in the form in which addresses are compared. The
-// error names everything that is wrong.
-func (c Config) checked() (Config, error) {
-	var wrong []Violation
-	c.Endpoints = strings.FieldsFunc(strings.Join(c.Endpoints, ","), func(it rune) bool { return it == ',' || it == ' ' })
-	if c.TLS == nil && slices.ContainsFunc(c.Endpoints, func(it string) bool {
-		return strings.HasPrefix(strings.ToLower(it), "https://")
+// validate returns the configuration with defaults applied and endpoints normalized. The error lists every invalid
+// field.
+func (c Config) validate() (Config, error) {
+	var violations []Violation
+	c.Endpoints = strings.FieldsFunc(strings.Join(c.Endpoints, ","), func(value rune) bool { return value == ',' || value == ' ' })
+	if c.TLS == nil && slices.ContainsFunc(c.Endpoints, func(value string) bool {
+		return strings.HasPrefix(strings.ToLower(value), "https://")
 	}) {
 		c.TLS = TLSFiles("", "", "")
 	}
 	if count := len(c.Endpoints); count == 0 || count > endpointsMax {
-		wrong = append(wrong, Violation{"Endpoints", fmt.Sprintf("has %d addresses: give 1 to %d", count, endpointsMax)})
+		violations = append(violations, Violation{"Endpoints", fmt.Sprintf("has %d addresses: give 1 to %d", count, endpointsMax)})
 	}
 	for i, endpoint := range c.Endpoints {
-		origin, err := originOf(endpoint, c.TLS != nil)
+		origin, err := normalizeOrigin(endpoint, c.TLS != nil)
 		if err == nil {
 			_, err = c.authorization(origin)
 		}
 		if err != nil {
-			wrong = append(wrong, Violation{fmt.Sprintf("Endpoints[%d]", i), fmt.Sprintf("%q: %v", endpoint, err)})
+			violations = append(violations, Violation{fmt.Sprintf("Endpoints[%d]", i), fmt.Sprintf("%q: %v", endpoint, err)})
 		}
 		c.Endpoints[i] = origin
 	}
 	if c.TLS != nil {
 		if _, err := c.TLS(); err != nil {
-			wrong = append(wrong, Violation{"TLS", err.Error()})
+			violations = append(violations, Violation{"TLS", err.Error()})
 		}
 	}
 	if c.APIKey != "" && c.APIKeyFile != "" {
-		wrong = append(wrong, Violation{"APIKeyFile", "is given beside APIKey: give one of them"})
+		violations = append(violations, Violation{"APIKeyFile", "is set together with APIKey: set only one of them"})
 	}
-	for _, it := range []struct {
-		name  string
-		value *time.Duration
-		usual time.Duration
+	for _, value := range []struct {
+		name         string
+		value        *time.Duration
+		defaultValue time.Duration
 	}{
 		{"Timeout", &c.Timeout, 5 * time.Second},
 		{"AttemptTimeout", &c.AttemptTimeout, 3 * time.Second},
 		{"ConnectTimeout", &c.ConnectTimeout, time.Second},
 		{"KeepAlive", &c.KeepAlive, time.Second},
 	} {
-		*it.value = cmp.Or(*it.value, it.usual)
-		if *it.value < time.Millisecond || *it.value > timeoutMax {
-			wrong = append(wrong, Violation{it.name, fmt.Sprintf("is %v: give 1 ms to %v", *it.value, timeoutMax)})
+		*value.value = cmp.Or(*value.value, value.defaultValue)
+		if *value.value < time.Millisecond || *value.value > callTimeoutMax {
+			violations = append(violations, Violation{value.name, fmt.Sprintf("is %v: give 1 ms to %v", *value.value, callTimeoutMax)})
 		}
 	}
-	if len(wrong) > 0 {
-		return c, invalid(wrong...)
+	if len(violations) > 0 {
+		return c, invalidRequest(violations...)
 	}
 	return c, nil
 }
 
-// authorization returns the header with the API key for a node, or nothing if there is no key.
+// authorization returns the Authorization header for a node, or "" if no API key is configured.
 func (c Config) authorization(origin string) (string, error) {
 	text := string(c.APIKey)
 	if c.APIKeyFile != "" {
@@ -155,12 +161,12 @@ func (c Config) authorization(origin string) (string, error) {
 	} else if text == "" {
 		return "", nil
 	}
-	// Keys are pasted with the end of their line, quotes, or the word before them.
+	// Pasted keys often include a trailing newline, quotes or the prefix "Bearer".
 	key := strings.Trim(strings.TrimSpace(strings.TrimPrefix(text, "\ufeff")), "\"'`")
 	if len(key) > 7 && strings.EqualFold(key[:7], "bearer ") {
 		key = key[7:]
 	}
-	if key == "" || strings.ContainsFunc(key, func(it rune) bool { return it <= ' ' || it > '~' }) {
+	if key == "" || strings.ContainsFunc(key, func(value rune) bool { return value <= ' ' || value > '~' }) {
 		return "", errors.New("the API key is empty, or has characters that a header can't have")
 	}
 	if strings.HasPrefix(origin, "http:") && !isLoopback(origin) {
@@ -169,8 +175,8 @@ func (c Config) authorization(origin string) (string, error) {
 	return "Bearer " + key, nil
 }
 
-// originOf returns an address, written as host:port or as a URL, in the one form in which addresses are compared.
-func originOf(address string, encrypted bool) (string, error) {
+// normalizeOrigin normalizes a host:port address or a URL to scheme://host:port, so that addresses can be compared.
+func normalizeOrigin(address string, encrypted bool) (string, error) {
 	scheme := "http"
 	if encrypted {
 		scheme = "https"
@@ -185,12 +191,12 @@ func originOf(address string, encrypted bool) (string, error) {
 	host, port, err := net.SplitHostPort(strings.TrimSuffix(rest, "/"))
 	number, numberErr := strconv.ParseUint(port, 10, 16)
 	if err != nil || numberErr != nil || number == 0 || host == "" || strings.ContainsAny(host, "/?#@, ") {
-		return "", errors.New("is no address: write host:port")
+		return "", errors.New("is not an address: write host:port")
 	}
 	return scheme + "://" + strings.ToLower(net.JoinHostPort(host, port)), nil
 }
 
-// isLoopback returns whether an address is on this machine.
+// isLoopback reports whether an address is on this machine.
 func isLoopback(origin string) bool {
 	host, _, _ := net.SplitHostPort(strings.TrimPrefix(origin, "http://"))
 	return host == "localhost" || net.ParseIP(host).IsLoopback()

@@ -1,7 +1,7 @@
 // Package jeton is the client of Jeton, a replicated store for the refresh tokens, sessions, revocations, one-time codes
 // and locks of OAuth 2.0 and OpenID Connect servers.
 //
-// One [Client] serves the whole process. A [Tenant] has the operations:
+// Create one [Client] for the whole process, and call operations on a [Tenant]:
 //
 //	client, err := jeton.New(jeton.Config{Endpoints: []string{"127.0.0.1:7401"}})
 //	tenant := client.Tenant("default").Strict()
@@ -10,15 +10,15 @@
 //
 // # Errors
 //
-// If the cluster refuses a call, the error is a [*Refusal]: repeating the call doesn't help. All others are an [*Error],
-// which says whether the call may succeed later, and whether it may have taken effect. Both have a [Code]:
+// If the cluster refuses a call, the error is a [*Refusal], and retrying doesn't help. Other failures are an [*Error],
+// which reports whether a retry may succeed and whether the call may have taken effect. Both types have a [Code]:
 //
 //	if errors.Is(err, jeton.ErrRevoked) { … }
 //
 // # Deadlines
 //
-// A call ends with its context, and if that has no deadline, after [Config.Timeout]. Until then, the client repeats it at
-// other nodes where that is safe.
+// A call ends when its context is done, or after [Config.Timeout] if the context has no deadline. Until then, the
+// client retries on other nodes whenever that is safe.
 //
 // The manual is docs/clients/go.md of the repository.
 package jeton

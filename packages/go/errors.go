@@ -10,281 +10,288 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// Code says why a call was refused or failed, as docs/reference/requests.md and the pages of the operations list it. Codes
-// are errors, for errors.Is. Later clusters may return codes that are not listed here.
+// Code identifies why a call was refused or failed; see docs/reference/requests.md and the reference page of each
+// operation. Code implements error for use with [errors.Is]. Later releases may return codes that are not listed here.
 type Code string
 
+// Error implements the error interface.
 func (c Code) Error() string { return "jeton: " + string(c) }
 
-// Codes of refusals. [Refusal] has their details.
+// Refusal codes. See [Refusal] for the accompanying details.
 const (
-	// ErrNotFound: it doesn't exist, its retention has passed, or the token is forged.
+	// ErrNotFound means that the object doesn't exist, its retention period has passed, or the token is forged.
 	ErrNotFound Code = "NOT_FOUND"
-	// ErrRevoked: it, or something that it belongs to, is revoked or suspended.
+	// ErrRevoked means that the object, or one of its roots such as its subject or session, is revoked or suspended.
 	ErrRevoked Code = "REVOKED"
-	// ErrExpired: it is past its absolute or idle lifetime.
+	// ErrExpired means that the object is past its absolute or idle lifetime.
 	ErrExpired Code = "EXPIRED"
-	// ErrClientMismatch: the token belongs to another client.
+	// ErrClientMismatch means that the token belongs to another client.
 	ErrClientMismatch Code = "CLIENT_MISMATCH"
-	// ErrBindingMismatch: the key that the token is bound to was not proved.
+	// ErrBindingMismatch means that the client did not prove possession of the key that the token is bound to.
 	ErrBindingMismatch Code = "BINDING_MISMATCH"
-	// ErrIntegrity: the token is genuine, but this store has not issued it. Raise an alarm.
+	// ErrIntegrity means that the token is genuine, but this store has not issued it. Raise an alarm.
 	ErrIntegrity Code = "INTEGRITY"
-	// ErrReused: a spent token was presented again.
+	// ErrReused means that a spent token was presented again.
 	ErrReused Code = "REUSED"
-	// ErrSuperseded: the client has a newer token already. Nothing is lost, and this doesn't mean theft.
+	// ErrSuperseded means that the client already has a newer token. The login remains active, and no theft is
+	// suspected.
 	ErrSuperseded Code = "SUPERSEDED"
-	// ErrSpent: the token was already exchanged.
+	// ErrSpent means that the token was already exchanged.
 	ErrSpent Code = "SPENT"
-	// ErrStaleRequest: the request is older than ten minutes.
+	// ErrStaleRequest means that the request is older than ten minutes.
 	ErrStaleRequest Code = "STALE_REQUEST"
-	// ErrNameReused: this request id was used for another request.
+	// ErrNameReused means that this request id was used for another request.
 	ErrNameReused Code = "NAME_REUSED"
-	// ErrAlreadyExists: it exists already.
+	// ErrAlreadyExists means that the object to create already exists.
 	ErrAlreadyExists Code = "ALREADY_EXISTS"
-	// ErrVersionMismatch: it changed since it was read.
+	// ErrVersionMismatch means that the object has changed since it was read.
 	ErrVersionMismatch Code = "VERSION_MISMATCH"
-	// ErrTenantUnknown: there is no such tenant.
+	// ErrTenantUnknown means that there is no such tenant.
 	ErrTenantUnknown Code = "TENANT_UNKNOWN"
-	// ErrLimitReached: a limit is reached.
+	// ErrLimitReached means that the write would exceed the limit named in [Refusal.Limit].
 	ErrLimitReached Code = "LIMIT_REACHED"
-	// ErrCapReached: as many families are active as the cap allows.
+	// ErrCapReached means that the number of active families has reached the [FamilyCap].
 	ErrCapReached Code = "CAP_REACHED"
-	// ErrSessionDead: the session to bind to has ended, or doesn't exist.
+	// ErrSessionDead means that the session to bind to has ended, or doesn't exist.
 	ErrSessionDead Code = "SESSION_DEAD"
-	// ErrSuspended: something that it would belong to is suspended.
+	// ErrSuspended means that a root of the new object, such as its subject or client, is suspended.
 	ErrSuspended Code = "SUSPENDED"
-	// ErrDigestInUse: the tenant already knows this opaque token: generate another one.
+	// ErrDigestInUse means that the opaque token already exists in the tenant. Generate another token.
 	ErrDigestInUse Code = "DIGEST_IN_USE"
-	// ErrHeld: another caller holds the lock.
+	// ErrHeld means that another caller holds the lock.
 	ErrHeld Code = "HELD"
-	// ErrLost: the lease has ended, and another caller may hold the lock.
+	// ErrLost means that the lease has ended, and another caller may hold the lock.
 	ErrLost Code = "LOST"
-	// ErrPreconditionFailed: the values shown are not exactly the record's preconditions.
+	// ErrPreconditionFailed means that the presented values don't match the record's preconditions.
 	ErrPreconditionFailed Code = "PRECONDITION_FAILED"
-	// ErrAlready: the record was consumed before.
+	// ErrAlready means that the record was consumed before.
 	ErrAlready Code = "ALREADY"
-	// ErrAttemptsExceeded: too many look-ups have found nothing.
+	// ErrAttemptsExceeded means that too many lookups have missed.
 	ErrAttemptsExceeded Code = "ATTEMPTS_EXCEEDED"
-	// ErrReplay: the proof was presented before.
+	// ErrReplay means that the proof was presented before.
 	ErrReplay Code = "REPLAY"
-	// ErrCodeNotFound: the code to make the family from doesn't exist.
+	// ErrCodeNotFound means that the record in [NewFamily.Code] doesn't exist.
 	ErrCodeNotFound Code = "CODE_NOT_FOUND"
-	// ErrCodePreconditionFailed: the values shown are not exactly that code's preconditions.
+	// ErrCodePreconditionFailed means that the presented values don't match the preconditions of the record in
+	// [NewFamily.Code].
 	ErrCodePreconditionFailed Code = "CODE_PRECONDITION_FAILED"
-	// ErrCodeAlready: that code was consumed before.
+	// ErrCodeAlready means that the record in [NewFamily.Code] was already consumed.
 	ErrCodeAlready Code = "CODE_ALREADY"
-	// ErrCodeExpired: that code is past its lifetime.
+	// ErrCodeExpired means that the record in [NewFamily.Code] has expired.
 	ErrCodeExpired Code = "CODE_EXPIRED"
 )
 
-// Codes of failures that only a client finds, and the most frequent ones of nodes. [Error] has their details.
+// Failure codes: those of the client library, and the most common ones of nodes. See [Error] for the accompanying
+// details.
 const (
-	// ErrUnreachable: no node can be reached.
+	// ErrUnreachable means that no node can be reached.
 	ErrUnreachable Code = "UNREACHABLE"
-	// ErrDeadlineExceeded: the deadline passed before there was an answer.
+	// ErrDeadlineExceeded means that the deadline passed before a response arrived.
 	ErrDeadlineExceeded Code = "DEADLINE_EXCEEDED"
-	// ErrAborted: the context was cancelled.
+	// ErrAborted means that the context was cancelled.
 	ErrAborted Code = "ABORTED"
-	// ErrClosed: the client was closed.
+	// ErrClosed means that the client was closed.
 	ErrClosed Code = "CLOSED"
-	// ErrInvalidRequest: a field is wrong: see [Error.Violations].
+	// ErrInvalidRequest means that an argument is invalid. See [Error.Violations].
 	ErrInvalidRequest Code = "INVALID_REQUEST"
-	// ErrUnauthenticated: the client's certificate or API key is missing or unknown.
+	// ErrUnauthenticated means that the client's certificate or API key is missing or unknown.
 	ErrUnauthenticated Code = "UNAUTHENTICATED"
-	// ErrPermissionDenied: the client lacks the role that the message names.
+	// ErrPermissionDenied means that the client lacks the role that the message names.
 	ErrPermissionDenied Code = "PERMISSION_DENIED"
-	// ErrRateLimited: the family rotates faster than its tenant allows.
+	// ErrRateLimited means that the family rotates faster than its tenant allows.
 	ErrRateLimited Code = "RATE_LIMITED"
-	// ErrOverloaded: the node has too much to do, or a limit of callers is reached.
+	// ErrOverloaded means that the node is overloaded, or that a caller limit is reached.
 	ErrOverloaded Code = "OVERLOADED"
-	// ErrMalformedResponse: the answer breaks the protocol.
+	// ErrMalformedResponse means that the response violates the protocol.
 	ErrMalformedResponse Code = "MALFORMED_RESPONSE"
-	// ErrSealUnreadable: the client can't open what another one has sealed.
+	// ErrSealUnreadable means that a sealed value can't be decrypted.
 	ErrSealUnreadable Code = "SEAL_UNREADABLE"
-	// ErrLeaseLost: the lease was lost before the work under it was done.
+	// ErrLeaseLost means that a lease ended before the work that it guards had finished.
 	ErrLeaseLost Code = "LEASE_LOST"
-	// ErrRefreshFailed: the upstream token was not refreshed, here or by the caller that did it for all.
+	// ErrRefreshFailed means that a [Vault] failed to refresh an upstream token, in this process or another.
 	ErrRefreshFailed Code = "REFRESH_FAILED"
 )
 
-// Refusal is the error of a call that the cluster has judged and refused. Repeating the call doesn't help. Fields that don't
-// belong to its code are zero.
+// Refusal is the error for a call that the cluster has evaluated and refused. Retrying doesn't help. Fields that don't
+// apply to the code are zero.
 type Refusal struct {
 	Code    Code
 	Message string
-	// Position at which this was decided, or up to which was read.
+	// Position is the position at which the write was refused or the read was served.
 	Position uint64
-	// Revoked says what revoked, ended or suspended it.
+	// Revoked describes the revocation or suspension that caused the refusal.
 	Revoked *Revocation
-	// ExpiresAt and IdleExpiresAt are the ends of the two lifetimes of what has expired.
+	// ExpiresAt and IdleExpiresAt are the absolute and idle expiry times of the expired object.
 	ExpiresAt, IdleExpiresAt time.Time
-	// Reuse says how a spent token was reused.
+	// Reuse describes how a spent token was reused.
 	Reuse *Reuse
-	// CurrentVersion is the one that a change has to name.
+	// CurrentVersion is the object's version after a version mismatch.
 	CurrentVersion uint64
-	// HeadGeneration is that of the family's newest token.
+	// HeadGeneration is the generation of the family's newest token.
 	HeadGeneration uint64
 	// Limit is the name of the limit that is reached, and LimitMax its value.
 	Limit    string
 	LimitMax uint64
-	// ConsumedAt is when the record was consumed, and Family what was made from it, if known.
+	// ConsumedAt is when the record was consumed. Family is the family created from the record, if known.
 	ConsumedAt time.Time
 	Family     FamilyID
 	// RetryAfter is how long to wait before the next look-up.
 	RetryAfter time.Duration
-	// Holder has the lock, and Remaining is the time until its lease ends, unless it is renewed.
+	// Holder is the lock's current holder. Remaining is the time until its lease expires, unless it is renewed.
 	Holder    string
 	Remaining time.Duration
 	// Step is the index of the refused step, if this was a transaction.
 	Step int
 }
 
+// Error implements the error interface.
 func (r *Refusal) Error() string {
 	return fmt.Sprintf("jeton: refused: %s: %s", string(r.Code), r.Message)
 }
 
-// Is makes errors.Is work with codes.
+// Is reports whether target is the refusal's [Code].
 func (r *Refusal) Is(target error) bool { return target == error(r.Code) }
 
-// Revocation is what revoked, ended or suspended something.
+// Revocation describes why and when an object was revoked, ended or suspended.
 type Revocation struct {
 	// Cause is FAMILY, TOKEN, REUSE, CUTOFF, REAUTHENTICATION, EVICTED, SESSION, SUSPENSION, ACCESS_TOKEN, CODE_REPLAY or
 	// PREDICATE. Later clusters may return others.
 	Cause string
-	// Position is 0 if a session or family has expired.
+	// Position is the position of the revocation, or 0 if a session or family has expired.
 	Position uint64
 	At       time.Time
-	// Reason is the one that was given.
+	// Reason is the text supplied with the revocation.
 	Reason string
 }
 
-// Reuse says how a spent token was reused.
+// Reuse describes how a spent token was reused.
 type Reuse struct {
 	// Class is PREDECESSOR, RECENT (one of the last four) or ANCESTOR.
 	Class string
-	// Age is the time since the token was rotated. 0: no longer known.
+	// Age is the time since the token was rotated, or 0 if that is no longer known.
 	Age time.Duration
-	// GenerationGap is the number of generations between it and the newest token.
+	// GenerationGap is the number of generations between the reused token and the newest token.
 	GenerationGap uint64
-	// Revoked says whether this revoked the family.
+	// Revoked reports whether the reuse revoked the family.
 	Revoked bool
 }
 
-// Error is the error of a call that got no usable answer.
+// Error is the error for a call that was invalid or received no usable response.
 type Error struct {
 	Code    Code
 	Message string
-	// Retriable says whether the same call may succeed later.
+	// Retriable reports whether the same call may succeed later.
 	Retriable bool
-	// OutcomeKnown: the call certainly had no effect. Otherwise it may have one, or still get it: repeat it with its RequestID.
+	// OutcomeKnown is true if the call is known to have had no effect. If it is false, the write may have been applied
+	// or may be applied later, so retry it with its RequestID.
 	OutcomeKnown bool
-	// RequestID is that of a change: see [WithRequestID].
+	// RequestID identifies the failed write. Pass it to [WithRequestID] to retry safely.
 	RequestID [16]byte
-	// RetryAfter is when to retry, if the cluster named a time.
+	// RetryAfter is the delay that the cluster requested before a retry, or 0.
 	RetryAfter time.Duration
-	// Violations are the fields that were wrong.
+	// Violations lists the invalid fields.
 	Violations []Violation
 
 	cause error
 }
 
+// Error implements the error interface.
 func (e *Error) Error() string { return fmt.Sprintf("jeton: %s: %s", string(e.Code), e.Message) }
 
-// Is makes errors.Is work with codes.
+// Is reports whether target is the error's [Code].
 func (e *Error) Is(target error) bool { return target == error(e.Code) }
 
-// Unwrap returns the error of the context that ended the call, for example.
+// Unwrap returns the underlying cause, such as a context error, or nil.
 func (e *Error) Unwrap() error { return e.cause }
 
-// Violation is a field that was wrong.
+// Violation describes an invalid field of a request.
 type Violation struct {
-	// Field is its path, as in the request.
+	// Field is the path of the field in the request.
 	Field string
-	// Problem says what was wrong, and what to do.
+	// Problem describes what is wrong and how to correct it.
 	Problem string
 }
 
-func invalid(violations ...Violation) *Error {
-	words := convert(violations, func(it Violation) string { return it.Field + ": " + it.Problem })
-	return &Error{Code: ErrInvalidRequest, Message: strings.Join(words, "; "), OutcomeKnown: true, Violations: violations}
+func invalidRequest(violations ...Violation) *Error {
+	messages := mapSlice(violations, func(violation Violation) string { return violation.Field + ": " + violation.Problem })
+	return &Error{Code: ErrInvalidRequest, Message: strings.Join(messages, "; "), OutcomeKnown: true, Violations: violations}
 }
 
-// closed is the error of what was not begun because the client or the view is closed.
-func closed(what string) *Error {
-	return &Error{Code: ErrClosed, Message: what + " was closed", OutcomeKnown: true}
+// closedError returns the error for an operation on a closed client or view.
+func closedError(description string) *Error {
+	return &Error{Code: ErrClosed, Message: description + " was closed", OutcomeKnown: true}
 }
 
-// guarded calls a function of the application, and returns its panic as an error.
-func guarded[T any](do func() (T, error)) (result T, err error) {
+// callRecovering calls an application callback, and converts a panic into an error.
+func callRecovering[T any](fn func() (T, error)) (result T, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("jeton: the function has panicked: %v", cause)
 			slog.Error("jeton: a function of the application has panicked", "stack", string(debug.Stack()))
 		}
 	}()
-	return do()
+	return fn()
 }
 
-func malformed(what string) *Error {
-	return &Error{Code: ErrMalformedResponse, Message: "the answer breaks the protocol: " + what}
+func malformedResponse(description string) *Error {
+	return &Error{Code: ErrMalformedResponse, Message: "the response violates the protocol: " + description}
 }
 
-func refusalOf(it *pb.Refusal, position uint64) *Refusal {
-	if it == nil {
+func decodeRefusal(message *pb.Refusal, position uint64) *Refusal {
+	if message == nil {
 		return nil
 	}
 	refusal := &Refusal{
-		Code:           Code(nameOf(it.GetCode(), "CODE_")),
-		Message:        it.GetMessage(),
+		Code:           Code(enumName(message.GetCode(), "CODE_")),
+		Message:        message.GetMessage(),
 		Position:       position,
-		CurrentVersion: it.GetCurrentVersion(),
-		HeadGeneration: it.GetHeadGeneration(),
-		Limit:          it.GetLimit(),
-		LimitMax:       it.GetLimitMax(),
-		RetryAfter:     duration(it.GetRetryAfterMs()),
-		Holder:         it.GetHeld().GetHolder(),
-		Remaining:      duration(it.GetHeld().GetRemainingMs()),
-		ConsumedAt:     instant(it.GetAlready().GetAtUnixMs()),
-		Family:         familyOf(it.GetAlready().GetFamilyId()),
-		ExpiresAt:      instant(it.GetExpired().GetAbsoluteUnixMs()),
-		IdleExpiresAt:  instant(it.GetExpired().GetIdleUnixMs()),
+		CurrentVersion: message.GetCurrentVersion(),
+		HeadGeneration: message.GetHeadGeneration(),
+		Limit:          message.GetLimit(),
+		LimitMax:       message.GetLimitMax(),
+		RetryAfter:     durationFromMs(message.GetRetryAfterMs()),
+		Holder:         message.GetHeld().GetHolder(),
+		Remaining:      durationFromMs(message.GetHeld().GetRemainingMs()),
+		ConsumedAt:     timeFromUnixMs(message.GetAlready().GetAtUnixMs()),
+		Family:         decodeFamilyID(message.GetAlready().GetFamilyId()),
+		ExpiresAt:      timeFromUnixMs(message.GetExpired().GetAbsoluteUnixMs()),
+		IdleExpiresAt:  timeFromUnixMs(message.GetExpired().GetIdleUnixMs()),
 	}
-	if it.Revoked != nil {
-		refusal.Revoked = revocationOf(it.Revoked)
+	if message.Revoked != nil {
+		refusal.Revoked = decodeRevocation(message.Revoked)
 	}
-	if it.Reused != nil {
+	if message.Reused != nil {
 		refusal.Reuse = &Reuse{
-			Class:         nameOf(it.Reused.Class, "CLASS_"),
-			Age:           duration(it.Reused.GetAgeMs()),
-			GenerationGap: it.Reused.GenerationGap,
-			Revoked:       it.Reused.Revoked,
+			Class:         enumName(message.Reused.Class, "CLASS_"),
+			Age:           durationFromMs(message.Reused.GetAgeMs()),
+			GenerationGap: message.Reused.GenerationGap,
+			Revoked:       message.Reused.Revoked,
 		}
 	}
 	return refusal
 }
 
-func revocationOf(it *pb.Revoked) *Revocation {
-	return &Revocation{nameOf(it.GetCause(), "CAUSE_"), it.GetPosition(), instant(it.GetAtUnixMs()), it.GetReason()}
+func decodeRevocation(revocation *pb.Revoked) *Revocation {
+	return &Revocation{enumName(revocation.GetCause(), "CAUSE_"), revocation.GetPosition(), timeFromUnixMs(revocation.GetAtUnixMs()), revocation.GetReason()}
 }
 
-// nameOf returns the name of an enum's value without the prefix that all have. Values of later releases have only a number.
-func nameOf(value fmt.Stringer, prefix string) string {
+// enumName returns the name of an enum value without its common prefix. For an unknown value, it returns the number.
+func enumName(value fmt.Stringer, prefix string) string {
 	return strings.TrimPrefix(value.String(), prefix)
 }
 
-// instant returns a time in Unix milliseconds, and the zero time for 0.
-func instant(unixMs uint64) time.Time {
+// timeFromUnixMs converts Unix milliseconds to a time. It returns the zero time for 0.
+func timeFromUnixMs(unixMs uint64) time.Time {
 	if unixMs == 0 {
 		return time.Time{}
 	}
 	return time.UnixMilli(int64(unixMs))
 }
 
-// duration returns milliseconds as a duration.
-func duration(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }
+// durationFromMs returns milliseconds as a duration.
+func durationFromMs(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// unixMs returns a time in Unix milliseconds, and nothing for the zero time.
+// unixMs converts a time to Unix milliseconds. It returns nil for the zero time.
 func unixMs(at time.Time) *uint64 {
 	if at.IsZero() {
 		return nil
@@ -292,19 +299,19 @@ func unixMs(at time.Time) *uint64 {
 	return new(uint64(max(0, at.UnixMilli())))
 }
 
-// milliseconds returns a duration in milliseconds, and nothing for 0.
-func milliseconds(it time.Duration) *uint64 {
-	if it == 0 {
+// milliseconds converts a duration to milliseconds. It returns nil for 0.
+func milliseconds(interval time.Duration) *uint64 {
+	if interval == 0 {
 		return nil
 	}
-	return new(uint64(max(0, it.Milliseconds())))
+	return new(uint64(max(0, interval.Milliseconds())))
 }
 
-// optional returns nothing for the zero value.
-func optional[T comparable](it T) *T {
+// optional returns a pointer to the value, or nil for the zero value.
+func optional[T comparable](value T) *T {
 	var zero T
-	if it == zero {
+	if value == zero {
 		return nil
 	}
-	return &it
+	return &value
 }

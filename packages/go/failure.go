@@ -12,15 +12,15 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// failure is what an attempt got instead of an answer, whether a node sent it or the client noticed it.
+// failure describes a failed attempt, whether a node reported the failure or the client detected it.
 type failure struct {
 	code connect.Code
-	// reason is empty if no node sent this.
+	// reason is empty if the client detected the failure itself.
 	reason  Code
 	message string
-	// unsent: no node can have received the request.
+	// unsent is true if no node can have received the request.
 	unsent bool
-	// notExecuted: it certainly had no effect.
+	// notExecuted is true if the request is known to have had no effect.
 	notExecuted bool
 	retryAfter  time.Duration
 	violations  []Violation
@@ -28,74 +28,74 @@ type failure struct {
 	leader string
 }
 
-// unsent is the failure of a request that never left.
-func unsent(why string) *failure {
-	return &failure{code: connect.CodeUnavailable, message: why, unsent: true, notExecuted: true}
+// unsentFailure returns the failure for a request that was never sent.
+func unsentFailure(reason string) *failure {
+	return &failure{code: connect.CodeUnavailable, message: reason, unsent: true, notExecuted: true}
 }
 
-// lost is the failure of a request whose connection broke before the answer.
-func lost(why string) *failure {
-	return &failure{code: connect.CodeUnavailable, message: why}
+// connectionFailure returns the failure for a request whose connection broke before the response arrived.
+func connectionFailure(reason string) *failure {
+	return &failure{code: connect.CodeUnavailable, message: reason}
 }
 
-// late is the failure of an attempt whose time is over.
-func late(sent bool) *failure {
-	return &failure{code: connect.CodeDeadlineExceeded, message: "no answer in time", notExecuted: !sent}
+// timeoutFailure returns the failure for an attempt that timed out.
+func timeoutFailure(sent bool) *failure {
+	return &failure{code: connect.CodeDeadlineExceeded, message: "no response in time", notExecuted: !sent}
 }
 
-// passes says whether the same node may serve the call later, or another one now.
-func (f *failure) passes() bool {
+// isTransient reports whether a retry may succeed, either later or on another node.
+func (f *failure) isTransient() bool {
 	return f.code == connect.CodeUnavailable || f.code == connect.CodeDeadlineExceeded || f.code == connect.CodeCanceled
 }
 
-// refusedTo says whether a node doesn't serve this client, or not yet.
-func (f *failure) refusedTo() bool {
+// isClientRejected reports whether the node has rejected the client's credentials or has not started yet.
+func (f *failure) isClientRejected() bool {
 	return f.reason == "NOT_STARTED" || f.reason == ErrUnauthenticated || f.reason == ErrPermissionDenied
 }
 
-// failureOf returns the failure of one operation.
-func failureOf(it *pb.Failure) *failure {
-	failed := &failure{
-		code:        connect.Code(it.Code),
-		reason:      Code(it.Reason),
-		message:     it.Message,
-		notExecuted: it.NotExecuted,
-		retryAfter:  duration(it.GetRetryAfterMs()),
-		leader:      it.Metadata["leader"],
+// decodeFailure decodes the failure of one pipelined operation.
+func decodeFailure(message *pb.Failure) *failure {
+	attemptErr := &failure{
+		code:        connect.Code(message.Code),
+		reason:      Code(message.Reason),
+		message:     message.Message,
+		notExecuted: message.NotExecuted,
+		retryAfter:  durationFromMs(message.GetRetryAfterMs()),
+		leader:      message.Metadata["leader"],
 	}
-	for _, violation := range it.Violations {
-		failed.violations = append(failed.violations, Violation{violation.Field, violation.Description})
+	for _, violation := range message.Violations {
+		attemptErr.violations = append(attemptErr.violations, Violation{violation.Field, violation.Description})
 	}
-	return failed
+	return attemptErr
 }
 
-// failureOfStream returns the failure that ended a stream or a single call.
-func failureOfStream(err error) *failure {
+// streamFailure returns the failure that ended a stream or a single call.
+func streamFailure(err error) *failure {
 	var status *connect.Error
 	if !errors.As(err, &status) || !connect.IsWireError(err) {
 		if errors.Is(err, context.DeadlineExceeded) {
-			return late(true)
+			return timeoutFailure(true)
 		}
-		return lost(err.Error())
+		return connectionFailure(err.Error())
 	}
-	failed := &failure{code: status.Code(), message: status.Message()}
+	attemptErr := &failure{code: status.Code(), message: status.Message()}
 	for _, detail := range status.Details() {
 		value, _ := detail.Value() // Without a detail, the status itself is still valid.
-		switch it := value.(type) {
+		switch typed := value.(type) {
 		case *errdetails.ErrorInfo:
-			failed.reason = Code(it.Reason)
-			failed.leader = it.Metadata["leader"]
-			failed.notExecuted = it.Metadata["not_executed"] == "true"
+			attemptErr.reason = Code(typed.Reason)
+			attemptErr.leader = typed.Metadata["leader"]
+			attemptErr.notExecuted = typed.Metadata["not_executed"] == "true"
 		case *errdetails.RetryInfo:
-			failed.retryAfter = it.RetryDelay.AsDuration()
+			attemptErr.retryAfter = typed.RetryDelay.AsDuration()
 		case *errdetails.BadRequest:
-			for _, violation := range it.FieldViolations {
-				failed.violations = append(failed.violations, Violation{violation.Field, violation.Description})
+			for _, violation := range typed.FieldViolations {
+				attemptErr.violations = append(attemptErr.violations, Violation{violation.Field, violation.Description})
 			}
 		}
 	}
-	if failed.reason == "" && (failed.code == connect.CodeUnauthenticated || failed.code == connect.CodePermissionDenied) {
-		failed.reason = Code(strings.ToUpper(failed.code.String())) // From a proxy.
+	if attemptErr.reason == "" && (attemptErr.code == connect.CodeUnauthenticated || attemptErr.code == connect.CodePermissionDenied) {
+		attemptErr.reason = Code(strings.ToUpper(attemptErr.code.String())) // A proxy sent the status.
 	}
-	return failed
+	return attemptErr
 }

@@ -15,28 +15,28 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// fakeNode answers operations as a test wants, and remembers them.
+// fakeNode records the operations that it receives, and responds through a handler set by the test.
 type fakeNode struct {
 	address string
-	// status is what the node reports.
+	// status is the response to GetStatus.
 	status status
-	// mux can get further procedures.
+	// mux lets tests register additional procedures.
 	mux *http.ServeMux
-	// isSweeping makes its echoes incomplete.
+	// isSweeping makes the node mark its echoes as incomplete.
 	isSweeping atomic.Bool
 
 	mu         sync.Mutex
-	answer     answerFunc
+	handler    operationHandler
 	operations []*pb.Operation
 }
 
-// answerFunc returns nil to give no answer. An error ends the stream.
-type answerFunc func(*pb.Operation) (*pb.OperationResult, error)
+// operationHandler handles one operation. A nil result sends no response, and an error ends the stream.
+type operationHandler func(*pb.Operation) (*pb.OperationResult, error)
 
-func (f *fakeNode) answers(with answerFunc) {
+func (f *fakeNode) setHandler(with operationHandler) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.answer = with
+	f.handler = with
 }
 
 func newFakeNode(t *testing.T) *fakeNode {
@@ -44,8 +44,8 @@ func newFakeNode(t *testing.T) *fakeNode {
 	fake := &fakeNode{mux: mux}
 	path := "/jeton.v1.PipelineService/Pipeline"
 	mux.Handle(path, connect.NewBidiStreamHandler(path, fake.serve))
-	mux.HandleFunc("/admin/v1/ClusterService/GetStatus", func(to http.ResponseWriter, _ *http.Request) {
-		_ = json.NewEncoder(to).Encode(fake.status)
+	mux.HandleFunc("/admin/v1/ClusterService/GetStatus", func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(fake.status)
 	})
 	server := httptest.NewUnstartedServer(mux)
 	server.Config.Protocols = new(http.Protocols)
@@ -68,9 +68,9 @@ func (f *fakeNode) serve(_ context.Context, stream *connect.BidiStream[pb.Pipeli
 		for _, operation := range request.Operations {
 			f.mu.Lock()
 			f.operations = append(f.operations, operation)
-			answer := f.answer
+			handler := f.handler
 			f.mu.Unlock()
-			result, err := answer(operation)
+			result, err := handler(operation)
 			if err != nil {
 				return err
 			}
@@ -90,13 +90,13 @@ func (f *fakeNode) received() []*pb.Operation {
 	return f.operations
 }
 
-func fails(with *pb.Failure) answerFunc {
+func failWith(with *pb.Failure) operationHandler {
 	return func(*pb.Operation) (*pb.OperationResult, error) {
 		return &pb.OperationResult{Response: &pb.OperationResult_Failure{Failure: with}}, nil
 	}
 }
 
-func stores(*pb.Operation) (*pb.OperationResult, error) {
+func acceptPut(*pb.Operation) (*pb.OperationResult, error) {
 	put := &pb.PutRecordResponse{Position: 2048, Version: 1}
 	return &pb.OperationResult{Response: &pb.OperationResult_PutRecord{PutRecord: put}}, nil
 }

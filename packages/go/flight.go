@@ -13,91 +13,95 @@ import (
 )
 
 const (
-	resultTTL = 30 * time.Second
-	// resultBytesMax is 64 KiB without the size of a seal.
+	defaultResultTTL = 30 * time.Second
+	// resultBytesMax is 64 KiB minus the overhead of sealing.
 	resultBytesMax = 65_495
-	// A caller waits publishWait for its result to be published. Publishing continues in the background for publishTimeout.
-	publishWait, publishTimeout = 5 * time.Second, 10 * time.Minute
+	// publishWait is how long a caller waits for its result to be published.
+	publishWait = 5 * time.Second
+	// publishTimeout is how long publishing continues in the background.
+	publishTimeout = 10 * time.Minute
 )
 
-// Flight says how callers share work. Secret is required.
+// Flight configures [Tenant.SingleFlight]. Secret is required.
 type Flight struct {
-	// Secret opens the result: at least 128 random bits that only those know who may have it. The cluster can't read the result.
+	// Secret encrypts the result, so that the cluster can't read it. Use at least 128 random bits, known only to the
+	// callers that may read the result.
 	Secret []byte
-	// TTL is how long the others wait for a caller that died at the work. 0: 15 s.
+	// TTL is how long other callers wait if the caller that does the work crashes. The default is 15 s.
 	TTL time.Duration
-	// ResultTTL is how long later callers get the result, too: at most 1 h. 0: 30 s.
+	// ResultTTL is how long the result remains available to later callers. The default is 30 s, and the maximum is 1 h.
 	ResultTTL time.Duration
-	// After accepts only results of later flights than the one with this [FlightResult.Fence].
+	// After excludes results whose [FlightResult.Fence] is at most this value.
 	After uint64
 }
 
 // FlightResult is the result of shared work.
 type FlightResult struct {
 	Result []byte
-	// Fence is that of the lease under which the work was done.
+	// Fence is the fencing token of the lease under which the work ran.
 	Fence uint64
-	// Shared: another caller has done the work.
+	// Shared is true if another caller did the work.
 	Shared bool
 }
 
-// SingleFlight lets one of all concurrent callers do some work, in whatever process, and gives its result to all: at most
-// 65,495 bytes. The work should stop when its context ends. If it fails or panics, its caller gets an error, and the others try
-// in turn. [Config.Timeout] limits only the wait for others.
+// SingleFlight runs work in only one of all concurrent callers, across processes, and returns its result to each of
+// them. The result may have at most 65,495 bytes. The work should stop when its context is done. If it fails or panics,
+// its caller gets an error, and the next caller runs the work. [Config.Timeout] limits only the wait for another
+// caller, which then fails with [ErrDeadlineExceeded].
 func (t *Tenant) SingleFlight(
 	ctx context.Context, lock string, flight Flight, work func(context.Context, *Lease) ([]byte, error),
 ) (FlightResult, error) {
-	if _, err := NewPepper(flight.Secret); err != nil && t.rejects(&warnedOfSecret, err) {
+	if _, err := NewPepper(flight.Secret); err != nil && t.rejectOrWarn(&warnedOfSecret, err) {
 		return FlightResult{}, err
 	}
-	ctx = unnamed(ctx)
-	waiting, cancel := t.client.withDeadline(ctx, 0)
+	ctx = withoutRequestID(ctx)
+	waitCtx, cancel := t.client.withDeadline(ctx, 0)
 	defer cancel()
 	for {
-		lease, err := t.Lock(waiting, lock, LockOptions{TTL: flight.TTL})
+		lease, err := t.Lock(waitCtx, lock, LockOptions{TTL: flight.TTL})
 		if err == nil {
-			return t.fly(ctx, lease, flight, work)
+			return t.runFlight(ctx, lease, flight, work)
 		}
 		if !errors.Is(err, ErrHeld) {
 			return FlightResult{}, err
 		}
-		deadline, _ := waiting.Deadline()
-		// The rest is for the round trip.
-		seen, err := t.await(waiting, lock, flight.After, time.Until(deadline)*9/10)
+		deadline, _ := waitCtx.Deadline()
+		// Reserve a tenth of the remaining time for the round trip.
+		response, err := t.await(waitCtx, lock, flight.After, time.Until(deadline)*9/10)
 		if err != nil {
 			return FlightResult{}, err
 		}
-		if seen.GetLanded() != nil {
-			return t.land(lock, flight, seen.GetLanded())
+		if response.GetLanded() != nil {
+			return t.openFlightResult(lock, flight, response.GetLanded())
 		}
-		if seen.GetFlying() != nil || waiting.Err() != nil {
-			message := "the caller that does the work was not done by the deadline"
+		if response.GetFlying() != nil || waitCtx.Err() != nil {
+			message := "another caller's work did not finish before the deadline"
 			return FlightResult{}, &Error{Code: ErrDeadlineExceeded, Message: message, Retriable: true, cause: context.DeadlineExceeded}
 		}
 	}
 }
 
-// fly does the work under the lock, unless another caller has just done it.
-func (t *Tenant) fly(
+// runFlight runs the work under the lease, unless another caller has just published a result.
+func (t *Tenant) runFlight(
 	ctx context.Context, lease *Lease, flight Flight, work func(context.Context, *Lease) ([]byte, error),
 ) (FlightResult, error) {
 	var published chan error
 	defer func() {
-		// Without a result, the others are next.
+		// If there is no result, release the lock so that another caller can try.
 		if published == nil && lease.Held() {
-			lease.giveBack()
+			lease.releaseInBackground()
 		}
 	}()
-	seen, err := t.await(ctx, lease.Lock, flight.After, 0)
+	response, err := t.await(ctx, lease.Lock, flight.After, 0)
 	if err != nil {
 		return FlightResult{}, err
 	}
-	if seen.GetLanded() != nil {
-		return t.land(lease.Lock, flight, seen.GetLanded())
+	if response.GetLanded() != nil {
+		return t.openFlightResult(lease.Lock, flight, response.GetLanded())
 	}
-	result, err := guarded(func() ([]byte, error) { return work(lease.Context(ctx), lease) })
+	result, err := callRecovering(func() ([]byte, error) { return work(lease.Context(ctx), lease) })
 	if err == nil && len(result) > resultBytesMax {
-		err = invalid(Violation{"result", fmt.Sprintf("has %d bytes: return at most %d", len(result), resultBytesMax)})
+		err = invalidRequest(Violation{"result", fmt.Sprintf("has %d bytes: return at most %d", len(result), resultBytesMax)})
 	}
 	if err != nil {
 		return FlightResult{}, err
@@ -107,14 +111,14 @@ func (t *Tenant) fly(
 	request := &pb.PublishRequest{
 		Lease:        lease.name(),
 		SealedResult: seal.Seal(seal.Flight(t.name, lease.Lock, lease.Fence, flight.Secret), nonce[:], result),
-		TtlMs:        uint64(cmp.Or(flight.ResultTTL, resultTTL).Milliseconds()),
+		TtlMs:        uint64(cmp.Or(flight.ResultTTL, defaultResultTTL).Milliseconds()),
 		Release:      true,
 	}
 	published = make(chan error, 1)
 	go func() { published <- t.publish(ctx, lease, request) }()
 	select {
 	case err := <-published:
-		// After other errors, the work is done all the same. The others repeat it.
+		// Other errors don't invalidate the result. They only make the waiting callers repeat the work.
 		if errors.Is(err, ErrInvalidRequest) {
 			return FlightResult{}, err
 		}
@@ -123,28 +127,28 @@ func (t *Tenant) fly(
 	return FlightResult{Result: result, Fence: lease.Fence}, nil
 }
 
-// publish keeps the lock until the others can have the result, since they would repeat the work.
+// publish stores the result and releases the lock. Releasing it earlier would make other callers repeat the work.
 func (t *Tenant) publish(ctx context.Context, lease *Lease, request *pb.PublishRequest) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
 	defer cancel()
 	_, err := t.send(ctx, request, 0)
 	if err != nil {
-		lease.giveBack()
+		lease.releaseInBackground()
 	}
-	lease.end(ErrLeaseLost)
+	lease.cancel(ErrLeaseLost)
 	return err
 }
 
-func (t *Tenant) land(lock string, flight Flight, it *pb.FlightResult) (FlightResult, error) {
-	result, ok := seal.Open(seal.Flight(t.name, lock, it.Fence, flight.Secret), it.SealedResult)
+func (t *Tenant) openFlightResult(lock string, flight Flight, published *pb.FlightResult) (FlightResult, error) {
+	result, ok := seal.Open(seal.Flight(t.name, lock, published.Fence, flight.Secret), published.SealedResult)
 	if !ok {
 		message := "the result can't be opened: it was sealed under another secret"
 		return FlightResult{}, &Error{Code: ErrSealUnreadable, Message: message, OutcomeKnown: true}
 	}
-	return FlightResult{Result: result, Fence: it.Fence, Shared: true}, nil
+	return FlightResult{Result: result, Fence: published.Fence, Shared: true}, nil
 }
 
 func (t *Tenant) await(ctx context.Context, lock string, after uint64, wait time.Duration) (*pb.AwaitResponse, error) {
 	request := &pb.AwaitRequest{Lock: lock, AfterFence: after, WaitMs: uint64(max(0, wait.Milliseconds()))}
-	return paced[*pb.AwaitResponse](ctx, t, request, max(0, wait)+t.client.config.AttemptTimeout)
+	return callWithAttemptTimeout[*pb.AwaitResponse](ctx, t, request, max(0, wait)+t.client.config.AttemptTimeout)
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/seal"
 )
 
-// Binding names keys that a token is bound to, or that a client has proved to hold.
+// Binding identifies the keys that a token is bound to, or whose possession a client has proved.
 type Binding struct {
 	// JKT is the thumbprint of a DPoP key, in base64url (RFC 9449 section 6.1).
 	JKT string
@@ -22,20 +22,21 @@ type Binding struct {
 	X5T string
 }
 
-func (b Binding) wire() *pb.Binding {
+func (b Binding) toProto() *pb.Binding {
 	if b == (Binding{}) {
 		return nil
 	}
 	return &pb.Binding{Jkt: b.JKT, X5TS256: b.X5T}
 }
 
-// FamilyCap limits the number of active families, in the command that creates one.
+// FamilyCap limits the number of a subject's active families. The cluster enforces the cap atomically when it creates a
+// family.
 type FamilyCap struct {
-	// Max includes the new family: 1 to 256.
+	// Max is the number of active families allowed, including the new family: 1 to 256.
 	Max int
 	// PerClient counts only the subject's families at the new family's client, not all of them.
 	PerClient bool
-	// Deny refuses the new family. Otherwise the oldest ones are revoked.
+	// Deny refuses the new family when the cap is reached. By default, the oldest families are revoked instead.
 	Deny bool
 }
 
@@ -43,34 +44,36 @@ type FamilyCap struct {
 type NewFamily struct {
 	// Subject is the user who granted the authorization (`sub`).
 	Subject string
-	// Client is the client that it is issued to.
+	// Client is the OAuth client that the tokens are issued to.
 	Client string
-	// Device and IP say where the request came from.
+	// Device and IP identify the origin of the request.
 	Device, IP string
-	// Session is the session that the family is bound to: it ends with it at the latest.
+	// Session binds the family to a session. Ending the session also ends the family.
 	Session string
-	// Grant is your name for one consent: see [WhereGrant]. By default, it is that of Code.
+	// Grant is an application-defined name for one consent; see [WhereGrant]. It defaults to the grant of Code.
 	Grant string
-	// Binding names the keys that its tokens are bound to.
+	// Binding identifies the keys that the family's tokens are bound to.
 	Binding Binding
-	// Attributes are yours: at most 16, with names of at most 64 and values of at most 256 bytes.
+	// Attributes holds up to 16 application-defined entries. Names may have at most 64 bytes, and values at most 256.
 	Attributes map[string]string
-	// Payload is yours, too: at most 64 KiB.
+	// Payload is application-defined data of at most 64 KiB.
 	Payload []byte
-	// Lifetime and Idle are the absolute and the idle lifetime. 0: as the tenant's settings say.
+	// Lifetime and Idle are the absolute and idle lifetimes. Zero selects the tenant's default.
 	Lifetime, Idle time.Duration
-	// Grace is how long a spent token can still be exchanged for its successor: at most 1 h. Nil: as the tenant's settings say.
+	// Grace is how long a spent token can still be exchanged for its successor, at most 1 h. Nil selects the tenant's
+	// default, or 30 s if GraceUntilUsed is true.
 	Grace *time.Duration
-	// GraceUntilUsed keeps the grace of the newest token's predecessor until the newest one is used, however late. If
-	// it is false and Grace is nil, the tenant's settings decide.
+	// GraceUntilUsed extends the grace period of a spent token until its successor is first used. False doesn't
+	// override a tenant whose default is grace_until_used. To opt out of that default, also set Grace.
 	GraceUntilUsed bool
-	// AuthenticatedAt is the position that you read before you checked the user's credentials: see [Tenant.Position].
-	// Revocations since then apply.
+	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
+	// after that position apply.
 	AuthenticatedAt uint64
 	Cap             *FamilyCap
-	// Code is a record to make the family from. The same command consumes it and creates the family, or does neither.
+	// Code is a record, such as an authorization code, that is consumed atomically with the creation of the family.
 	Code *Consumption
-	// Parent is the family whose token was exchanged for this one (RFC 8693): the new family ends with it at the latest.
+	// Parent is the family whose token was exchanged for the new family (RFC 8693). Ending the parent also ends the new
+	// family.
 	Parent FamilyID
 	// ID must never have been used. By default, it is random.
 	ID FamilyID
@@ -78,36 +81,40 @@ type NewFamily struct {
 	Token Token
 }
 
-// IssuedToken is a token that was issued.
+// IssuedToken is a newly issued refresh token with its metadata.
 type IssuedToken struct {
-	// Token is stored nowhere else.
+	// Token is the refresh token to send to the OAuth client. The cluster doesn't store its plaintext.
 	Token  Token
 	Family FamilyID
 	// Generation is the token's number in its family: 0 for the first.
 	Generation uint64
-	// Position is for reads that must see this, and for the claim `jpos` of access tokens.
+	// Position is the position of the write. Use it with [AtLeast], and as the claim `jpos` of access tokens.
 	Position uint64
 	// ExpiresAt is when the family's absolute lifetime ends, and IdleExpiresAt when it expires if it isn't refreshed before.
 	ExpiresAt, IdleExpiresAt time.Time
-	// Replayed: another caller has exchanged the presented token. This is the identical successor.
+	// Replayed is true if another caller had already exchanged the presented token. Token is then the successor that
+	// caller received.
 	Replayed bool
-	// Adopted: another caller has exchanged the presented token, and [Presenter.Successor] is as valid as its successor.
+	// Adopted is true if another caller had already exchanged the presented token, and [Presenter.Successor] became an
+	// equally valid successor.
 	Adopted bool
-	// Evicted are families that the cap revoked to make room, oldest first.
+	// Evicted lists the families that were revoked to enforce the cap, oldest first.
 	Evicted []FamilyID
-	// OverSoftQuota: the tenant has more families than its soft quota.
+	// OverSoftQuota is true if the tenant has more families than its soft quota.
 	OverSoftQuota bool
 }
 
-// CreateFamily creates a family, and issues its first token.
+// CreateFamily creates a family, and returns its first token. Refusals include [ErrCapReached], [ErrSessionDead],
+// [ErrSuspended] and [ErrCodeAlready]. Each call generates a new token, so use [Tenant.PrepareFamily] if you retry
+// after an unknown outcome.
 func (t *Tenant) CreateFamily(ctx context.Context, family NewFamily) (IssuedToken, error) {
-	return change(ctx, t, createFamily(family))
+	return execute(ctx, t, createFamily(family))
 }
 
 // CreateSessionFamily creates a family that must end with a session, and returns its first token. Unlike [Tenant.CreateFamily],
 // it fails with [ErrInvalidRequest] if family.Session is empty.
 func (t *Tenant) CreateSessionFamily(ctx context.Context, family NewFamily) (IssuedToken, error) {
-	return change(ctx, t, createSessionFamily(family))
+	return execute(ctx, t, createSessionFamily(family))
 }
 
 func createSessionFamily(family NewFamily) step[IssuedToken] {
@@ -123,18 +130,18 @@ func createFamily(family NewFamily) step[IssuedToken] {
 	if family.ID == (FamilyID{}) {
 		_, _ = rand.Read(family.ID[:])
 	}
-	namesOther := family.Code != nil && family.Code.Family != FamilyID{} && family.Code.Family != family.ID
+	hasOtherFamily := family.Code != nil && family.Code.Family != FamilyID{} && family.Code.Family != family.ID
 	return createFamilyWith(family, secret).
-		rejectedIf(namesOther, &warnedOfCode, otherFamily).
-		rejectedIf(!utf8.ValidString(string(family.Token)), &warnedOfBytes, Violation{"Token", noText})
+		rejectedIf(hasOtherFamily, &warnedOfCode, codeFamilyViolation).
+		rejectedIf(!utf8.ValidString(string(family.Token)), &warnedOfEncoding, Violation{"Token", notUTF8Problem})
 }
 
 func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedToken] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
 		digest := Key(string(secret[:]))
 		if family.Token != "" {
-			if shown, err := presented(family.Token); err != nil || len(shown.OpaqueDigest) == 0 {
-				return nil, nil, invalid(Violation{"Token", "is no opaque token: give 22 to 4,096 bytes without the prefix jrt_"})
+			if presented, err := encodePresentedToken(family.Token); err != nil || len(presented.OpaqueDigest) == 0 {
+				return nil, nil, invalidRequest(Violation{"Token", "is not an opaque token: give 22 to 4,096 bytes without the prefix jrt_"})
 			}
 			digest = Key(string(family.Token))
 		}
@@ -144,18 +151,18 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 			Subject:                 family.Subject,
 			Client:                  family.Client,
 			Device:                  family.Device,
-			Binding:                 family.Binding.wire(),
+			Binding:                 family.Binding.toProto(),
 			Ip:                      family.IP,
 			Attributes:              family.Attributes,
 			Payload:                 family.Payload,
 			LifetimeMs:              milliseconds(family.Lifetime),
 			IdleMs:                  milliseconds(family.Idle),
-			GraceMs:                 grace(family.Grace),
+			GraceMs:                 encodeGrace(family.Grace),
 			GraceUntilUsed:          family.GraceUntilUsed,
 			AuthenticatedAtPosition: optional(family.AuthenticatedAt),
 			Session:                 family.Session,
 			Opaque:                  family.Token != "",
-			Code:                    family.Code.wire(),
+			Code:                    family.Code.toProto(),
 			Grant:                   family.Grant,
 			ParentFamilyId:          family.Parent.bytes(),
 		}
@@ -171,154 +178,159 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 			}
 		}
 		return request, func(response proto.Message) (IssuedToken, error) {
-			it := response.(*pb.CreateFamilyResponse)
-			issued := issuedOf(it.GetCreated(), it.Position)
-			issued.Evicted, issued.OverSoftQuota = convert(it.EvictedFamilyIds, familyOf), it.OverSoftQuota
+			message := response.(*pb.CreateFamilyResponse)
+			issued := decodeIssuedToken(message.GetCreated(), message.Position)
+			issued.Evicted = mapSlice(message.EvictedFamilyIds, decodeFamilyID)
+			issued.OverSoftQuota = message.OverSoftQuota
 			var err error
 			if issued.Token = family.Token; issued.Token == "" {
-				issued.Token, err = nativeOf(t.name, family.ID, 0, secret, it.GetCreated())
+				issued.Token, err = buildNativeToken(t.name, family.ID, 0, secret, message.GetCreated())
 			}
 			return issued, err
 		}, nil
 	}
 }
 
-func grace(given *time.Duration) *uint64 {
+func encodeGrace(given *time.Duration) *uint64 {
 	if given == nil {
 		return nil
 	}
 	return new(uint64(given.Milliseconds()))
 }
 
-func issuedOf(it *pb.IssuedToken, position uint64) IssuedToken {
+func decodeIssuedToken(token *pb.IssuedToken, position uint64) IssuedToken {
 	return IssuedToken{
-		Family:        familyOf(it.GetFamilyId()),
-		Generation:    it.GetGeneration(),
+		Family:        decodeFamilyID(token.GetFamilyId()),
+		Generation:    token.GetGeneration(),
 		Position:      position,
-		ExpiresAt:     instant(it.GetExpiresAtUnixMs()),
-		IdleExpiresAt: instant(it.GetIdleExpiresAtUnixMs()),
+		ExpiresAt:     timeFromUnixMs(token.GetExpiresAtUnixMs()),
+		IdleExpiresAt: timeFromUnixMs(token.GetIdleExpiresAtUnixMs()),
 	}
 }
 
-// nativeOf adds to a secret what the cluster has returned.
-func nativeOf(tenant string, family FamilyID, generation uint64, secret [secretBytes]byte, it *pb.IssuedToken) (Token, error) {
-	isRequested := it.GetGeneration() == generation && bytes.Equal(it.GetFamilyId(), family[:])
-	if !isRequested || it.GetKid() == 0 || len(it.GetMac()) != len(nativeToken{}.MAC) {
-		return "", malformed("the token is not the requested one")
+// buildNativeToken builds a native token from the local secret and the key id and MAC in the response.
+func buildNativeToken(tenant string, family FamilyID, generation uint64, secret [secretBytes]byte, token *pb.IssuedToken) (Token, error) {
+	isRequested := token.GetGeneration() == generation && bytes.Equal(token.GetFamilyId(), family[:])
+	if !isRequested || token.GetKid() == 0 || len(token.GetMac()) != len(nativeToken{}.MAC) {
+		return "", malformedResponse("the token is not the requested one")
 	}
-	return nativeToken{tokenVersion, uint16(it.Kid), tenantTag(tenant), family, generation, secret, [16]byte(it.Mac)}.text(), nil
+	return nativeToken{tokenVersion, uint16(token.Kid), tenantTag(tenant), family, generation, secret, [16]byte(token.Mac)}.text(), nil
 }
 
 // Presenter describes the client that presents a token. Client is required.
 type Presenter struct {
-	// Client is the one that presents the token: another client's token is refused.
+	// Client is the OAuth client that presents the token. A token of another client is refused.
 	Client string
-	// Binding names the keys that the client has proved to hold.
+	// Binding identifies the keys whose possession the client has proved.
 	Binding Binding
-	// Device and IP say where the request came from. They appear in events, and a revocation by address goes by the IP.
+	// Device and IP identify the origin of the request. Both appear in events, and [WhereIP] matches the IP.
 	Device, IP string
 	// Successor is the next token, which your server has generated. It is required for opaque tokens, and only for them.
 	Successor Token
-	// Adopt makes Successor valid even if another caller has exchanged the token, for frameworks that can't return another one.
+	// Adopt makes Successor valid even if another caller has already exchanged the token. Use it with frameworks that
+	// can only return the successor that they generated.
 	Adopt bool
 }
 
-// Refresh exchanges a refresh token for its successor. However many callers present the same token, in whatever processes,
-// it is exchanged once, and all get the identical successor.
+// Refresh exchanges a refresh token for its successor. If several callers present the same token, in any processes, it
+// is rotated once and all of them receive the same successor.
 //
-// If a strict tenant returns a [*Refusal], answer the client with invalid_grant. A text that is no token is refused with
-// [ErrNotFound].
-func (t *Tenant) Refresh(ctx context.Context, token Token, by Presenter) (IssuedToken, error) {
-	return change(ctx, t, refresh(token, by))
+// Refusals include [ErrRevoked], [ErrExpired], [ErrReused], [ErrSuperseded], and [ErrNotFound] for an unknown or
+// malformed token. If a strict tenant returns a [*Refusal], respond to the OAuth client with invalid_grant.
+func (t *Tenant) Refresh(ctx context.Context, token Token, presenter Presenter) (IssuedToken, error) {
+	return execute(ctx, t, refresh(token, presenter))
 }
 
-func refresh(token Token, by Presenter) step[IssuedToken] {
+func refresh(token Token, presenter Presenter) step[IssuedToken] {
 	var secret [secretBytes]byte
 	var nonce [seal.NonceSize]byte
 	_, _ = rand.Read(secret[:])
 	_, _ = rand.Read(nonce[:])
 	_, isNative := parseNative(token)
-	return refreshWith(token, by, secret, nonce).
-		rejectedIf(isNative && by.Successor != "", &warnedOfSuccessor, nativeSuccessor).
-		rejectedIf(!utf8.ValidString(string(by.Successor)), &warnedOfBytes, Violation{"Successor", noText})
+	return refreshWith(token, presenter, secret, nonce).
+		rejectedIf(isNative && presenter.Successor != "", &warnedOfSuccessor, nativeSuccessorViolation).
+		rejectedIf(!utf8.ValidString(string(presenter.Successor)), &warnedOfEncoding, Violation{"Successor", notUTF8Problem})
 }
 
-func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [seal.NonceSize]byte) step[IssuedToken] {
+func refreshWith(token Token, presenter Presenter, secret [secretBytes]byte, nonce [seal.NonceSize]byte) step[IssuedToken] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (IssuedToken, error), error) {
-		shown, err := presented(token)
+		presented, err := encodePresentedToken(token)
 		if err != nil {
 			return nil, nil, err
 		}
 		native, isNative := parseNative(token)
-		var place seal.Place
+		var scope seal.Scope
 		content := secret[:]
 		if isNative {
-			place = seal.Native(t.name, native.Family[:], native.Generation, by.Client, native.Secret[:])
-		} else if by.Successor == "" {
-			// Whoever calls a token endpoint can send such a text.
-			return nil, nil, &Refusal{Code: ErrNotFound, Message: "the text is no native token, and no Successor is given"}
+			scope = seal.Native(t.name, native.Family[:], native.Generation, presenter.Client, native.Secret[:])
+		} else if presenter.Successor == "" {
+			// Any caller of a token endpoint can send such a string, so this is a refusal rather than a programming
+			// error.
+			return nil, nil, &Refusal{Code: ErrNotFound, Message: "the token is not native, and no Successor is given"}
 		} else {
-			successor, err := presented(by.Successor)
+			successor, err := encodePresentedToken(presenter.Successor)
 			if err != nil || len(successor.OpaqueDigest) == 0 {
-				return nil, nil, invalid(Violation{"Successor", "is no opaque token: give 22 to 4,096 bytes without the prefix jrt_"})
+				return nil, nil, invalidRequest(Violation{"Successor", "is not an opaque token: give 22 to 4,096 bytes without the prefix jrt_"})
 			}
-			place = seal.Opaque(t.name, shown.OpaqueDigest, by.Client, string(token))
-			content = []byte(by.Successor)
+			scope = seal.Opaque(t.name, presented.OpaqueDigest, presenter.Client, string(token))
+			content = []byte(presenter.Successor)
 		}
-		// A token of a successor's content, which only this client can add to what the cluster returns.
-		successor := func(content []byte, it *pb.IssuedToken) (Token, error) {
+		// Build the successor from its secret, which the cluster never sees, and the metadata in the response.
+		successor := func(content []byte, token *pb.IssuedToken) (Token, error) {
 			if !isNative {
 				return Token(content), nil
 			}
 			if len(content) != secretBytes {
-				return "", malformed("a sealed secret has another length")
+				return "", malformedResponse("a sealed secret has the wrong length")
 			}
-			return nativeOf(t.name, native.Family, native.Generation+1, [secretBytes]byte(content), it)
+			return buildNativeToken(t.name, native.Family, native.Generation+1, [secretBytes]byte(content), token)
 		}
 		digest := Key(string(content))
 		request := &pb.RotateRequest{
-			Token:     shown,
-			Successor: &pb.Successor{SecretDigest: digest[:], Seal: seal.Seal(place, nonce[:], content)},
-			Client:    by.Client,
-			Binding:   by.Binding.wire(),
+			Token:     presented,
+			Successor: &pb.Successor{SecretDigest: digest[:], Seal: seal.Seal(scope, nonce[:], content)},
+			Client:    presenter.Client,
+			Binding:   presenter.Binding.toProto(),
 		}
-		if by.Device != "" || by.IP != "" {
-			request.Origin = &pb.Origin{Device: by.Device, Ip: by.IP}
+		if presenter.Device != "" || presenter.IP != "" {
+			request.Origin = &pb.Origin{Device: presenter.Device, Ip: presenter.IP}
 		}
-		if by.Adopt {
+		if presenter.Adopt {
 			request.Losers = pb.Losers_LOSERS_ADOPT
 		}
 		return request, func(response proto.Message) (IssuedToken, error) {
-			it := response.(*pb.RotateResponse)
-			if it.GetSuperseded() != nil {
-				return IssuedToken{}, supersededOf(it)
+			encoded := response.(*pb.RotateResponse)
+			if encoded.GetSuperseded() != nil {
+				return IssuedToken{}, supersededRefusal(encoded)
 			}
-			if it.GetAdopted() != nil && !by.Adopt {
-				return IssuedToken{}, malformed("a successor was adopted without a request for that")
+			if encoded.GetAdopted() != nil && !presenter.Adopt {
+				return IssuedToken{}, malformedResponse("a successor was adopted without a request for that")
 			}
-			details, winner := cmp.Or(it.GetRotated(), it.GetAdopted()), content
+			details := cmp.Or(encoded.GetRotated(), encoded.GetAdopted())
+			winner := content
 			if details == nil {
 				var ok bool
-				if winner, ok = seal.Open(place, it.GetReplayed().GetSeal()); !ok {
+				if winner, ok = seal.Open(scope, encoded.GetReplayed().GetSeal()); !ok {
 					message := "the token is spent, and its successor can't be opened: another client has sealed it, or a later release"
 					return IssuedToken{}, &Error{Code: ErrSealUnreadable, Message: message}
 				}
-				details = it.GetReplayed().GetToken()
+				details = encoded.GetReplayed().GetToken()
 			}
-			issued := issuedOf(details, it.Position)
-			// What an earlier attempt of this call did is no replay.
-			issued.Replayed, issued.Adopted = !bytes.Equal(winner, content), it.GetAdopted() != nil
+			issued := decodeIssuedToken(details, encoded.Position)
+			// A rotation by an earlier attempt of this call doesn't count as a replay.
+			issued.Replayed = !bytes.Equal(winner, content)
+			issued.Adopted = encoded.GetAdopted() != nil
 			issued.Token, err = successor(winner, details)
 			return issued, err
 		}, nil
 	}
 }
 
-func supersededOf(it *pb.RotateResponse) *Refusal {
+func supersededRefusal(response *pb.RotateResponse) *Refusal {
 	return &Refusal{
 		Code:           ErrSuperseded,
 		Message:        "the client has received a newer token already",
-		Position:       it.Position,
-		HeadGeneration: it.GetSuperseded().HeadGeneration,
+		Position:       response.Position,
+		HeadGeneration: response.GetSuperseded().HeadGeneration,
 	}
 }

@@ -10,12 +10,12 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// leaseOf acquires a lock of a node that grants it, and returns what is released.
-func leaseOf(t *testing.T) (lease *Lease, released <-chan *pb.LeaseName) {
+// acquireFakeLease acquires a lock on a fake node. The returned channel receives each released lease.
+func acquireFakeLease(t *testing.T) (lease *Lease, released <-chan *pb.LeaseName) {
 	t.Helper()
 	names := make(chan *pb.LeaseName, 10)
 	node := newFakeNode(t)
-	node.answers(func(o *pb.Operation) (*pb.OperationResult, error) {
+	node.setHandler(func(o *pb.Operation) (*pb.OperationResult, error) {
 		if release := o.GetRelease(); release != nil {
 			names <- release.Lease
 			return &pb.OperationResult{Response: &pb.OperationResult_Release{Release: &pb.ReleaseResponse{Position: 2}}}, nil
@@ -23,15 +23,15 @@ func leaseOf(t *testing.T) (lease *Lease, released <-chan *pb.LeaseName) {
 		granted := &pb.AcquireResponse{Outcome: &pb.AcquireResponse_Granted{Granted: &pb.LockGrant{Fence: 1, TtlMs: 60_000}}}
 		return &pb.OperationResult{Response: &pb.OperationResult_Acquire{Acquire: granted}}, nil
 	})
-	lease, err := clientOf(t, Config{Endpoints: []string{node.address}}).Lock(t.Context(), "nightly", LockOptions{TTL: time.Minute})
+	lease, err := newTestTenant(t, Config{Endpoints: []string{node.address}}).Lock(t.Context(), "nightly", LockOptions{TTL: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return lease, names
 }
 
-func TestALockIsReleasedAlsoIfItsCallerWasCancelled(t *testing.T) {
-	lease, released := leaseOf(t)
+func TestLockIsReleasedDespiteCancelledContext(t *testing.T) {
+	lease, released := acquireFakeLease(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := lease.Release(ctx); err == nil {
@@ -44,8 +44,8 @@ func TestALockIsReleasedAlsoIfItsCallerWasCancelled(t *testing.T) {
 	}
 }
 
-func TestALongLeaseKeepsNoContextThatHasEnded(t *testing.T) {
-	lease, _ := leaseOf(t)
+func TestLeaseDoesNotRetainCancelledContexts(t *testing.T) {
+	lease, _ := acquireFakeLease(t)
 	type key struct{}
 	request := new([1 << 10]byte)
 	kept := weak.Make(request)
@@ -53,7 +53,8 @@ func TestALongLeaseKeepsNoContextThatHasEnded(t *testing.T) {
 	if lease.Context(ctx).Err() != nil {
 		t.Error("the lease was lost")
 	}
-	request, ctx = nil, nil
+	request = nil
+	ctx = nil
 	cancel()
 	cancel = nil
 	for deadline := time.Now().Add(10 * time.Second); kept.Value() != nil; time.Sleep(10 * time.Millisecond) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// prelude declares what the examples of the manual use without saying so.
+// prelude declares the identifiers that the manual's examples assume.
 const prelude = `package manual
 
 import (
@@ -45,8 +45,8 @@ func reindex(context.Context, uint64) error                      { return nil }
 func askTokenEndpoint(context.Context, string) (*jeton.Grant, error) { return nil, nil }
 `
 
-// TestTheManualCompiles checks each example of the client's page but the first, which try-outside runs.
-func TestTheManualCompiles(t *testing.T) {
+// TestManualExamplesCompile checks each example of the client's page but the first, which try-outside runs.
+func TestManualExamplesCompile(t *testing.T) {
 	program := strings.Builder{}
 	program.WriteString(prelude)
 	for number, example := range examplesOf(t, "clients/go.md", 10)[1:] {
@@ -59,8 +59,8 @@ func TestTheManualCompiles(t *testing.T) {
 	}
 }
 
-// TestTheManualsProviderCompiles checks the page about zitadel/oidc, whose examples are the files of one program.
-func TestTheManualsProviderCompiles(t *testing.T) {
+// TestProviderExampleCompiles checks the page about zitadel/oidc, whose examples are the files of one program.
+func TestProviderExampleCompiles(t *testing.T) {
 	if output := compilerErrors(t, examplesOf(t, "frameworks/zitadel.md", 3)...); output != "" {
 		t.Error(output)
 	}
@@ -84,13 +84,13 @@ func examplesOf(t *testing.T, page string, atLeast int) []string {
 	return examples
 }
 
-// compilerErrors builds these files as one package, and returns what the compiler objects to.
+// compilerErrors builds the files as one package, and returns the compiler's error output.
 func compilerErrors(t *testing.T, files ...string) string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("it compiles a program")
 	}
-	// In the module, so that its packages are found. The underscore hides it from `./...`.
+	// Build inside the module, so that imports resolve. The underscore hides the directory from `./...`.
 	folder, err := os.MkdirTemp(".", "_manual")
 	if err != nil {
 		t.Fatal(err)

@@ -17,18 +17,18 @@ import (
 type node struct {
 	origin    string
 	transport *http.Transport
-	// authorization is the header that it was opened with.
+	// authorization is the Authorization header that the connection was opened with.
 	authorization string
 	// cluster is the id that a node at a learned address must have. It is empty for a configured address.
 	cluster string
-	// pipe is missing if only streams of their own are needed.
+	// pipe is nil on connections that serve only watches or status requests.
 	pipe *pipe
 	// ctx ends when the node is closed.
 	ctx   context.Context
 	close context.CancelFunc
 }
 
-// newNode prepares a connection, which is closed with the context at the latest. It reads certificates and keys anew.
+// newNode prepares a connection that is closed when ctx is done. It reloads the certificates and the API key.
 func (r *router) newNode(ctx context.Context, origin string) (*node, error) {
 	config := r.config
 	authorization, err := config.authorization(origin)
@@ -44,7 +44,7 @@ func (r *router) newNode(ctx context.Context, origin string) (*node, error) {
 		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
 			connection, err := (&net.Dialer{Timeout: config.ConnectTimeout}).DialContext(n.ctx, network, address)
 			if err == nil {
-				// Streams that are only cancelled leave goroutines behind, which read what to send.
+				// Close the socket, because cancelling a stream leaks the goroutine that reads its request body.
 				context.AfterFunc(n.ctx, func() { _ = connection.Close() })
 			}
 			return connection, err
@@ -80,10 +80,10 @@ func (n *node) Do(request *http.Request) (*http.Response, error) {
 	return n.transport.RoundTrip(request)
 }
 
-// isOpen returns whether the node can still be called.
+// isOpen reports whether the node can still be called.
 func (n *node) isOpen() bool { return n.ctx.Err() == nil }
 
-// procedure prepares the calls of one gRPC method.
+// procedure returns a client for one gRPC method.
 func procedure[Req, Res any](n *node, path string) *connect.Client[Req, Res] {
 	return connect.NewClient[Req, Res](n, n.origin+path, connect.WithGRPC())
 }
@@ -99,7 +99,7 @@ type status struct {
 	} `json:"members"`
 }
 
-// status asks the node for the members, and which of them leads.
+// status fetches the cluster's members and leader from the node.
 func (n *node) status(ctx context.Context) (*status, error) {
 	url := n.origin + "/admin/v1/ClusterService/GetStatus"
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader("{}"))
@@ -112,6 +112,6 @@ func (n *node) status(ctx context.Context) (*status, error) {
 		return nil, err
 	}
 	defer func() { _ = response.Body.Close() }()
-	found := new(status)
-	return found, json.NewDecoder(io.LimitReader(response.Body, 1<<20)).Decode(found)
+	nodeStatus := new(status)
+	return nodeStatus, json.NewDecoder(io.LimitReader(response.Body, 1<<20)).Decode(nodeStatus)
 }

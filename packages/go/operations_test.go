@@ -25,19 +25,19 @@ func connect(t testing.TB, endpoints ...string) *jeton.Client {
 	return client
 }
 
-// must returns a result that can't be missing.
+// must returns a function that unwraps a result, and fails the test on an error.
 func must[A any](t testing.TB) func(A, error) A {
-	return func(it A, err error) A {
+	return func(value A, err error) A {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return it
+		return value
 	}
 }
 
-// refused checks why a call was refused.
-func refused(t testing.TB, err error, code jeton.Code) *jeton.Refusal {
+// requireRefusal fails the test unless err is a refusal with this code.
+func requireRefusal(t testing.TB, err error, code jeton.Code) *jeton.Refusal {
 	t.Helper()
 	refusal, ok := errors.AsType[*jeton.Refusal](err)
 	if !ok || !errors.Is(err, code) {
@@ -52,28 +52,28 @@ func TestOperations(t *testing.T) {
 	address := jetontest.Dev(t)
 	tenant := connect(t, address).Tenant("default").Strict()
 	for name, test := range map[string]func(*testing.T, *jeton.Tenant){
-		"tokens": tokens, "opaque tokens": opaqueTokens, "records": records, "sessions": sessions, "revocations": revocations,
-		"transactions": transactions, "locks": locks, "view": view, "snapshot": snapshot, "vault": vault, "vault keys": vaultKeys,
-		"request ids": requestIDs,
+		"tokens": testTokenRotation, "opaque tokens": testOpaqueTokens, "records": testRecords, "sessions": testSessions, "revocations": testRevocations,
+		"transactions": testTransactions, "locks": testLocks, "view": testView, "snapshot": testResumeWithinSnapshot, "vault": testVault, "vault keys": testVaultKeyRotation,
+		"request ids": testRequestIDs,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			test(t, tenant)
 		})
 	}
-	t.Run("mistaken revocations", func(t *testing.T) { mistakenRevocations(t, connect(t, address).Tenant("default")) })
-	t.Run("too large", func(t *testing.T) { tooLarge(t, tenant) })
+	t.Run("mistaken revocations", func(t *testing.T) { testInvalidRevocations(t, connect(t, address).Tenant("default")) })
+	t.Run("too large", func(t *testing.T) { testOversizedRequest(t, tenant) })
 	t.Run("other clients", func(t *testing.T) {
 		t.Parallel()
-		otherClients(t, tenant, address)
+		testSealInteroperability(t, tenant, address)
 	})
 	t.Run("settings of the tenant", func(t *testing.T) {
 		t.Parallel()
-		withSettings(t, tenant, address)
+		testConfiguredOperations(t, tenant, address)
 	})
 }
 
-func tokens(t *testing.T, tenant *jeton.Tenant) {
+func testTokenRotation(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	position := must[uint64](t)(tenant.Position(ctx))
 	login := must[jeton.IssuedToken](t)(tenant.CreateFamily(ctx, jeton.NewFamily{
@@ -89,12 +89,12 @@ func tokens(t *testing.T, tenant *jeton.Tenant) {
 		t.Errorf("%+v", of)
 	}
 
-	// After its grace, a spent token ends the login.
+	// Reusing a spent token after its grace period revokes the family.
 	changed := must[jeton.StoredVersion](t)(tenant.UpdateFamily(ctx, family.ID, jeton.FamilyChange{
 		Version: family.Version, Grace: new(time.Duration(0)),
 	}))
 	_, err := tenant.UpdateFamily(ctx, family.ID, jeton.FamilyChange{Version: family.Version, Payload: []byte("late")})
-	if refusal := refused(t, err, jeton.ErrVersionMismatch); refusal.CurrentVersion != changed.Version {
+	if refusal := requireRefusal(t, err, jeton.ErrVersionMismatch); refusal.CurrentVersion != changed.Version {
 		t.Errorf("%+v", refusal)
 	}
 	if err := tenant.Touch(ctx, next); err != nil {
@@ -102,11 +102,11 @@ func tokens(t *testing.T, tenant *jeton.Tenant) {
 	}
 	third := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, next, web))
 	_, err = tenant.Refresh(ctx, login.Token, web)
-	if refusal := refused(t, err, jeton.ErrReused); refusal.Reuse == nil || !refusal.Reuse.Revoked {
+	if refusal := requireRefusal(t, err, jeton.ErrReused); refusal.Reuse == nil || !refusal.Reuse.Revoked {
 		t.Errorf("%+v", refusal)
 	}
 	_, err = tenant.Refresh(ctx, third.Token, web)
-	if refusal := refused(t, err, jeton.ErrRevoked); refusal.Revoked == nil || refusal.Revoked.Cause != "REUSE" {
+	if refusal := requireRefusal(t, err, jeton.ErrRevoked); refusal.Revoked == nil || refusal.Revoked.Cause != "REUSE" {
 		t.Errorf("%+v", refusal)
 	}
 
@@ -131,20 +131,20 @@ func tokens(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-func opaqueTokens(t *testing.T, tenant *jeton.Tenant) {
+func testOpaqueTokens(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	token := func(name string) jeton.Token { return jeton.Token(name + " with 128 random bits") }
 	login := must[jeton.IssuedToken](t)(tenant.CreateFamily(ctx, jeton.NewFamily{Subject: "otto", Client: "web", Token: token("0")}))
-	by := jeton.Presenter{Client: "web", Successor: token("1a")}
-	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, by)); next.Token != by.Successor || next.Replayed {
+	presenter := jeton.Presenter{Client: "web", Successor: token("1a")}
+	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, presenter)); next.Token != presenter.Successor || next.Replayed {
 		t.Errorf("%+v", next)
 	}
-	by.Successor = token("1b")
-	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, by)); next.Token != token("1a") || !next.Replayed {
+	presenter.Successor = token("1b")
+	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, presenter)); next.Token != token("1a") || !next.Replayed {
 		t.Errorf("%+v", next)
 	}
-	by.Adopt = true
-	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, by)); next.Token != token("1b") || !next.Adopted {
+	presenter.Adopt = true
+	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, presenter)); next.Token != token("1b") || !next.Adopted {
 		t.Errorf("%+v", next)
 	}
 	must[jeton.Family](t)(tenant.Validate(ctx, token("1b"), ""))
@@ -153,29 +153,29 @@ func opaqueTokens(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-func records(t *testing.T, tenant *jeton.Tenant) {
+func testRecords(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	id := jeton.Key("a client")
 	index := jeton.Key("example.com")
-	made := must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, jeton.NewRecord{
+	version := must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, jeton.NewRecord{
 		Kind: "client", Key: id, Value: []byte("{}"), Idle: time.Hour, IndexKeys: []jeton.Digest{index},
 	}))
-	must[jeton.StoredVersion](t)(tenant.UpdateRecord(ctx, "client", id, jeton.RecordChange{IfVersion: made.Version, Value: []byte("new")}))
+	must[jeton.StoredVersion](t)(tenant.UpdateRecord(ctx, "client", id, jeton.RecordChange{IfVersion: version.Version, Value: []byte("new")}))
 	if found := must[jeton.Record](t)(tenant.NewestRecord(ctx, "client", index)); string(found.Value) != "new" || found.Key != id {
 		t.Errorf("%+v", found)
 	}
 	for found, err := range tenant.FindRecords(ctx, "client", index) {
-		if err != nil || found.Version != made.Version+1 || found.CreatedPosition != made.Position {
+		if err != nil || found.Version != version.Version+1 || found.CreatedPosition != version.Position {
 			t.Errorf("%+v: %v", found, err)
 		}
 	}
-	_, err := tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Version: made.Version})
-	refused(t, err, jeton.ErrVersionMismatch)
-	if deleted := must[jeton.Deletion](t)(tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Created: made.Position})); !deleted.Existed {
+	_, err := tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Version: version.Version})
+	requireRefusal(t, err, jeton.ErrVersionMismatch)
+	if deleted := must[jeton.Deletion](t)(tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Created: version.Position})); !deleted.Existed {
 		t.Error("nothing was deleted")
 	}
 	_, err = tenant.GetRecord(ctx, "client", id)
-	refused(t, err, jeton.ErrNotFound)
+	requireRefusal(t, err, jeton.ErrNotFound)
 
 	pepper := must[*jeton.Pepper](t)(jeton.NewPepper(make([]byte, 16)))
 	device := pepper.Key("WDJB-MJHT")
@@ -189,8 +189,8 @@ func records(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-// requestIDs uses a context with a request id for a change, its repetition, and another change.
-func requestIDs(t *testing.T, tenant *jeton.Tenant) {
+// testRequestIDs uses one context with a request id for a write, its retry, and a different write.
+func testRequestIDs(t *testing.T, tenant *jeton.Tenant) {
 	id := [16]byte{7}
 	ctx := jeton.WithRequestID(t.Context(), id)
 	record := jeton.NewRecord{Kind: "named", Key: jeton.Key("first"), IfAbsent: true}
@@ -201,24 +201,26 @@ func requestIDs(t *testing.T, tenant *jeton.Tenant) {
 	}
 	record.Key = jeton.Key("second")
 	must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, record))
-	// A repetition that differs by mistake must not take effect a second time.
+	// A retry with different arguments must not be applied as a second write.
 	_, err := tenant.PutRecord(jeton.WithRequestID(t.Context(), id), record)
-	if failed, ok := errors.AsType[*jeton.Error](err); !ok || failed.Code != jeton.ErrNameReused {
+	if callErr, ok := errors.AsType[*jeton.Error](err); !ok || callErr.Code != jeton.ErrNameReused {
 		t.Errorf("another change under the id: %v", err)
 	}
 }
 
-// mistakenRevocations makes the mistakes that would leave tokens active, with a tenant that is not strict.
-func mistakenRevocations(t *testing.T, tenant *jeton.Tenant) {
-	ctx, mia, org := t.Context(), jeton.WhereSubject("mia"), jeton.WhereAttribute("org", "a")
+// testInvalidRevocations checks that only a strict tenant rejects arguments that would leave tokens active.
+func testInvalidRevocations(t *testing.T, tenant *jeton.Tenant) {
+	ctx := t.Context()
+	mia := jeton.WhereSubject("mia")
+	org := jeton.WhereAttribute("org", "a")
 	errorOf := func(_ any, err error) error { return err }
-	for on, want := range map[*jeton.Tenant]error{tenant: nil, tenant.Strict(): jeton.ErrInvalidRequest} {
+	for handle, want := range map[*jeton.Tenant]error{tenant: nil, tenant.Strict(): jeton.ErrInvalidRequest} {
 		for i, err := range []error{
-			errorOf(on.RevokeWhere(ctx, mia, jeton.WhereSubject("max"), mia)),
-			errorOf(on.RevokeWhere(ctx, mia, org, jeton.WhereAttribute("org", "b"))),
-			errorOf(on.RevokeWhere(ctx, mia, jeton.CreatedBefore(time.UnixMilli(time.Now().Unix())))),
-			errorOf(on.RevokeWhere(ctx, mia, jeton.ExceptFamilies(jeton.FamilyID{}))),
-			errorOf(on.RevokeFamily(ctx, jeton.FamilyID{}, "")),
+			errorOf(handle.RevokeWhere(ctx, mia, jeton.WhereSubject("max"), mia)),
+			errorOf(handle.RevokeWhere(ctx, mia, org, jeton.WhereAttribute("org", "b"))),
+			errorOf(handle.RevokeWhere(ctx, mia, jeton.CreatedBefore(time.UnixMilli(time.Now().Unix())))),
+			errorOf(handle.RevokeWhere(ctx, mia, jeton.ExceptFamilies(jeton.FamilyID{}))),
+			errorOf(handle.RevokeFamily(ctx, jeton.FamilyID{}, "")),
 		} {
 			if !errors.Is(err, want) {
 				t.Errorf("mistake %d: got %v, want %v", i, err, want)
@@ -231,44 +233,45 @@ func mistakenRevocations(t *testing.T, tenant *jeton.Tenant) {
 	for _, subject := range []string{"mia", "max"} {
 		must[jeton.MatchCount](t)(tenant.LogOut(jeton.WithRequestID(ctx, [16]byte{}), subject, ""))
 	}
-	if it, err := tenant.RevokeAccessToken(ctx, "early", "web", time.UnixMilli(time.Now().Unix())); it.Result != "REVOKED" {
-		t.Errorf("an expiry in the wrong unit: %+v, %v", it, err)
+	if result, err := tenant.RevokeAccessToken(ctx, "early", "web", time.UnixMilli(time.Now().Unix())); result.Result != "REVOKED" {
+		t.Errorf("an expiry in the wrong unit: %+v, %v", result, err)
 	}
 }
 
-func TestUnusableSteps(t *testing.T) {
-	ctx, tenant := t.Context(), connect(t, jetontest.Dev(t)).Tenant("default")
+func TestStrictTenantRejectsInvalidWrites(t *testing.T) {
+	ctx := t.Context()
+	tenant := connect(t, jetontest.Dev(t)).Tenant("default")
 	family := jeton.NewFamily{Subject: "mia", Client: "web"}
-	wanted := map[*jeton.Tenant]error{tenant: nil, tenant.Strict(): jeton.ErrInvalidRequest}
-	for on, want := range wanted {
-		login := must[jeton.IssuedToken](t)(on.CreateFamily(ctx, family))
-		by := jeton.Presenter{Client: "web", Successor: "a text with 128 random bits"}
-		if _, err := on.Refresh(ctx, login.Token, by); !errors.Is(err, want) {
+	wantErrors := map[*jeton.Tenant]error{tenant: nil, tenant.Strict(): jeton.ErrInvalidRequest}
+	for handle, want := range wantErrors {
+		login := must[jeton.IssuedToken](t)(handle.CreateFamily(ctx, family))
+		presenter := jeton.Presenter{Client: "web", Successor: "a text with 128 random bits"}
+		if _, err := handle.Refresh(ctx, login.Token, presenter); !errors.Is(err, want) {
 			t.Errorf("a successor for a native token: got %v, want %v", err, want)
 		}
 		opaque := family
 		opaque.Token = jeton.Token(rand.Text())
-		must[jeton.IssuedToken](t)(on.CreateFamily(ctx, opaque))
-		by.Successor = opaque.Token + "\xff"
-		if _, err := on.Refresh(ctx, opaque.Token, by); !errors.Is(err, want) {
-			t.Errorf("a successor that is no UTF-8: got %v, want %v", err, want)
+		must[jeton.IssuedToken](t)(handle.CreateFamily(ctx, opaque))
+		presenter.Successor = opaque.Token + "\xff"
+		if _, err := handle.Refresh(ctx, opaque.Token, presenter); !errors.Is(err, want) {
+			t.Errorf("a successor that is not UTF-8: got %v, want %v", err, want)
 		}
 		opaque.Token += "\xfe"
-		if _, err := on.CreateFamily(ctx, opaque); !errors.Is(err, want) {
-			t.Errorf("a first token that is no UTF-8: got %v, want %v", err, want)
+		if _, err := handle.CreateFamily(ctx, opaque); !errors.Is(err, want) {
+			t.Errorf("a first token that is not UTF-8: got %v, want %v", err, want)
 		}
 		var tx jeton.Transaction
 		tx.Then.RevokeFamily(jeton.FamilyID{}, "")
-		if _, err := on.Transact(ctx, &tx); !errors.Is(err, want) {
+		if _, err := handle.Transact(ctx, &tx); !errors.Is(err, want) {
 			t.Errorf("the zero id: got %v, want %v", err, want)
 		}
 		record := jeton.NewRecord{Kind: "code", Key: jeton.Key("both"), IfAbsent: true, IfVersion: 7}
-		if _, err := on.PutRecord(ctx, record); !errors.Is(err, want) {
+		if _, err := handle.PutRecord(ctx, record); !errors.Is(err, want) {
 			t.Errorf("two conditions: got %v, want %v", err, want)
 		}
 		redeemed := family
 		redeemed.Code = &jeton.Consumption{Kind: record.Kind, Key: record.Key, Family: login.Family}
-		if _, err := on.CreateFamily(ctx, redeemed); !errors.Is(err, want) {
+		if _, err := handle.CreateFamily(ctx, redeemed); !errors.Is(err, want) {
 			t.Errorf("a code with another family: got %v, want %v", err, want)
 		}
 	}
@@ -282,20 +285,20 @@ func TestUnusableSteps(t *testing.T) {
 	must[jeton.TransactionResult](t)(tenant.Transact(ctx, &tx))
 	tx.If(jeton.RecordExists("code", jeton.Key("absent")))
 	done, err := tenant.Transact(ctx, &tx)
-	if refusal := refused(t, err, jeton.ErrNotFound); refusal.Step != 1 || !done.Otherwise {
+	if refusal := requireRefusal(t, err, jeton.ErrNotFound); refusal.Step != 1 || !done.Otherwise {
 		t.Errorf("%+v, %+v", refusal, done)
 	}
 }
 
-// tooLarge sends more than a node reads, which ends the stream.
-func tooLarge(t *testing.T, tenant *jeton.Tenant) {
+// testOversizedRequest sends a request above the node's size limit, which ends the stream.
+func testOversizedRequest(t *testing.T, tenant *jeton.Tenant) {
 	_, err := tenant.PutRecord(t.Context(), jeton.NewRecord{Kind: "large", Key: jeton.Key("large"), Value: make([]byte, 5<<20)})
 	if !errors.Is(err, jeton.Code("TOO_LARGE")) {
 		t.Error(err)
 	}
 }
 
-func sessions(t *testing.T, tenant *jeton.Tenant) {
+func testSessions(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	must[jeton.CreatedSession](t)(tenant.CreateSession(ctx, jeton.NewSession{
 		ID: "sid-1", Subject: "sara", SignIn: &jeton.SignIn{Methods: []string{"pwd"}, Context: "silver"},
@@ -311,7 +314,7 @@ func sessions(t *testing.T, tenant *jeton.Tenant) {
 		t.Errorf("%+v", ended)
 	}
 	_, err := tenant.Refresh(ctx, login.Token, web)
-	if refusal := refused(t, err, jeton.ErrRevoked); refusal.Revoked.Cause != "SESSION" {
+	if refusal := requireRefusal(t, err, jeton.ErrRevoked); refusal.Revoked.Cause != "SESSION" {
 		t.Errorf("%+v", refusal.Revoked)
 	}
 	for session, err := range tenant.ListSessions(ctx, "sara", true) {
@@ -331,12 +334,13 @@ func sessions(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-func revocations(t *testing.T, tenant *jeton.Tenant) {
+func testRevocations(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	login := func() jeton.IssuedToken {
 		return must[jeton.IssuedToken](t)(tenant.CreateFamily(ctx, jeton.NewFamily{Subject: "rita", Client: "web", Grant: "consent"}))
 	}
-	kept, ended := login(), login()
+	kept := login()
+	ended := login()
 	if counted := must[jeton.MatchCount](t)(tenant.CountWhere(ctx, jeton.WhereSubject("rita"))); counted.Families != 2 || !counted.Exact {
 		t.Errorf("%+v", counted)
 	}
@@ -347,7 +351,7 @@ func revocations(t *testing.T, tenant *jeton.Tenant) {
 		ctx, jeton.WhereSubject("rita"), jeton.ExceptFamilies(kept.Family), jeton.Because("logout everywhere else"),
 	))
 	_, err := tenant.Refresh(ctx, ended.Token, web)
-	if refusal := refused(t, err, jeton.ErrRevoked); refusal.Revoked.Reason != "logout everywhere else" {
+	if refusal := requireRefusal(t, err, jeton.ErrRevoked); refusal.Revoked.Reason != "logout everywhere else" {
 		t.Errorf("%+v", refusal.Revoked)
 	}
 	if len(done.KeptFamilies) != 1 || must[jeton.RevocationState](t)(tenant.GetRevocation(ctx, done.Position)).Reason == "" {
@@ -355,12 +359,12 @@ func revocations(t *testing.T, tenant *jeton.Tenant) {
 	}
 	must[uint64](t)(tenant.Suspend(ctx, jeton.Subject("rita"), "fraud"))
 	_, err = tenant.Refresh(ctx, kept.Token, web)
-	refused(t, err, jeton.ErrRevoked)
+	requireRefusal(t, err, jeton.ErrRevoked)
 	must[uint64](t)(tenant.Resume(ctx, jeton.Subject("rita")))
 	next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, kept.Token, web))
 	must[jeton.MatchCount](t)(tenant.RevokeWhere(ctx, jeton.WhereGrant("consent")))
 	_, err = tenant.Refresh(ctx, next.Token, web)
-	refused(t, err, jeton.ErrRevoked)
+	requireRefusal(t, err, jeton.ErrRevoked)
 	last := login()
 	if revoked := must[jeton.RevocationResult](t)(tenant.RevokeToken(ctx, last.Token, "web")); revoked.Result != "REVOKED" {
 		t.Errorf("%+v", revoked)
@@ -371,13 +375,13 @@ func revocations(t *testing.T, tenant *jeton.Tenant) {
 
 	claims := []jeton.Claims{{ID: "7f3a", Subject: "ron", Client: "web"}, {Subject: "rita", Client: "web", Position: last.Position}}
 	must[jeton.RevocationResult](t)(tenant.RevokeAccessToken(ctx, "7f3a", "web", time.Now().Add(time.Minute)))
-	answers := must[[]*jeton.AccessDenied](t)(tenant.CheckAccess(ctx, claims))
-	if answers[0] == nil || answers[0].Basis != "JTI" || answers[1] != nil {
-		t.Errorf("%v", answers)
+	results := must[[]*jeton.AccessDenied](t)(tenant.CheckAccess(ctx, claims))
+	if results[0] == nil || results[0].Basis != "JTI" || results[1] != nil {
+		t.Errorf("%v", results)
 	}
 }
 
-func transactions(t *testing.T, tenant *jeton.Tenant) {
+func testTransactions(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	consent := jeton.Key("theo/web")
 	transact := func() (done jeton.TransactionResult, login *jeton.IssuedToken, stored *jeton.StoredVersion) {
@@ -397,23 +401,23 @@ func transactions(t *testing.T, tenant *jeton.Tenant) {
 		t.Errorf("%+v", done)
 	}
 	_, err := tenant.GetRecord(ctx, "consent", consent)
-	refused(t, err, jeton.ErrNotFound)
+	requireRefusal(t, err, jeton.ErrNotFound)
 
 	var tx jeton.Transaction
 	next := tx.Then.Refresh(login.Token, web)
 	tx.Then.Consume(jeton.Consumption{Kind: "code", Key: jeton.Key("there is none")})
 	_, err = tenant.Transact(ctx, &tx)
-	if refusal := refused(t, err, jeton.ErrNotFound); refusal.Step != 1 || next.Token != "" {
+	if refusal := requireRefusal(t, err, jeton.ErrNotFound); refusal.Step != 1 || next.Token != "" {
 		t.Errorf("%+v", refusal)
 	}
 	must[jeton.Family](t)(tenant.Validate(ctx, login.Token, "web"))
 }
 
-func locks(t *testing.T, tenant *jeton.Tenant) {
+func testLocks(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	lease := must[*jeton.Lease](t)(tenant.Lock(ctx, "nightly", jeton.LockOptions{TTL: 6 * time.Second, Holder: "first"}))
 	_, err := tenant.Lock(ctx, "nightly", jeton.LockOptions{})
-	if refusal := refused(t, err, jeton.ErrHeld); refusal.Holder != "first" {
+	if refusal := requireRefusal(t, err, jeton.ErrHeld); refusal.Holder != "first" {
 		t.Errorf("%+v", refusal)
 	}
 	next := make(chan *jeton.Lease)
@@ -457,7 +461,7 @@ func locks(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-func view(t *testing.T, tenant *jeton.Tenant) {
+func testView(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	before := must[jeton.IssuedToken](t)(tenant.CreateFamily(ctx, jeton.NewFamily{Subject: "vera", Client: "web"}))
 	view := tenant.View(jeton.ViewOptions{MaxStaleness: time.Minute})
@@ -469,11 +473,11 @@ func view(t *testing.T, tenant *jeton.Tenant) {
 	if err := view.Check(claims); err != nil {
 		t.Error(err)
 	}
-	watching, stop := context.WithCancel(ctx)
+	watchCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	notices := make(chan jeton.Notice, 1000)
 	go func() {
-		for notice, err := range tenant.Watch(watching, jeton.FromSnapshot) {
+		for notice, err := range tenant.Watch(watchCtx, jeton.FromSnapshot) {
 			if err != nil {
 				t.Error(err)
 			}
@@ -504,8 +508,8 @@ func view(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-// snapshot continues a watch after the first notice of a snapshot, as another process does if this one ends.
-func snapshot(t *testing.T, tenant *jeton.Tenant) {
+// testResumeWithinSnapshot resumes a watch after the first notice of a snapshot, as a restarted process would.
+func testResumeWithinSnapshot(t *testing.T, tenant *jeton.Tenant) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	missing := map[uint64]bool{}
@@ -529,7 +533,7 @@ func snapshot(t *testing.T, tenant *jeton.Tenant) {
 	t.Errorf("the revocations at %v are lost", missing)
 }
 
-func vault(t *testing.T, tenant *jeton.Tenant) {
+func testVault(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	key := []byte("a key with at least 128 random bits")
 	upstream := "r0"
@@ -551,7 +555,7 @@ func vault(t *testing.T, tenant *jeton.Tenant) {
 	}
 	var all sync.WaitGroup
 	for range 5 {
-		vault := must[*jeton.Vault](t)(tenant.Vault(key)) // As in another process.
+		vault := must[*jeton.Vault](t)(tenant.Vault(key)) // Simulate another process.
 		for range 5 {
 			all.Go(func() {
 				if grant, err := vault.Get(ctx, "git-host/alice", refresh); err != nil || grant.AccessToken != "a1" {
@@ -579,10 +583,11 @@ func vault(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-// vaultKeys replaces the key of a vault while processes refresh.
-func vaultKeys(t *testing.T, tenant *jeton.Tenant) {
+// testVaultKeyRotation replaces the key of a vault while processes refresh.
+func testVaultKeyRotation(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
-	old, fresh := []byte("the old one, of 128 random bits"), []byte("the new one, of 128 random bits")
+	old := []byte("the old one, of 128 random bits")
+	fresh := []byte("the new one, of 128 random bits")
 	for round := range 10 {
 		name := fmt.Sprint("replaced ", round)
 		upstream := "r0"
@@ -621,20 +626,22 @@ func vaultKeys(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-// withSettings calls operations that an operator has to prepare.
-func withSettings(t *testing.T, tenant *jeton.Tenant, address string) {
+// testConfiguredOperations covers the operations that need tenant configuration.
+func testConfiguredOperations(t *testing.T, tenant *jeton.Tenant, address string) {
 	ctx := t.Context()
 	jetontest.Command(t, address, "record", "kind", "set", "guess", "--misses", "1", "--misses-per-tenant", "9", "-o", "json")
-	key, index, guesser := jeton.Key("WDJB-MJHT"), jeton.Key("a device"), jeton.Key("10.0.0.7")
+	key := jeton.Key("WDJB-MJHT")
+	index := jeton.Key("a device")
+	guesser := jeton.Key("10.0.0.7")
 	must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, jeton.NewRecord{Kind: "guess", Key: key, IndexKeys: []jeton.Digest{index}}))
 	if found := must[jeton.Record](t)(tenant.LookUpRecord(ctx, "guess", key, guesser)); found.Key != key || found.Position == 0 {
 		t.Errorf("%+v", found)
 	}
 	must[jeton.Record](t)(tenant.LookUpIndexKey(ctx, "guess", index, guesser))
 	_, err := tenant.LookUpRecord(ctx, "guess", jeton.Key("wrong"), guesser)
-	refused(t, err, jeton.ErrNotFound)
+	requireRefusal(t, err, jeton.ErrNotFound)
 	_, err = tenant.LookUpRecord(ctx, "guess", key, guesser)
-	if refusal := refused(t, err, jeton.ErrAttemptsExceeded); refusal.RetryAfter <= 0 {
+	if refusal := requireRefusal(t, err, jeton.ErrAttemptsExceeded); refusal.RetryAfter <= 0 {
 		t.Errorf("%+v", refusal)
 	}
 
@@ -656,13 +663,13 @@ func withSettings(t *testing.T, tenant *jeton.Tenant, address string) {
 	must[uint64](t)(tenant.SendSignal(ctx, "sven", "credential-change", `{"credential_type":"password","change_type":"update"}`))
 	claims.Position = place.Position
 	must[uint64](t)(tenant.RequireReauthentication(ctx, "sven", "risk"))
-	if answers := must[[]*jeton.AccessDenied](t)(tenant.CheckAccess(ctx, []jeton.Claims{claims})); answers[0] == nil {
+	if results := must[[]*jeton.AccessDenied](t)(tenant.CheckAccess(ctx, []jeton.Claims{claims})); results[0] == nil {
 		t.Error("the access token is still accepted")
 	}
 }
 
-// otherClients checks that successors sealed by one client are opened by another.
-func otherClients(t *testing.T, tenant *jeton.Tenant, address string) {
+// testSealInteroperability checks that successors sealed by one client are opened by another.
+func testSealInteroperability(t *testing.T, tenant *jeton.Tenant, address string) {
 	login := must[jeton.IssuedToken](t)(tenant.CreateFamily(t.Context(), jeton.NewFamily{Subject: "carl", Client: "web"}))
 	theirs := jetontest.Command(t, address, "token", "rotate", "--client", "web", "-o", "json", string(login.Token))
 	ours := must[jeton.IssuedToken](t)(tenant.Refresh(t.Context(), login.Token, web))

@@ -13,99 +13,102 @@ import (
 )
 
 const (
-	// operationsMax is how many operations one message may have.
-	operationsMax = 1024
-	// messageBytes is what every node accepts, however it is configured. A larger operation gets a message of its own.
-	messageBytes = 128 << 10
+	// batchOperationsMax is how many operations one message may have.
+	batchOperationsMax = 1024
+	// batchBytesMax is a message size that every node accepts, regardless of its configuration. A larger operation is
+	// sent in its own message.
+	batchBytesMax = 128 << 10
 )
 
-// operation is a request as a stream carries it. Its attempts follow one another, so each can change it.
+// operation is a request on the pipeline. Its attempts run sequentially, so each may modify it.
 type operation struct {
 	*pb.Operation
-	// name is the request's id and age. Nil: it is a read.
+	// name holds the request's id and age. It is nil for reads.
 	name *pb.RequestName
-	// began is when the first attempt began.
-	began time.Duration
+	// startedAt is when the first attempt began.
+	startedAt time.Duration
 }
 
-// encode returns a message with this operation. Protobuf reads several messages in a row as one.
+// encode serializes a pipeline request that contains this operation. Protobuf decodes concatenated messages as one,
+// which allows batching.
 func (o *operation) encode(tag uint64, remaining time.Duration) ([]byte, error) {
-	o.Tag, o.DeadlineMs = tag, uint64(max(1, remaining.Milliseconds()))
+	o.Tag = tag
+	o.DeadlineMs = uint64(max(1, remaining.Milliseconds()))
 	if o.name != nil {
-		o.name.AgeMs = uint64((monotonic() - o.began).Milliseconds())
+		o.name.AgeMs = uint64((monotonic() - o.startedAt).Milliseconds())
 	}
 	return proto.Marshal(&pb.PipelineRequest{Operations: []*pb.Operation{o.Operation}})
 }
 
-// pipe carries many operations on one stream. They are answered in any order.
-//
-//	call -> queue -> all that wait, in one message -> stream
-//	     <- slots <- all that came, by their tags  <- stream
+// pipe multiplexes operations over one stream. The writer sends queued operations in batches. Responses arrive in any
+// order, and the reader matches them to pending calls by tag.
 type pipe struct {
 	stream *connect.BidiStreamForClient[pb.PipelineRequest, pb.PipelineResponse]
 	// node is closed when the stream ends.
 	node *node
-	// wake has a value if the queue isn't empty.
+	// wake signals the writer that operations are queued.
 	wake chan struct{}
 
-	mu    sync.Mutex
-	ended *failure
-	tag   uint64
-	slots map[uint64]*slot
-	queue []uint64
+	mu          sync.Mutex
+	closeReason *failure
+	tag         uint64
+	pending     map[uint64]*pendingCall
+	queue       []uint64
 }
 
-// slot is an operation that waits for its answer.
-type slot struct {
+// pendingCall is an operation that waits for its response.
+type pendingCall struct {
 	operation *operation
 	deadline  time.Time
-	// answer gets one value.
-	answer chan answer
-	// sent is its size once it was sent.
-	sent int
+	// result receives exactly one value.
+	result chan callResult
+	// sentBytes is the encoded size of the operation, or 0 if it has not been sent.
+	sentBytes int
 }
 
-type answer struct {
+type callResult struct {
 	response proto.Message
 	failure  *failure
 }
 
-// openPipe opens the stream, and waits until the node has accepted it: a stopped process accepts connections, too.
+// openPipe opens the stream, and waits for the response headers. A TCP connection proves nothing, since the kernel
+// accepts it even for a stopped process.
 func openPipe(ctx context.Context, n *node) (*pipe, *failure) {
 	stop := context.AfterFunc(ctx, n.close)
 	const path = "/jeton.v1.PipelineService/Pipeline"
 	stream := procedure[pb.PipelineRequest, pb.PipelineResponse](n, path).CallBidiStream(n.ctx)
 	err := stream.Send(nil)
 	if header := stream.ResponseHeader(); err == nil && (header.Get("Content-Type") == "" || header.Get("Grpc-Status") != "") {
-		_, err = stream.Receive() // It returns why the node has not accepted the stream.
+		_, err = stream.Receive() // Fetch the error with which the node rejected the stream.
 	}
 	if !stop() {
-		return nil, unsent("it didn't answer in time")
+		return nil, unsentFailure("the node didn't respond in time")
 	}
 	if err != nil {
 		n.close()
-		failed := failureOfStream(err)
-		failed.unsent, failed.notExecuted = failed.reason == "", true
-		return nil, failed
+		attemptErr := streamFailure(err)
+		attemptErr.unsent = attemptErr.reason == ""
+		attemptErr.notExecuted = true
+		return nil, attemptErr
 	}
-	p := &pipe{stream: stream, node: n, wake: make(chan struct{}, 1), slots: map[uint64]*slot{}}
-	go p.write()
-	go p.read()
+	p := &pipe{stream: stream, node: n, wake: make(chan struct{}, 1), pending: map[uint64]*pendingCall{}}
+	go p.writeLoop()
+	go p.readLoop()
 	return p, nil
 }
 
-// call sends an operation, and waits for its answer until the context ends.
+// call sends an operation, and waits for its response until the context ends.
 func (p *pipe) call(ctx context.Context, o *operation) (proto.Message, *failure) {
 	deadline, _ := ctx.Deadline()
-	waiting := &slot{operation: o, deadline: deadline, answer: make(chan answer, 1)}
+	pending := &pendingCall{operation: o, deadline: deadline, result: make(chan callResult, 1)}
 	p.mu.Lock()
-	if p.ended != nil {
+	if p.closeReason != nil {
 		defer p.mu.Unlock()
-		return nil, unsent(p.ended.message)
+		return nil, unsentFailure(p.closeReason.message)
 	}
 	p.tag++
 	tag := p.tag
-	p.slots[tag] = waiting
+	p.pending[tag] = pending
 	p.queue = append(p.queue, tag)
 	p.mu.Unlock()
 	select {
@@ -113,99 +116,99 @@ func (p *pipe) call(ctx context.Context, o *operation) (proto.Message, *failure)
 	default:
 	}
 	select {
-	case got := <-waiting.answer:
+	case got := <-pending.result:
 		return got.response, got.failure
 	case <-ctx.Done():
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		delete(p.slots, tag)
-		return nil, late(waiting.sent > 0)
+		delete(p.pending, tag)
+		return nil, timeoutFailure(pending.sentBytes > 0)
 	}
 }
 
-func (p *pipe) write() {
+func (p *pipe) writeLoop() {
 	for {
 		select {
 		case <-p.wake:
 		case <-p.node.ctx.Done():
 			return
 		}
-		for message := p.next(); len(message) > 0; message = p.next() {
+		for message := p.nextBatch(); len(message) > 0; message = p.nextBatch() {
 			request := new(pb.PipelineRequest)
 			request.ProtoReflect().SetUnknown(message) // Protobuf writes these bytes as they are.
 			if p.stream.Send(request) != nil {
-				return // The reader learns why.
+				return // The read loop receives the error.
 			}
 		}
 	}
 }
 
-// next takes as many operations from the queue as one message may have. While one message is being sent, others gather.
-func (p *pipe) next() []byte {
+// nextBatch dequeues and encodes as many operations as fit into one message.
+func (p *pipe) nextBatch() []byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var message []byte
-	for count := 0; len(p.queue) > 0 && count < operationsMax; count++ {
+	for count := 0; len(p.queue) > 0 && count < batchOperationsMax; count++ {
 		tag := p.queue[0]
-		waiting := p.slots[tag]
-		if waiting == nil { // Its caller has given up.
+		pending := p.pending[tag]
+		if pending == nil { // The call was cancelled or timed out.
 			p.queue = p.queue[1:]
 			continue
 		}
-		encoded, _ := waiting.operation.encode(tag, time.Until(waiting.deadline)) // encodeRequest has tried it.
-		if len(message) > 0 && len(message)+len(encoded) > messageBytes {
+		encoded, _ := pending.operation.encode(tag, time.Until(pending.deadline)) // encodeRequest has checked that it encodes.
+		if len(message) > 0 && len(message)+len(encoded) > batchBytesMax {
 			break
 		}
 		p.queue = p.queue[1:]
-		waiting.sent = len(encoded)
+		pending.sentBytes = len(encoded)
 		message = append(message, encoded...)
 	}
 	return message
 }
 
-func (p *pipe) read() {
+func (p *pipe) readLoop() {
 	for {
 		response, err := p.stream.Receive()
 		if err != nil {
-			p.end(failureOfStream(err))
+			p.closeWith(streamFailure(err))
 			return
 		}
 		for _, result := range response.Results {
-			got := answer{response: unwrap(result, "response")}
-			if failed := result.GetFailure(); failed != nil {
-				got = answer{failure: failureOf(failed)}
+			got := callResult{response: getOneof(result, "response")}
+			if reported := result.GetFailure(); reported != nil {
+				got = callResult{failure: decodeFailure(reported)}
 			}
 			p.mu.Lock()
-			waiting := p.slots[result.Tag]
-			delete(p.slots, result.Tag)
+			pending := p.pending[result.Tag]
+			delete(p.pending, result.Tag)
 			p.mu.Unlock()
-			if waiting != nil {
-				waiting.answer <- got
+			if pending != nil {
+				pending.result <- got
 			}
 		}
 	}
 }
 
-// end ends the stream. Its operations fail.
-func (p *pipe) end(why *failure) {
+// closeWith closes the stream, and fails all pending operations.
+func (p *pipe) closeWith(reason *failure) {
 	p.node.close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.ended = why
+	p.closeReason = reason
 	largest := 0
-	for _, waiting := range p.slots {
-		largest = max(largest, waiting.sent)
+	for _, pending := range p.pending {
+		largest = max(largest, pending.sentBytes)
 	}
-	for tag, waiting := range p.slots {
-		failed := lost(why.message)
-		if waiting.sent == 0 {
-			failed = unsent(why.message)
-		} else if why.code == connect.CodeOutOfRange && waiting.sent == largest && largest > messageBytes {
-			// The node ended the stream of all over the size of one.
+	for tag, pending := range p.pending {
+		attemptErr := connectionFailure(reason.message)
+		if pending.sentBytes == 0 {
+			attemptErr = unsentFailure(reason.message)
+		} else if reason.code == connect.CodeOutOfRange && pending.sentBytes == largest && largest > batchBytesMax {
+			// The node closed the shared stream because this operation was too large.
 			message := fmt.Sprintf("the operation has %d bytes, more than a node accepts", largest)
-			failed = &failure{code: connect.CodeInvalidArgument, reason: "TOO_LARGE", message: message, notExecuted: true}
+			attemptErr = &failure{code: connect.CodeInvalidArgument, reason: "TOO_LARGE", message: message, notExecuted: true}
 		}
-		delete(p.slots, tag)
-		waiting.answer <- answer{failure: failed}
+		delete(p.pending, tag)
+		pending.result <- callResult{failure: attemptErr}
 	}
 }

@@ -27,9 +27,9 @@ func (t *Tenant) PrepareFamily(family NewFamily) *PreparedFamily {
 // Create creates the family and returns its first token. If the outcome is unknown, call Create again. It returns the errors of
 // [Tenant.CreateFamily] on a strict tenant, or [ErrStaleRequest] if the family was prepared more than 10 minutes ago.
 func (p *PreparedFamily) Create(ctx context.Context) (IssuedToken, error) {
-	if monotonic()-p.preparedAt > timeoutMax {
+	if monotonic()-p.preparedAt > callTimeoutMax {
 		message := "the family was prepared more than 10 minutes ago: prepare a new one"
 		return IssuedToken{}, &Error{Code: ErrStaleRequest, Message: message, RequestID: p.requestID}
 	}
-	return change(WithRequestID(ctx, p.requestID), p.tenant, p.create)
+	return execute(WithRequestID(ctx, p.requestID), p.tenant, p.create)
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestRetryOfPreparedFamilyEvictsNoOtherLogin(t *testing.T) {
-	tenant := clientOf(t, Config{Endpoints: []string{jetontest.Dev(t)}, Timeout: 30 * time.Second}).client.Tenant("default")
+	tenant := newTestTenant(t, Config{Endpoints: []string{jetontest.Dev(t)}, Timeout: 30 * time.Second}).client.Tenant("default")
 	family := NewFamily{Subject: "alice", Client: "web", Cap: &FamilyCap{Max: 2}}
 	other, err := tenant.CreateFamily(t.Context(), family)
 	if err != nil {
@@ -26,7 +26,7 @@ func TestRetryOfPreparedFamilyEvictsNoOtherLogin(t *testing.T) {
 	if _, err := tenant.Validate(t.Context(), other.Token, "web"); err != nil {
 		t.Errorf("the other login has ended: %v", err)
 	}
-	prepared.preparedAt -= timeoutMax
+	prepared.preparedAt -= callTimeoutMax
 	if _, err := prepared.Create(t.Context()); !errors.Is(err, ErrStaleRequest) {
 		t.Errorf("after 10 minutes: got %v, want %v", err, ErrStaleRequest)
 	}

@@ -15,15 +15,15 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/seal"
 )
 
-// Roots are what a record belongs to. Once one of them is revoked or has ended, the record reads as gone.
+// Roots identifies the owners of a record. Once any root is revoked or has ended, reads no longer return the record.
 type Roots struct {
 	Subject, Client, Session, Device string
 	Family                           FamilyID
-	// Grant is your name for one consent: see [WhereGrant].
+	// Grant is an application-defined name for one consent; see [WhereGrant].
 	Grant string
 }
 
-func (r Roots) wire() *pb.RecordRoots {
+func (r Roots) toProto() *pb.RecordRoots {
 	if r == (Roots{}) {
 		return nil
 	}
@@ -33,36 +33,38 @@ func (r Roots) wire() *pb.RecordRoots {
 	}
 }
 
-// NewRecord describes a record. Kind and Key are required. It replaces the whole record with this key, unless that was
-// consumed.
+// NewRecord describes a record to store. Kind and Key are required. It replaces any existing record with the same key,
+// unless that record was consumed.
 type NewRecord struct {
 	Kind string
 	Key  Digest
 	// Value has at most 256 KiB.
 	Value []byte
-	// IfAbsent only creates a record. It excludes IfVersion.
+	// IfAbsent stores the record only if it doesn't exist. It can't be combined with IfVersion.
 	IfAbsent bool
-	// IfVersion only replaces the record at this version.
+	// IfVersion stores the record only if the existing record has this version.
 	IfVersion uint64
 	// IfCreated only replaces the record that was created at this position, not one created later under the same key. Use it
 	// only in clusters of level 9 or later.
 	IfCreated uint64
-	// Lifetime or ExpiresAt say when it expires: at most 400 days ahead. Without them, and without Roots, it never does.
+	// Lifetime or ExpiresAt sets the expiry, at most 400 days ahead. A record with neither an expiry nor Roots never
+	// expires.
 	Lifetime  time.Duration
 	ExpiresAt time.Time
-	// Idle is how long it lasts without being read or changed.
+	// Idle is how long the record lasts without being read or updated.
 	Idle time.Duration
-	// IndexKeys are further keys to find it by: at most 8.
+	// IndexKeys lists up to 8 secondary keys by which the record can be found.
 	IndexKeys []Digest
 	Roots     Roots
-	// Family is the one that the record is about.
+	// Family is the family that the record refers to.
 	Family FamilyID
-	// Preconditions must be shown to consume the record, such as the client: at most 8.
+	// Preconditions holds up to 8 values, such as the client id, that a caller must present to consume the record.
 	Preconditions map[string]Digest
-	// AuthenticatedAt is the position that you read before you checked the user's credentials: see [Tenant.Position].
+	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
+	// after that position apply.
 	AuthenticatedAt uint64
-	// MadeFrom is the record that this one is made from, consumed or not. Revocations since its creation apply to this one, and
-	// it belongs to the same grant.
+	// MadeFrom identifies a source record, which may be consumed. The new record inherits its grant, and is subject to
+	// all revocations since the source was created.
 	MadeFrom *RecordKey
 }
 
@@ -72,17 +74,18 @@ type RecordKey struct {
 	Key  Digest
 }
 
-func (k RecordKey) wire() *pb.RecordKey { return &pb.RecordKey{Kind: k.Kind, Key: k.Key[:]} }
+func (k RecordKey) toProto() *pb.RecordKey { return &pb.RecordKey{Kind: k.Kind, Key: k.Key[:]} }
 
-// PutRecord creates or replaces a record.
+// PutRecord creates or replaces a record, and returns its version. An unmet condition is refused with
+// [ErrAlreadyExists], [ErrVersionMismatch] or [ErrNotFound].
 func (t *Tenant) PutRecord(ctx context.Context, record NewRecord) (StoredVersion, error) {
-	return change(ctx, t, putRecord(record))
+	return execute(ctx, t, putRecord(record))
 }
 
 // PutSubjectRecord stores a record that must end with its user's logout, and returns its version. Unlike [Tenant.PutRecord], it
 // fails with [ErrInvalidRequest] if record.Roots.Subject is empty.
 func (t *Tenant) PutSubjectRecord(ctx context.Context, record NewRecord) (StoredVersion, error) {
-	return change(ctx, t, putSubjectRecord(record))
+	return execute(ctx, t, putSubjectRecord(record))
 }
 
 func putSubjectRecord(record NewRecord) step[StoredVersion] {
@@ -98,10 +101,10 @@ func putRecord(record NewRecord) step[StoredVersion] {
 		Key:                     record.Key[:],
 		Value:                   record.Value,
 		LifetimeMs:              milliseconds(record.Lifetime),
-		IndexKeys:               digests(record.IndexKeys),
-		Roots:                   record.Roots.wire(),
+		IndexKeys:               encodeDigests(record.IndexKeys),
+		Roots:                   record.Roots.toProto(),
 		FamilyId:                record.Family.bytes(),
-		Preconditions:           preconditions(record.Preconditions),
+		Preconditions:           encodePreconditions(record.Preconditions),
 		AuthenticatedAtPosition: optional(record.AuthenticatedAt),
 		ExpiresAtUnixMs:         unixMs(record.ExpiresAt),
 		IdleMs:                  milliseconds(record.Idle),
@@ -113,25 +116,27 @@ func putRecord(record NewRecord) step[StoredVersion] {
 		request.When = &pb.PutRecordRequest_Version{Version: record.IfVersion}
 	}
 	if record.MadeFrom != nil {
-		request.MadeFrom = record.MadeFrom.wire()
+		request.MadeFrom = record.MadeFrom.toProto()
 	}
-	read := func(it *pb.PutRecordResponse) StoredVersion { return StoredVersion{it.Version, it.Position} }
-	return changeOf(request, read).rejectedIf(record.IfAbsent && record.IfVersion != 0, &warnedOfVersion, absentVersion)
+	decode := func(response *pb.PutRecordResponse) StoredVersion {
+		return StoredVersion{response.Version, response.Position}
+	}
+	return newStep(request, decode).rejectedIf(record.IfAbsent && record.IfVersion != 0, &warnedOfVersion, conflictingConditionsViolation)
 }
 
-func digests(keys []Digest) [][]byte {
-	return convert(keys, func(key Digest) []byte { return key[:] })
+func encodeDigests(keys []Digest) [][]byte {
+	return mapSlice(keys, func(key Digest) []byte { return key[:] })
 }
 
-func preconditions(values map[string]Digest) []*pb.Precondition {
-	// In order, so that a repeated call is the same request.
-	return convert(slices.Sorted(maps.Keys(values)), func(name string) *pb.Precondition {
+func encodePreconditions(values map[string]Digest) []*pb.Precondition {
+	// Sort by name, so that a retry produces an identical request.
+	return mapSlice(slices.Sorted(maps.Keys(values)), func(name string) *pb.Precondition {
 		digest := values[name]
 		return &pb.Precondition{Name: name, Digest: digest[:]}
 	})
 }
 
-// RecordChange changes a record. Zero fields stay as they are.
+// RecordChange describes an update to a record. Zero fields are left unchanged.
 type RecordChange struct {
 	// IfVersion and IfCreated are conditions, as in [NewRecord].
 	IfVersion, IfCreated uint64
@@ -139,88 +144,92 @@ type RecordChange struct {
 	Value     []byte
 	Lifetime  time.Duration
 	ExpiresAt time.Time
-	// IndexKeys replace all old ones.
+	// IndexKeys replaces all existing index keys.
 	IndexKeys []Digest
 }
 
-// UpdateRecord changes only the given parts of a record. It also restarts the idle lifetime.
-func (t *Tenant) UpdateRecord(ctx context.Context, kind string, key Digest, to RecordChange) (StoredVersion, error) {
-	return change(ctx, t, updateRecord(kind, key, to))
+// UpdateRecord updates the given fields of a record, restarts its idle lifetime, and returns its new version. Refusals
+// include [ErrNotFound] and [ErrVersionMismatch].
+func (t *Tenant) UpdateRecord(ctx context.Context, kind string, key Digest, update RecordChange) (StoredVersion, error) {
+	return execute(ctx, t, updateRecord(kind, key, update))
 }
 
-func updateRecord(kind string, key Digest, to RecordChange) step[StoredVersion] {
+func updateRecord(kind string, key Digest, update RecordChange) step[StoredVersion] {
 	request := &pb.UpdateRecordRequest{
-		Kind: kind, Key: key[:], Version: optional(to.IfVersion), CreatedPosition: optional(to.IfCreated),
-		Value: to.Value, LifetimeMs: milliseconds(to.Lifetime), ExpiresAtUnixMs: unixMs(to.ExpiresAt),
+		Kind: kind, Key: key[:], Version: optional(update.IfVersion), CreatedPosition: optional(update.IfCreated),
+		Value: update.Value, LifetimeMs: milliseconds(update.Lifetime), ExpiresAtUnixMs: unixMs(update.ExpiresAt),
 	}
-	if to.IndexKeys != nil {
-		request.IndexKeys = &pb.IndexKeys{Keys: digests(to.IndexKeys)}
+	if update.IndexKeys != nil {
+		request.IndexKeys = &pb.IndexKeys{Keys: encodeDigests(update.IndexKeys)}
 	}
-	return changeOf(request, func(it *pb.UpdateRecordResponse) StoredVersion { return StoredVersion{it.Version, it.Position} })
+	return newStep(request, func(response *pb.UpdateRecordResponse) StoredVersion {
+		return StoredVersion{response.Version, response.Position}
+	})
 }
 
-// Record is a record as reads return it.
+// Record is a stored record with its metadata.
 type Record struct {
 	Kind string
 	Key  Digest
 	// Value is empty once the record is consumed, unless [Consumption.KeepValue] was set.
 	Value           []byte
-	Version         uint64 // For the next change.
+	Version         uint64 // Pass it to the next conditional write.
 	CreatedPosition uint64
 	CreatedAt       time.Time
-	OriginPosition  uint64    // What revocations are compared with.
-	ExpiresAt       time.Time // Zero: never.
+	OriginPosition  uint64    // Revocations after this position apply.
+	ExpiresAt       time.Time // Zero if the record never expires.
 	Expired         bool      // Only for kinds that keep expired records.
-	ConsumedAt      time.Time // Zero: not yet.
+	ConsumedAt      time.Time // Zero if the record is not consumed.
 	IndexKeys       []Digest
 	Roots           Roots
-	Family          FamilyID // The one that it is about, or that was made from it.
+	Family          FamilyID // The family that the record refers to, or that was created from it.
 	Idle            time.Duration
-	// Position up to which was read.
+	// Position is the position at which the read was served. It is 0 in listings.
 	Position uint64
 }
 
-func recordFrom(it *pb.Record) Record {
-	roots := it.GetRoots()
+func decodeRecord(record *pb.Record) Record {
+	roots := record.GetRoots()
 	return Record{
-		Kind:            it.GetKind(),
-		Key:             digestOf(it.GetKey()),
-		Value:           it.GetValue(),
-		Version:         it.GetVersion(),
-		CreatedPosition: it.GetCreatedPosition(),
-		CreatedAt:       instant(it.GetCreatedAtUnixMs()),
-		OriginPosition:  it.GetOriginPosition(),
-		ExpiresAt:       instant(it.GetExpiresAtUnixMs()),
-		Expired:         it.GetExpired(),
-		ConsumedAt:      instant(it.GetConsumedAtUnixMs()),
-		IndexKeys:       convert(it.GetIndexKeys(), digestOf),
+		Kind:            record.GetKind(),
+		Key:             decodeDigest(record.GetKey()),
+		Value:           record.GetValue(),
+		Version:         record.GetVersion(),
+		CreatedPosition: record.GetCreatedPosition(),
+		CreatedAt:       timeFromUnixMs(record.GetCreatedAtUnixMs()),
+		OriginPosition:  record.GetOriginPosition(),
+		ExpiresAt:       timeFromUnixMs(record.GetExpiresAtUnixMs()),
+		Expired:         record.GetExpired(),
+		ConsumedAt:      timeFromUnixMs(record.GetConsumedAtUnixMs()),
+		IndexKeys:       mapSlice(record.GetIndexKeys(), decodeDigest),
 		Roots: Roots{
 			Subject: roots.GetSubject(), Client: roots.GetClient(), Session: roots.GetSession(), Device: roots.GetDevice(),
-			Family: familyOf(roots.GetFamilyId()), Grant: roots.GetGrant(),
+			Family: decodeFamilyID(roots.GetFamilyId()), Grant: roots.GetGrant(),
 		},
-		Family: familyOf(it.GetFamilyId()),
-		Idle:   duration(it.GetIdleMs()),
+		Family: decodeFamilyID(record.GetFamilyId()),
+		Idle:   durationFromMs(record.GetIdleMs()),
 	}
 }
 
-func digestOf(bytes []byte) (digest Digest) {
+func decodeDigest(bytes []byte) (digest Digest) {
 	copy(digest[:], bytes)
 	return digest
 }
 
-// GetRecord returns a record.
+// GetRecord returns the record with a kind and key, or [ErrNotFound].
 func (t *Tenant) GetRecord(ctx context.Context, kind string, key Digest, options ...ReadOption) (Record, error) {
 	return t.getRecord(ctx, &pb.GetRecordRequest{Kind: kind, Key: key[:], Consistency: consistency(options)})
 }
 
-// NewestRecord returns the newest record with an index key, which at most 1,000 may have.
+// NewestRecord returns the newest record with an index key, or [ErrNotFound]. At most 1,000 records may share the index
+// key.
 func (t *Tenant) NewestRecord(ctx context.Context, kind string, indexKey Digest, options ...ReadOption) (Record, error) {
 	return t.getRecord(ctx, &pb.GetRecordRequest{Kind: kind, IndexKey: indexKey[:], Consistency: consistency(options)})
 }
 
 func (t *Tenant) getRecord(ctx context.Context, request *pb.GetRecordRequest) (Record, error) {
 	response, err := call[*pb.GetRecordResponse](ctx, t, request)
-	record := recordFrom(response.GetRecord())
+	record := decodeRecord(response.GetRecord())
 	record.Position = response.GetRead().GetPosition()
 	return record, err
 }
@@ -231,11 +240,11 @@ func (t *Tenant) FindRecords(ctx context.Context, kind string, indexKey Digest, 
 }
 
 func (t *Tenant) findRecords(ctx context.Context, first *pb.FindRecordsRequest) iter.Seq2[Record, error] {
-	return pages(func(token string) ([]Record, string, error) {
+	return paginate(func(token string) ([]Record, string, error) {
 		request := proto.CloneOf(first)
 		request.PageToken = token
 		response, err := call[*pb.FindRecordsResponse](ctx, t, request)
-		return convert(response.GetPage().GetRecords(), recordFrom), response.GetPage().GetNextPageToken(), err
+		return mapSlice(response.GetPage().GetRecords(), decodeRecord), response.GetPage().GetNextPageToken(), err
 	})
 }
 
@@ -246,7 +255,7 @@ type LogoutReader struct{ tenant *Tenant }
 // IncludingSuspended returns a reader for logouts and revocations.
 func (t *Tenant) IncludingSuspended() LogoutReader { return LogoutReader{t} }
 
-// GetRecord returns a record, even if it is suspended.
+// GetRecord returns a record even if it is suspended, or [ErrNotFound].
 func (r LogoutReader) GetRecord(ctx context.Context, kind string, key Digest) (Record, error) {
 	return r.tenant.getRecord(ctx, &pb.GetRecordRequest{Kind: kind, Key: key[:], IncludeSuspended: true})
 }
@@ -256,13 +265,15 @@ func (r LogoutReader) FindRecords(ctx context.Context, kind string, indexKey Dig
 	return r.tenant.findRecords(ctx, &pb.FindRecordsRequest{Kind: kind, IndexKey: indexKey[:], IncludeSuspended: true})
 }
 
-// LookUpRecord returns a record of a kind that counts misses. The guesser is the caller: the digest of a session or address.
+// LookUpRecord returns a record of a kind that limits failed lookups. The guesser identifies the end user, as the
+// digest of a session or address. A miss is refused with [ErrNotFound], and any lookup after too many misses with
+// [ErrAttemptsExceeded].
 func (t *Tenant) LookUpRecord(ctx context.Context, kind string, key, guesser Digest) (Record, error) {
 	by := &pb.LookUpRecordRequest_Key{Key: key[:]}
 	return t.lookUp(ctx, &pb.LookUpRecordRequest{Kind: kind, By: by, Guesser: guesser[:]})
 }
 
-// LookUpIndexKey is [Tenant.LookUpRecord] for the first record with an index key.
+// LookUpIndexKey returns the first record with an index key. It counts misses and fails like [Tenant.LookUpRecord].
 func (t *Tenant) LookUpIndexKey(ctx context.Context, kind string, indexKey, guesser Digest) (Record, error) {
 	by := &pb.LookUpRecordRequest_IndexKey{IndexKey: indexKey[:]}
 	return t.lookUp(ctx, &pb.LookUpRecordRequest{Kind: kind, By: by, Guesser: guesser[:]})
@@ -270,51 +281,53 @@ func (t *Tenant) LookUpIndexKey(ctx context.Context, kind string, indexKey, gues
 
 func (t *Tenant) lookUp(ctx context.Context, request *pb.LookUpRecordRequest) (Record, error) {
 	response, err := call[*pb.LookUpRecordResponse](ctx, t, request)
-	record := recordFrom(response.GetRecord())
+	record := decodeRecord(response.GetRecord())
 	record.Position = response.GetPosition()
 	return record, err
 }
 
 // Deletion is the result of a deletion.
 type Deletion struct {
-	// Existed says whether there was a record.
+	// Existed reports whether there was a record.
 	Existed  bool
 	Position uint64
 }
 
-// RecordCondition is a condition for deleting a record. The zero value is none.
+// RecordCondition makes the deletion of a record conditional. The zero value deletes unconditionally.
 type RecordCondition struct {
-	// Version must still be the record's.
+	// Version must equal the record's current version, unless it is 0.
 	Version uint64
-	// Created must be the position of its creation: see [NewRecord.IfCreated].
+	// Created must equal the record's creation position, unless it is 0. See [NewRecord.IfCreated].
 	Created uint64
 }
 
-// DeleteRecord deletes a record. The store still remembers whether it was consumed.
+// DeleteRecord deletes a record, and reports whether it existed. The cluster still remembers whether the record was
+// consumed. A record at another version than the condition's is refused with [ErrVersionMismatch].
 func (t *Tenant) DeleteRecord(ctx context.Context, kind string, key Digest, condition RecordCondition) (Deletion, error) {
-	return change(ctx, t, deleteRecord(kind, key, condition))
+	return execute(ctx, t, deleteRecord(kind, key, condition))
 }
 
 func deleteRecord(kind string, key Digest, condition RecordCondition) step[Deletion] {
 	request := &pb.DeleteRecordRequest{
 		Kind: kind, Key: key[:], Version: optional(condition.Version), CreatedPosition: optional(condition.Created),
 	}
-	return changeOf(request, func(it *pb.DeleteRecordResponse) Deletion { return Deletion{it.Existed, it.Position} })
+	return newStep(request, func(response *pb.DeleteRecordResponse) Deletion { return Deletion{response.Existed, response.Position} })
 }
 
-// DeleteRecords deletes all records that have an index key, at once, however many there are. It returns the position.
+// DeleteRecords atomically deletes all records with an index key, and returns the position of the write.
 func (t *Tenant) DeleteRecords(ctx context.Context, kind string, indexKey Digest) (uint64, error) {
-	return change(ctx, t, deleteRecords(kind, indexKey))
+	return execute(ctx, t, deleteRecords(kind, indexKey))
 }
 
 func deleteRecords(kind string, indexKey Digest) step[uint64] {
 	request := &pb.DeleteRecordsRequest{Kind: kind, IndexKey: indexKey[:]}
-	return changeOf(request, (*pb.DeleteRecordsResponse).GetPosition)
+	return newStep(request, (*pb.DeleteRecordsResponse).GetPosition)
 }
 
-// CollectExpired deletes records that their kind has kept after they expired. It returns how many.
+// CollectExpired deletes the records that expired before a time, in a kind that retains expired records. It returns the
+// number deleted, even if it fails partway.
 func (t *Tenant) CollectExpired(ctx context.Context, kind string, before time.Time) (count int, err error) {
-	ctx = unnamed(ctx)
+	ctx = withoutRequestID(ctx)
 	for more := true; more && err == nil; {
 		request := &pb.CollectExpiredRequest{Kind: kind, BeforeUnixMs: uint64(max(0, before.UnixMilli()))}
 		var response *pb.CollectExpiredResponse
@@ -325,38 +338,38 @@ func (t *Tenant) CollectExpired(ctx context.Context, kind string, before time.Ti
 	return count, err
 }
 
-// Consumption is a record to consume, and what the caller shows for it.
+// Consumption identifies a record to consume, with the values that the caller presents.
 type Consumption struct {
 	Kind string
 	Key  Digest
-	// Preconditions must be exactly those of the record.
+	// Preconditions must equal the record's preconditions.
 	Preconditions map[string]Digest
-	// Guesser is the caller, in kinds that count misses: the digest of a session or an address.
+	// Guesser identifies the end user in kinds that limit failed lookups. It is the digest of a session or address.
 	Guesser Digest
-	// RevokeOnReplay revokes what was made from the record if it was consumed before: its family, access tokens that name that
-	// family, and all that belongs to its grant.
+	// RevokeOnReplay makes a second consumption revoke everything derived from the record: its family, that family's
+	// access tokens, and its grant.
 	RevokeOnReplay bool
-	// KeepValue lets later reads return the value, with the time of use. Otherwise it is erased.
+	// KeepValue keeps the value readable after consumption. By default, the value is erased.
 	KeepValue bool
-	// Family is the one that will be created from the record. The store saves it with the record.
+	// Family is the id of the family that will be created from the record. The cluster saves it with the record.
 	Family FamilyID
 }
 
-func (c *Consumption) wire() *pb.Consumption {
+func (c *Consumption) toProto() *pb.Consumption {
 	if c == nil {
 		return nil
 	}
-	it := &pb.Consumption{
-		Kind: c.Kind, Key: c.Key[:], Preconditions: preconditions(c.Preconditions),
+	consumption := &pb.Consumption{
+		Kind: c.Kind, Key: c.Key[:], Preconditions: encodePreconditions(c.Preconditions),
 		RevokeOnReplay: c.RevokeOnReplay, KeepValue: c.KeepValue,
 	}
 	if c.Guesser != (Digest{}) {
-		it.Guesser = c.Guesser[:]
+		consumption.Guesser = c.Guesser[:]
 	}
-	return it
+	return consumption
 }
 
-// ConsumedRecord is a consumed record, as only the caller that consumed it gets it.
+// ConsumedRecord is the content of a record, as returned to the one caller that consumed it.
 type ConsumedRecord struct {
 	Value           []byte
 	CreatedAt       time.Time
@@ -366,30 +379,31 @@ type ConsumedRecord struct {
 	Position        uint64
 }
 
-// Consume consumes a record: exactly one caller gets its value. All others are refused with [ErrAlready].
+// Consume marks a record as used, and returns its value to exactly one caller. Later callers are refused with
+// [ErrAlready]. Other refusals include [ErrNotFound] and [ErrPreconditionFailed].
 func (t *Tenant) Consume(ctx context.Context, record Consumption) (ConsumedRecord, error) {
-	return change(ctx, t, consume(record))
+	return execute(ctx, t, consume(record))
 }
 
 func consume(record Consumption) step[ConsumedRecord] {
-	request := &pb.ConsumeRequest{Record: record.wire(), FamilyId: record.Family.bytes()}
-	return changeOf(request, func(it *pb.ConsumeResponse) ConsumedRecord {
-		first := it.GetFirst()
+	request := &pb.ConsumeRequest{Record: record.toProto(), FamilyId: record.Family.bytes()}
+	return newStep(request, func(response *pb.ConsumeResponse) ConsumedRecord {
+		first := response.GetFirst()
 		return ConsumedRecord{
 			Value:           first.GetValue(),
-			CreatedAt:       instant(first.GetCreatedAtUnixMs()),
+			CreatedAt:       timeFromUnixMs(first.GetCreatedAtUnixMs()),
 			OriginPosition:  first.GetOriginPosition(),
 			AuthenticatedAt: first.GetAuthenticatedAtPosition(),
-			ExpiresAt:       instant(first.GetExpiresAtUnixMs()),
-			Position:        it.Position,
+			ExpiresAt:       timeFromUnixMs(first.GetExpiresAtUnixMs()),
+			Position:        response.Position,
 		}
 	})
 }
 
-// Proof is something that may be presented once: a client assertion or a DPoP proof.
+// Proof is a single-use credential, such as a client assertion or a DPoP proof.
 type Proof struct {
 	Kind string
-	// Issuer has chosen the proof's id (`iss`).
+	// Issuer is the party that chose the proof's id (`iss`).
 	Issuer string
 	// ID is the digest of the proof's id (`jti`).
 	ID Digest
@@ -397,15 +411,16 @@ type Proof struct {
 	ExpiresAt time.Time
 }
 
-// SeenOnce accepts a proof that is presented for the first time. Others are refused with [ErrReplay]. It returns the position.
+// SeenOnce marks a proof as used, and returns the position of the write. A proof that was already used is refused with
+// [ErrReplay]. If the proof has an `iat`, prefer [Tenant.SeenOnceIssuedAt].
 func (t *Tenant) SeenOnce(ctx context.Context, proof Proof) (uint64, error) {
-	return change(ctx, t, seenOnce(proof, time.Time{}))
+	return execute(ctx, t, seenOnce(proof, time.Time{}))
 }
 
 // SeenOnceIssuedAt is like [Tenant.SeenOnce], but also sends the proof's issue time (`iat`). A restored cluster uses that time to
 // distinguish new proofs from proofs whose use it may have lost. The zero time means unknown.
 func (t *Tenant) SeenOnceIssuedAt(ctx context.Context, proof Proof, issuedAt time.Time) (uint64, error) {
-	return change(ctx, t, seenOnce(proof, issuedAt))
+	return execute(ctx, t, seenOnce(proof, issuedAt))
 }
 
 func seenOnce(proof Proof, issuedAt time.Time) step[uint64] {
@@ -413,25 +428,27 @@ func seenOnce(proof Proof, issuedAt time.Time) step[uint64] {
 		Kind: proof.Kind, Issuer: proof.Issuer, Key: proof.ID[:], ExpiresAtUnixMs: uint64(max(0, proof.ExpiresAt.UnixMilli())),
 		IssuedAtUnixMs: unixMs(issuedAt),
 	}
-	return changeOf(request, (*pb.SeenOnceResponse).GetPosition)
+	return newStep(request, (*pb.SeenOnceResponse).GetPosition)
 }
 
-// Seal encrypts a value for the record with this kind and key, so that the cluster can't read it. Any of the openers opens
-// it: at most 9.
+// Seal encrypts a value for the record with this kind and key, so that the cluster can't read it. Any one of the
+// openers can decrypt the result. It fails with [ErrInvalidRequest] unless there are 1 to 9 openers, none of them
+// empty.
 func (t *Tenant) Seal(kind string, key Digest, value []byte, openers ...Opener) ([]byte, error) {
 	if len(openers) == 0 || len(openers) > seal.OpenersMax {
-		return nil, invalid(Violation{"openers", fmt.Sprintf("are %d: give 1 to %d", len(openers), seal.OpenersMax)})
+		return nil, invalidRequest(Violation{"openers", fmt.Sprintf("are %d: give 1 to %d", len(openers), seal.OpenersMax)})
 	}
 	random := make([]byte, seal.RecordSize(len(openers)))
 	_, _ = rand.Read(random)
-	secrets := convert(openers, func(it Opener) []byte { return it.secret })
-	if slices.ContainsFunc(secrets, func(it []byte) bool { return len(it) == 0 }) {
-		return nil, invalid(Violation{"openers", "include an empty one, with which the cluster could open the value"})
+	secrets := mapSlice(openers, func(opener Opener) []byte { return opener.secret })
+	if slices.ContainsFunc(secrets, func(secret []byte) bool { return len(secret) == 0 }) {
+		return nil, invalidRequest(Violation{"openers", "include an empty one, with which the cluster could open the value"})
 	}
 	return seal.Record(t.name, kind, key[:], value, secrets, random), nil
 }
 
-// Open returns what [Tenant.Seal] has sealed for this record.
+// Open decrypts a value from [Tenant.Seal]. It fails with [ErrSealUnreadable] if the opener, tenant, kind or key
+// doesn't match.
 func (t *Tenant) Open(kind string, key Digest, sealed []byte, opener Opener) ([]byte, error) {
 	value, ok := seal.OpenRecord(t.name, kind, key[:], sealed, opener.secret)
 	if !ok {

@@ -13,87 +13,88 @@ import (
 )
 
 const (
-	// hopsMax is how often an operation goes to a leader that a failure names.
-	hopsMax      = 3
-	backoffFirst = 10 * time.Millisecond
-	backoffMax   = 200 * time.Millisecond
-	// lastTry is the least time for an attempt once the cluster has given a reason: that helps more than a last attempt.
-	lastTry = 50 * time.Millisecond
+	// redirectsMax limits the number of leader redirects that one operation follows.
+	redirectsMax   = 3
+	initialBackoff = 10 * time.Millisecond
+	backoffMax     = 200 * time.Millisecond
+	// attemptTimeMin is the least time worth another attempt after a node has reported a reason. With less time left,
+	// returning that reason is more useful than a timeout.
+	attemptTimeMin = 50 * time.Millisecond
 )
 
-// retry decides what to repeat, when, and which error the caller gets in the end.
+// retryState decides whether and when to retry a call, and which error to return.
 //
-//	what came back                                | repeat                         | may have taken effect
-//	never left, or the cluster says not executed  | yes                            | no
+//	attempt result                                | retry                          | may have taken effect
+//	never sent, or the node reports not executed  | yes                            | no
 //	connection broke, or the attempt timed out    | yes: the cluster knows its id  | yes
 //	UNAVAILABLE, DEADLINE_EXCEEDED, overload      | yes                            | yes
-//	the rotation limit                            | after an attempt that may have | -
+//	the rotation limit                            | only if the outcome is unknown | -
 //	anything else                                 | no                             | as before; yes if INTERNAL
 //
-// Once an attempt may have taken effect, no later failure rules that out: the first request may still be on its way. Only an
-// answer settles it.
+// Once an attempt may have taken effect, only a response settles the outcome. A later failure doesn't, because the
+// earlier request may still be in flight.
 //
-// Pauses are random below a bound that doubles, so that a failed node's clients don't all return at once. The client keeps
-// to a pause that the cluster names, except before the first attempt at the leader.
-type retry struct {
+// Retries use exponential backoff with jitter, so that a failed node's clients don't all return at once. The client
+// honours a delay requested by the cluster, except before its first redirect to the leader.
+type retryState struct {
 	isRead   bool
 	attempts int
-	// timeouts counts attempts that took all their time.
-	timeouts int
-	hops     int
-	// reached: an attempt has found a node.
-	reached bool
-	// unknown: an attempt may have taken effect.
-	unknown bool
-	// said is the last message of a node.
-	said string
+	// timeouts counts the attempts that timed out.
+	timeouts  int
+	redirects int
+	// reachedNode is true once an attempt has reached a node.
+	reachedNode bool
+	// outcomeUnknown is true once an attempt may have taken effect.
+	outcomeUnknown bool
+	// lastMessage is the latest error message from a node.
+	lastMessage string
 }
 
-// after judges a failure. With a nil error, the next attempt follows after the pause.
-func (r *retry) after(f *failure, remaining time.Duration) (pause time.Duration, err *Error) {
-	r.reached = r.reached || !f.unsent
+// nextBackoff records a failure. It returns the backoff before the next attempt, or the call's final error.
+func (r *retryState) nextBackoff(f *failure, remaining time.Duration) (backoff time.Duration, err *Error) {
+	r.reachedNode = r.reachedNode || !f.unsent
 	limited := f.reason == ErrRateLimited
 	overloaded := f.code == connect.CodeResourceExhausted && !limited
-	passing := f.passes()
-	if !f.notExecuted && !r.isRead && (passing || overloaded || f.code == connect.CodeInternal) {
-		r.unknown = true
+	isTransient := f.isTransient()
+	if !f.notExecuted && !r.isRead && (isTransient || overloaded || f.code == connect.CodeInternal) {
+		r.outcomeUnknown = true
 	}
-	if !passing && !overloaded && (!limited || !r.unknown) {
-		return 0, r.failed(cmp.Or(f.reason, Code(strings.ToUpper(f.code.String()))), f.message, f)
+	if !isTransient && !overloaded && (!limited || !r.outcomeUnknown) {
+		return 0, r.finalError(cmp.Or(f.reason, Code(strings.ToUpper(f.code.String()))), f.message, f)
 	}
-	before := r.said
+	before := r.lastMessage
 	if f.reason != "" {
-		r.said = f.message
+		r.lastMessage = f.message
 	}
-	bound := min(backoffFirst<<min(r.attempts-1, 10), backoffMax)
-	pause = f.retryAfter + rand.N(bound)
-	needed := pause
-	if r.said != "" && !r.unknown {
-		needed += lastTry
+	bound := min(initialBackoff<<min(r.attempts-1, 10), backoffMax)
+	backoff = f.retryAfter + rand.N(bound)
+	needed := backoff
+	if r.lastMessage != "" && !r.outcomeUnknown {
+		needed += attemptTimeMin
 	}
 	if needed < remaining {
-		return pause, nil
+		return backoff, nil
 	}
-	if !r.reached {
-		return 0, r.failed(ErrUnreachable, "no node can be reached: "+f.message, f)
+	if !r.reachedNode {
+		return 0, r.finalError(ErrUnreachable, "no node can be reached: "+f.message, f)
 	}
 	code := ErrDeadlineExceeded
 	if overloaded {
 		code = f.reason
 	}
-	message := fmt.Sprintf("no answer after %d attempts: %s", r.attempts, f.message)
+	message := fmt.Sprintf("no response after %d attempts: %s", r.attempts, f.message)
 	if before != "" && before != f.message {
-		message += "; before it: " + before
+		message += "; previous error: " + before
 	}
-	return 0, r.failed(code, message, f)
+	return 0, r.finalError(code, message, f)
 }
 
-func (r *retry) failed(code Code, message string, f *failure) *Error {
+func (r *retryState) finalError(code Code, message string, f *failure) *Error {
 	err := &Error{
 		Code:         code,
 		Message:      message,
-		Retriable:    f.passes() || f.code == connect.CodeResourceExhausted,
-		OutcomeKnown: !r.unknown,
+		Retriable:    f.isTransient() || f.code == connect.CodeResourceExhausted,
+		OutcomeKnown: !r.outcomeUnknown,
 		RetryAfter:   f.retryAfter,
 		Violations:   f.violations,
 	}
@@ -103,66 +104,68 @@ func (r *retry) failed(code Code, message string, f *failure) *Error {
 	return err
 }
 
-// ended returns the error of a call whose context or client ended first.
-func (r *retry) ended(code Code, message string, cause error) *Error {
-	return &Error{Code: code, Message: message, OutcomeKnown: !r.unknown, cause: cause}
+// abortError returns the error of a call whose context or client ended first.
+func (r *retryState) abortError(code Code, message string, cause error) *Error {
+	return &Error{Code: code, Message: message, OutcomeKnown: !r.outcomeUnknown, cause: cause}
 }
 
 // attempt tries a call at one node. Its context has a deadline.
 type attempt func(context.Context, *node) *failure
 
-// try repeats attempts until one succeeds, repeating is no longer safe, or the time is over. The first attempt has `pace`.
-func (c *Client) try(ctx context.Context, isRead bool, pace time.Duration, do attempt) error {
-	r := &retry{isRead: isRead}
+// withRetries makes attempts until one succeeds, a retry is unsafe, or the deadline passes. The first attempt is limited to
+// attemptTimeout.
+func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout time.Duration, fn attempt) error {
+	r := &retryState{isRead: isRead}
 	leader := ""
 	for {
 		deadline, _ := ctx.Deadline()
 		switch {
 		case c.router.ctx.Err() != nil:
-			return r.ended(ErrClosed, "the client was closed", nil)
+			return r.abortError(ErrClosed, "the client was closed", nil)
 		case errors.Is(ctx.Err(), context.Canceled):
-			return r.ended(ErrAborted, "the context was cancelled", errors.Join(ctx.Err(), context.Cause(ctx)))
+			return r.abortError(ErrAborted, "the context was cancelled", errors.Join(ctx.Err(), context.Cause(ctx)))
 		}
-		// After quick failures a silent node must not get the time in which another one would answer.
-		attemptCtx, cancel := context.WithTimeout(ctx, pace<<min(r.timeouts, 10))
+		// Double the timeout only after timeouts. After fast failures, an unresponsive node would otherwise use up the
+		// deadline.
+		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout<<min(r.timeouts, 10))
 		r.attempts++
-		n, failed := c.router.find(attemptCtx, leader)
-		if failed == nil {
-			failed = do(attemptCtx, n)
+		n, attemptErr := c.router.pickNode(attemptCtx, leader)
+		if attemptErr == nil {
+			attemptErr = fn(attemptCtx, n)
 		}
-		// A node reports that the time is over a little before the attempt has to end.
-		if attemptCtx.Err() != nil || failed != nil && failed.code == connect.CodeDeadlineExceeded {
+		// A node reports DEADLINE_EXCEEDED shortly before the attempt's own deadline.
+		if attemptCtx.Err() != nil || attemptErr != nil && attemptErr.code == connect.CodeDeadlineExceeded {
 			r.timeouts++
 		}
 		cancel()
 		leader = ""
-		if failed == nil {
+		if attemptErr == nil {
 			return nil
 		}
 		if errors.Is(ctx.Err(), context.Canceled) {
-			r.unknown = r.unknown || !isRead && !failed.notExecuted
+			r.outcomeUnknown = r.outcomeUnknown || !isRead && !attemptErr.notExecuted
 			continue
 		}
-		if n != nil && c.router.renews(n, failed) {
+		if n != nil && c.router.closeIfKeyRotated(n, attemptErr) {
 			continue
 		}
-		pause, err := r.after(failed, time.Until(deadline))
-		if n != nil && failed.leader != "" && failed.passes() && r.hops < hopsMax && (err == nil || r.hops == 0) {
-			if leader = c.router.follow(failed.leader, n); leader != "" {
-				if r.hops == 0 {
-					pause = 0
+		backoff, err := r.nextBackoff(attemptErr, time.Until(deadline))
+		if n != nil && attemptErr.leader != "" && attemptErr.isTransient() && r.redirects < redirectsMax && (err == nil || r.redirects == 0) {
+			if leader = c.router.redirectTarget(attemptErr.leader, n); leader != "" {
+				if r.redirects == 0 {
+					backoff = 0
 				}
-				r.hops++
+				r.redirects++
 				err = nil
 			}
 		}
-		// Also after the last attempt: otherwise the next call would find the same silence.
-		if n != nil && failed.passes() {
-			c.router.leave(n, failed)
+		// Leave the node even after the last attempt, so that the next call doesn't wait for it again.
+		if n != nil && attemptErr.isTransient() {
+			c.router.failOver(n, attemptErr)
 		}
 		if err != nil {
 			return err
 		}
-		sleep(ctx, pause)
+		sleep(ctx, backoff)
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-func clientOf(t *testing.T, config Config) *Tenant {
+func newTestTenant(t *testing.T, config Config) *Tenant {
 	t.Helper()
 	client, err := New(config)
 	if err != nil {
@@ -31,30 +31,33 @@ func clientOf(t *testing.T, config Config) *Tenant {
 
 var record = NewRecord{Kind: "code", Key: Key("a code"), Lifetime: time.Minute}
 
-func TestAChangeIsRepeatedElsewhereUnderItsID(t *testing.T) {
-	silent, broken, healthy := newFakeNode(t), newFakeNode(t), newFakeNode(t)
-	silent.answers(func(*pb.Operation) (*pb.OperationResult, error) { return nil, nil })
-	broken.answers(func(*pb.Operation) (*pb.OperationResult, error) {
+func TestWriteIsRetriedOnAnotherNodeWithSameID(t *testing.T) {
+	silent := newFakeNode(t)
+	broken := newFakeNode(t)
+	healthy := newFakeNode(t)
+	silent.setHandler(func(*pb.Operation) (*pb.OperationResult, error) { return nil, nil })
+	broken.setHandler(func(*pb.Operation) (*pb.OperationResult, error) {
 		return nil, connect.NewError(connect.CodeInternal, errors.New("a bug"))
 	})
-	healthy.answers(stores)
+	healthy.setHandler(acceptPut)
 	id := [16]byte{7}
 	for _, first := range []*fakeNode{silent, broken} {
-		tenant := clientOf(t, Config{
+		tenant := newTestTenant(t, Config{
 			Endpoints: []string{first.address, healthy.address}, AttemptTimeout: 100 * time.Millisecond, Timeout: 30 * time.Second,
 			PreferLeader: Never,
 		})
-		tenant.client.router.failedAt["http://"+healthy.address] = time.Now() // So the other one is tried first.
+		tenant.client.router.failedAt["http://"+healthy.address] = time.Now() // Make this endpoint the last choice.
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		if n, failed := tenant.client.router.find(ctx, ""); failed != nil || !strings.HasSuffix(n.origin, first.address) {
-			t.Fatalf("the first node is not used: %+v", failed)
+		if n, attemptErr := tenant.client.router.pickNode(ctx, ""); attemptErr != nil || !strings.HasSuffix(n.origin, first.address) {
+			t.Fatalf("the first node is not used: %+v", attemptErr)
 		}
 		stored, err := tenant.PutRecord(WithRequestID(t.Context(), id), record)
 		if err != nil || stored.Version != 1 {
 			t.Fatal(err)
 		}
-		before, after := first.received()[0].GetPutRecord(), healthy.received()
+		before := first.received()[0].GetPutRecord()
+		after := healthy.received()
 		again := after[len(after)-1].GetPutRecord()
 		if !bytes.Equal(again.Request.Id, id[:]) || !bytes.Equal(before.Request.Id, id[:]) || again.Request.AgeMs < before.Request.AgeMs {
 			t.Errorf("it became another request: %v, %v", before, again)
@@ -62,16 +65,17 @@ func TestAChangeIsRepeatedElsewhereUnderItsID(t *testing.T) {
 	}
 }
 
-func TestAFailureLeadsOnlyToKnownAddresses(t *testing.T) {
-	follower, leader := newFakeNode(t), newFakeNode(t)
-	leader.answers(stores)
-	follower.answers(fails(&pb.Failure{
+func TestRedirectsAreFollowedOnlyToKnownAddresses(t *testing.T) {
+	follower := newFakeNode(t)
+	leader := newFakeNode(t)
+	leader.setHandler(acceptPut)
+	follower.setHandler(failWith(&pb.Failure{
 		Code: int32(connect.CodeUnavailable), Reason: "NOT_PROPOSED", Message: "another node leads", NotExecuted: true,
 		Metadata: map[string]string{"leader": leader.address},
 	}))
 	config := Config{Endpoints: []string{follower.address}, Timeout: time.Second, PreferLeader: Never}
-	_, err := clientOf(t, config).PutRecord(t.Context(), record)
-	if failed, ok := errors.AsType[*Error](err); !ok || !failed.Retriable || len(leader.received()) > 0 {
+	_, err := newTestTenant(t, config).PutRecord(t.Context(), record)
+	if callErr, ok := errors.AsType[*Error](err); !ok || !callErr.Retriable || len(leader.received()) > 0 {
 		t.Errorf("a forged failure would lead the client anywhere: %v", err)
 	}
 	if !strings.Contains(err.Error(), "another node leads") {
@@ -82,26 +86,28 @@ func TestAFailureLeadsOnlyToKnownAddresses(t *testing.T) {
 		ClientAddress string `json:"clientAddress"`
 	}{"2", leader.address})
 	config.Timeout = 30 * time.Second
-	if _, err := clientOf(t, config).PutRecord(t.Context(), record); err != nil || len(leader.received()) == 0 {
+	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); err != nil || len(leader.received()) == 0 {
 		t.Errorf("a member is not followed: %v", err)
 	}
-	config.OnlyEndpoints, config.Timeout = true, time.Second
-	if _, err := clientOf(t, config).PutRecord(t.Context(), record); err == nil {
+	config.OnlyEndpoints = true
+	config.Timeout = time.Second
+	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); err == nil {
 		t.Error("a member is followed, although only endpoints may be used")
 	}
 }
 
-func TestShortCallsConnectTogether(t *testing.T) {
-	silent, slow := listen(t), listen(t)
+func TestConnectingOutlastsShortDeadlines(t *testing.T) {
+	silent := listen(t)
+	slow := listen(t)
 	healthy := newFakeNode(t)
-	healthy.answers(stores)
+	healthy.setHandler(acceptPut)
 	go func() {
 		for {
 			connection, err := slow.Accept()
 			if err != nil {
 				return
 			}
-			time.Sleep(300 * time.Millisecond) // As TLS with a distant node.
+			time.Sleep(300 * time.Millisecond) // Simulate a TLS handshake with a distant node.
 			node, err := net.Dial("tcp", healthy.address)
 			if err != nil {
 				return
@@ -110,8 +116,8 @@ func TestShortCallsConnectTogether(t *testing.T) {
 			go func() { _, _ = io.Copy(connection, node) }()
 		}
 	}()
-	tenant := clientOf(t, Config{Endpoints: []string{silent.Addr().String(), slow.Addr().String()}, PreferLeader: Never})
-	tenant.client.router.failedAt["http://"+slow.Addr().String()] = time.Now() // So the other one is tried first.
+	tenant := newTestTenant(t, Config{Endpoints: []string{silent.Addr().String(), slow.Addr().String()}, PreferLeader: Never})
+	tenant.client.router.failedAt["http://"+slow.Addr().String()] = time.Now() // Make this endpoint the last choice.
 	var err error
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -124,7 +130,7 @@ func TestShortCallsConnectTogether(t *testing.T) {
 	t.Errorf("no call has the time to connect, so all fail: %v", err)
 }
 
-// listen accepts connections, like a stopped process, and never answers.
+// listen returns a listener that accepts connections but never responds, like a stopped process.
 func listen(t *testing.T) net.Listener {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -135,38 +141,38 @@ func listen(t *testing.T) net.Listener {
 	return listener
 }
 
-func TestErrorsSayWhatMayHaveHappened(t *testing.T) {
+func TestErrorsReportWhetherOutcomeIsKnown(t *testing.T) {
 	node := newFakeNode(t)
-	node.answers(func(*pb.Operation) (*pb.OperationResult, error) { return nil, nil })
-	tenant := clientOf(t, Config{Endpoints: []string{node.address}, Timeout: 200 * time.Millisecond})
+	node.setHandler(func(*pb.Operation) (*pb.OperationResult, error) { return nil, nil })
+	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}, Timeout: 200 * time.Millisecond})
 	_, err := tenant.PutRecord(t.Context(), record)
-	failed, ok := errors.AsType[*Error](err)
-	if !ok || failed.OutcomeKnown || failed.RequestID == [16]byte{} || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("after no answer: %v", err)
+	callErr, ok := errors.AsType[*Error](err)
+	if !ok || callErr.OutcomeKnown || callErr.RequestID == [16]byte{} || !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("after no response: %v", err)
 	}
 	if _, err = tenant.GetRecord(t.Context(), "code", Key("a code")); !errors.Is(err, ErrDeadlineExceeded) {
-		t.Errorf("after no answer: %v", err)
-	} else if failed, _ := errors.AsType[*Error](err); !failed.OutcomeKnown {
+		t.Errorf("after no response: %v", err)
+	} else if callErr, _ := errors.AsType[*Error](err); !callErr.OutcomeKnown {
 		t.Error("a read may have changed something")
 	}
-	tenant = clientOf(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second})
+	tenant = newTestTenant(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second})
 	ctx, cancel := context.WithCancel(t.Context())
-	node.answers(func(*pb.Operation) (*pb.OperationResult, error) {
+	node.setHandler(func(*pb.Operation) (*pb.OperationResult, error) {
 		cancel()
 		return nil, nil
 	})
 	_, err = tenant.PutRecord(ctx, record)
-	if failed, _ = errors.AsType[*Error](err); !errors.Is(err, context.Canceled) || failed.OutcomeKnown {
+	if callErr, _ = errors.AsType[*Error](err); !errors.Is(err, context.Canceled) || callErr.OutcomeKnown {
 		t.Errorf("after a cancellation: %v", err)
 	}
-	node.answers(fails(&pb.Failure{
+	node.setHandler(failWith(&pb.Failure{
 		Code: int32(connect.CodeInvalidArgument), Reason: "INVALID_REQUEST",
 		Violations: []*pb.FieldViolation{{Field: "kind", Description: "is empty"}},
 	}))
 	count := len(node.received())
 	_, err = tenant.PutRecord(t.Context(), record)
-	failed, _ = errors.AsType[*Error](err)
-	if !errors.Is(err, ErrInvalidRequest) || len(failed.Violations) != 1 || len(node.received()) != count+1 {
+	callErr, _ = errors.AsType[*Error](err)
+	if !errors.Is(err, ErrInvalidRequest) || len(callErr.Violations) != 1 || len(node.received()) != count+1 {
 		t.Errorf("an invalid request: %v", err)
 	}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -174,32 +180,32 @@ func TestErrorsSayWhatMayHaveHappened(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = listener.Close()
-	nobody := clientOf(t, Config{Endpoints: []string{listener.Addr().String()}, Timeout: 200 * time.Millisecond})
-	_, err = nobody.PutRecord(t.Context(), record)
-	if failed, _ = errors.AsType[*Error](err); !errors.Is(err, ErrUnreachable) || !failed.OutcomeKnown {
-		t.Errorf("nobody is there: %v", err)
+	unreachable := newTestTenant(t, Config{Endpoints: []string{listener.Addr().String()}, Timeout: 200 * time.Millisecond})
+	_, err = unreachable.PutRecord(t.Context(), record)
+	if callErr, _ = errors.AsType[*Error](err); !errors.Is(err, ErrUnreachable) || !callErr.OutcomeKnown {
+		t.Errorf("the node is unreachable: %v", err)
 	}
 }
 
-func TestConfigurationsNameWhatIsWrong(t *testing.T) {
-	for wrong, config := range map[string]Config{
+func TestConfigErrorsNameInvalidField(t *testing.T) {
+	for wantMessage, config := range map[string]Config{
 		"Endpoints: has 0 addresses":                       {},
-		`Endpoints[0]: "10.0.0.1": is no address`:          {Endpoints: []string{"10.0.0.1"}},
-		`Endpoints[1]: "b:0": is no address`:               {Endpoints: []string{"a:1", "b:0"}},
-		`Endpoints[1]: "b": is no address`:                 {Endpoints: []string{"a:1, b"}},
+		`Endpoints[0]: "10.0.0.1": is not an address`:      {Endpoints: []string{"10.0.0.1"}},
+		`Endpoints[1]: "b:0": is not an address`:           {Endpoints: []string{"a:1", "b:0"}},
+		`Endpoints[1]: "b": is not an address`:             {Endpoints: []string{"a:1, b"}},
 		"the API key would be sent there unencrypted":      {Endpoints: []string{"10.0.0.1:7401"}, APIKey: "key"},
 		"Timeout: is 1h0m0s: give 1 ms to 10m0s":           {Endpoints: []string{"a:1"}, Timeout: time.Hour},
 		"TLS: open missing.pem: no such file or directory": {Endpoints: []string{"a:1"}, TLS: TLSFiles("missing.pem", "", "")},
 	} {
-		if _, err := New(config); !errors.Is(err, ErrInvalidRequest) || !strings.Contains(err.Error(), wrong) {
-			t.Errorf("got %v, want %s", err, wrong)
+		if _, err := New(config); !errors.Is(err, ErrInvalidRequest) || !strings.Contains(err.Error(), wantMessage) {
+			t.Errorf("got %v, want %s", err, wantMessage)
 		}
 	}
 }
 
-func TestTheCallersTLSSettingsStayAsTheyAre(t *testing.T) {
+func TestTLSConfigIsNotModified(t *testing.T) {
 	shared := new(tls.Config)
-	tenant := clientOf(t, Config{
+	tenant := newTestTenant(t, Config{
 		Endpoints: []string{"127.0.0.1:1"}, Timeout: 50 * time.Millisecond,
 		TLS: func() (*tls.Config, error) { return shared, nil },
 	})
@@ -214,7 +220,7 @@ func TestTheCallersTLSSettingsStayAsTheyAre(t *testing.T) {
 func TestAllExpiredRecordsAreCollectedUnderARequestID(t *testing.T) {
 	node := newFakeNode(t)
 	known := map[string]*pb.CollectExpiredResponse{}
-	node.answers(func(o *pb.Operation) (*pb.OperationResult, error) {
+	node.setHandler(func(o *pb.Operation) (*pb.OperationResult, error) {
 		id := string(o.GetCollectExpired().Request.Id)
 		if known[id] == nil {
 			known[id] = &pb.CollectExpiredResponse{Position: 7, Count: 1000, More: len(known) == 0}
@@ -223,7 +229,7 @@ func TestAllExpiredRecordsAreCollectedUnderARequestID(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	tenant := clientOf(t, Config{Endpoints: []string{node.address}})
+	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}})
 	count, err := tenant.CollectExpired(WithRequestID(ctx, [16]byte{7}), "code", time.Now())
 	if err != nil || count != 2000 {
 		t.Errorf("%d records were collected: %v", count, err)
@@ -232,7 +238,7 @@ func TestAllExpiredRecordsAreCollectedUnderARequestID(t *testing.T) {
 
 func TestSecretsAreNotPrinted(t *testing.T) {
 	const secret = "a-secret-that-nobody-may-read"
-	tenant := clientOf(t, Config{Endpoints: []string{"127.0.0.1:1"}, APIKey: secret})
+	tenant := newTestTenant(t, Config{Endpoints: []string{"127.0.0.1:1"}, APIKey: secret})
 	vault, err := tenant.Vault([]byte(secret))
 	if err != nil {
 		t.Fatal(err)
@@ -259,9 +265,9 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 	}
 }
 
-func TestCloseLeavesNothingBehind(t *testing.T) {
+func TestCloseLeaksNoGoroutines(t *testing.T) {
 	node := newFakeNode(t)
-	node.answers(stores)
+	node.setHandler(acceptPut)
 	before := runtime.NumGoroutine()
 	for range 3 {
 		client, err := New(Config{Endpoints: []string{node.address, "127.0.0.1:1"}})
@@ -273,7 +279,7 @@ func TestCloseLeavesNothingBehind(t *testing.T) {
 		}
 		client.Close()
 	}
-	// Much less than the time after which idle connections end.
+	// The deadline is well below the idle connection timeout, which would hide a leak.
 	for deadline := time.Now().Add(20 * time.Second); runtime.NumGoroutine() > before; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			stacks := make([]byte, 1<<20)

@@ -13,12 +13,12 @@ import (
 
 func TestARevocationCountsRecordsAndRedisKeys(t *testing.T) {
 	node := newFakeNode(t)
-	tenant := clientOf(t, Config{Endpoints: []string{node.address}})
+	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}})
 	for _, exact := range []bool{false, true} {
-		node.answers(func(*pb.Operation) (*pb.OperationResult, error) {
+		node.setHandler(func(*pb.Operation) (*pb.OperationResult, error) {
 			count := &pb.MatchCount{Families: 1, Sessions: 2, Exact: exact, Records: 3, RedisKeys: 4, OthersExact: !exact}
-			answer := &pb.RevokeWhereResponse{Position: 7, Matched: count}
-			return &pb.OperationResult{Response: &pb.OperationResult_RevokeWhere{RevokeWhere: answer}}, nil
+			response := &pb.RevokeWhereResponse{Position: 7, Matched: count}
+			return &pb.OperationResult{Response: &pb.OperationResult_RevokeWhere{RevokeWhere: response}}, nil
 		})
 		got, err := tenant.RevokeWhere(t.Context(), WhereSubject("alice"))
 		got.KeptFamilies = nil
@@ -31,8 +31,8 @@ func TestARevocationCountsRecordsAndRedisKeys(t *testing.T) {
 
 func TestARequiredRootMustNotBeEmpty(t *testing.T) {
 	node := newFakeNode(t)
-	node.answers(stores)
-	tenant := clientOf(t, Config{Endpoints: []string{node.address}})
+	node.setHandler(acceptPut)
+	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}})
 	family := NewFamily{Subject: "alice", Client: "web"}
 	if _, err := tenant.CreateSessionFamily(t.Context(), family); !errors.Is(err, ErrInvalidRequest) {
 		t.Errorf("a family without its session: %v", err)
@@ -49,11 +49,11 @@ func TestARequiredRootMustNotBeEmpty(t *testing.T) {
 
 func TestLogOutAllUsersAdvisesUpgradeOfOldNodes(t *testing.T) {
 	node := newFakeNode(t)
-	node.answers(fails(&pb.Failure{
+	node.setHandler(failWith(&pb.Failure{
 		Code: int32(connect.CodeInvalidArgument), Reason: "INVALID_REQUEST", Message: "set whole_tenant",
 		Violations: []*pb.FieldViolation{{Field: "whole_tenant", Description: "nothing is named"}},
 	}))
-	_, err := clientOf(t, Config{Endpoints: []string{node.address}}).LogOutAllUsers(t.Context(), "")
+	_, err := newTestTenant(t, Config{Endpoints: []string{node.address}}).LogOutAllUsers(t.Context(), "")
 	if !errors.Is(err, ErrInvalidRequest) || strings.Contains(err.Error(), "whole_tenant") || !strings.Contains(err.Error(), "upgrade") {
 		t.Errorf("got %v, want only the advice to upgrade", err)
 	}

@@ -13,43 +13,43 @@ import (
 )
 
 const (
-	// unreachableFor is how long the client avoids an address to which it was sent, and at which nobody answered.
-	unreachableFor = 5 * time.Second
-	// logEvery limits the lines about one node.
-	logEvery = 5 * time.Second
+	// unreachableCooldown is how long the client ignores redirects to an address after failing to connect to it.
+	unreachableCooldown = 5 * time.Second
+	// warningInterval is the minimum time between warnings about one node.
+	warningInterval = 5 * time.Second
 )
 
-// router chooses the node for each operation, and decides when to leave it.
+// router chooses the node for each operation, and handles failover.
 //
-// One node is current, and all operations go there, so that one stream carries them. When its connection breaks or it can't
-// serve, the node whose last failure is the oldest becomes current; connections that still work are kept. An operation whose
-// failure names the leader goes there alone. The scout moves the client to a node that is near.
+// All operations go to the current node, and share one stream. If that node fails, the least recently failed node
+// becomes current. Working connections stay open. A leader redirect affects only the redirected operation. A background
+// loop moves the client to a nearby node.
 //
-// A failure could be forged between client and node. So the client follows one only to a configured address, or to that
-// of a member in the status of a node that it already uses.
+// A redirect could be forged in transit. The client therefore follows redirects only to configured endpoints, and to
+// members reported by a node that it already uses.
 type router struct {
 	config Config
-	// ctx ends when the client is closed, and all connections with it.
+	// ctx is cancelled when the client is closed, which closes all connections.
 	ctx   context.Context
 	close context.CancelFunc
-	// connecting has a value while one caller connects for all that wait.
-	connecting chan struct{}
-	scouting   sync.Once
-	// cluster has the id that a configured endpoint reported last, in hexadecimal digits.
+	// connecting is a semaphore that lets one goroutine at a time open connections.
+	connecting    chan struct{}
+	rebalanceOnce sync.Once
+	// cluster holds the hex-encoded cluster id last reported by a configured endpoint.
 	cluster atomic.Value
 
 	mu      sync.Mutex
 	current *node
 	nodes   map[string]*node
-	// known has the configured addresses, and after them those of other members, unless the client must not use these.
-	known                           []string
+	// addresses lists the configured endpoints, followed by discovered members unless OnlyEndpoints is set.
+	addresses                       []string
 	failedAt, loggedAt, unreachable map[string]time.Time
-	distances                       map[string]distance
+	latencies                       map[string]latency
 }
 
 func newRouter(config Config) *router {
 	ctx, stop := context.WithCancel(context.Background())
-	// Clients spread over all nodes.
+	// Shuffle the endpoints to spread clients over the nodes.
 	all := config.Endpoints
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	return &router{
@@ -58,86 +58,87 @@ func newRouter(config Config) *router {
 		close:       stop,
 		connecting:  make(chan struct{}, 1),
 		nodes:       map[string]*node{},
-		known:       all,
+		addresses:   all,
 		failedAt:    map[string]time.Time{},
 		loggedAt:    map[string]time.Time{},
 		unreachable: map[string]time.Time{},
-		distances:   map[string]distance{},
+		latencies:   map[string]latency{},
 	}
 }
 
-// find returns the node at the leader's address, if that is given and answers, else the current one or the next that answers.
-func (r *router) find(ctx context.Context, leader string) (*node, *failure) {
+// pickNode returns a connection to the leader if its address is given and reachable. Otherwise it returns the current node,
+// or the next reachable node.
+func (r *router) pickNode(ctx context.Context, leader string) (*node, *failure) {
 	if leader != "" {
-		// If nobody answers there, half of the time remains for others.
+		// Reserve half of the time for other nodes, in case the leader is unreachable.
 		deadline, _ := ctx.Deadline()
-		half, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
+		leaderCtx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
-		if found := r.visit(half, leader); found != nil {
-			return found, nil
+		if connection := r.connectTo(leaderCtx, leader); connection != nil {
+			return connection, nil
 		}
-	} else if found := r.usable(); found != nil {
-		return found, nil
+	} else if connection := r.currentNode(); connection != nil {
+		return connection, nil
 	}
 	if !r.lock(ctx) {
-		return nil, unsent("no endpoint answered in time")
+		return nil, unsentFailure("no endpoint responded in time")
 	}
 	var found *node
 	connected := make(chan *failure, 1)
-	// This continues when the caller's time is over. Otherwise calls with short deadlines would never connect.
+	// Keep connecting after the caller's deadline. Otherwise calls with short deadlines would never connect.
 	go func() {
 		defer r.unlock()
-		var failed *failure
-		found, failed = r.connect()
-		connected <- failed
+		var attemptErr *failure
+		found, attemptErr = r.connect()
+		connected <- attemptErr
 	}()
 	select {
-	case failed := <-connected:
-		return found, failed
+	case attemptErr := <-connected:
+		return found, attemptErr
 	case <-ctx.Done():
-		return nil, unsent("no endpoint answered in time")
+		return nil, unsentFailure("no endpoint responded in time")
 	}
 }
 
-// connect returns the current node, or the next one that answers. The caller has the lock.
+// connect returns the current node, or connects to the next reachable node. The caller must hold r.connecting.
 func (r *router) connect() (*node, *failure) {
-	if found := r.usable(); found != nil {
-		return found, nil
+	if connection := r.currentNode(); connection != nil {
+		return connection, nil
 	}
-	var whys []string
-	var refused *failure
+	var reasons []string
+	var rejection *failure
 	for _, endpoint := range r.endpoints() {
-		found, failed := r.open(r.ctx, endpoint)
-		if failed == nil {
-			r.replace(nil, found)
-			r.scouting.Do(func() { go r.scout() })
-			return found, nil
+		connection, attemptErr := r.open(r.ctx, endpoint)
+		if attemptErr == nil {
+			r.swapCurrent(nil, connection)
+			r.rebalanceOnce.Do(func() { go r.rebalanceLoop() })
+			return connection, nil
 		}
-		r.avoid(endpoint, failed)
-		if failed.refusedTo() {
-			refused = failed
+		r.recordFailure(endpoint, attemptErr)
+		if attemptErr.isClientRejected() {
+			rejection = attemptErr
 		}
-		whys = append(whys, endpoint+": "+failed.message)
+		reasons = append(reasons, endpoint+": "+attemptErr.message)
 	}
-	if refused != nil {
-		return nil, refused
+	if rejection != nil {
+		return nil, rejection
 	}
-	return nil, unsent(strings.Join(whys, "; "))
+	return nil, unsentFailure(strings.Join(reasons, "; "))
 }
 
-// usable returns the current node. If its connection has broken, there is none.
-func (r *router) usable() *node {
+// currentNode returns the current node, or nil if there is none or its connection has broken.
+func (r *router) currentNode() *node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.current != nil && !r.current.isOpen() {
-		r.distances[r.current.origin] = noDistance()
+		r.latencies[r.current.origin] = unknownLatency()
 		r.current = nil
 	}
 	return r.current
 }
 
-// replace makes a node current, unless the current one has changed meanwhile.
-func (r *router) replace(before, after *node) {
+// swapCurrent makes a node current, unless the current one has changed meanwhile.
+func (r *router) swapCurrent(before, after *node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.current == before {
@@ -145,26 +146,26 @@ func (r *router) replace(before, after *node) {
 	}
 }
 
-// leave makes another node current, if this one is.
-func (r *router) leave(n *node, why *failure) {
-	r.avoid(n.origin, why)
+// failOver records a node's failure, and stops using it as the current node.
+func (r *router) failOver(n *node, reason *failure) {
+	r.recordFailure(n.origin, reason)
 	r.mu.Lock()
-	r.distances[n.origin] = noDistance()
+	r.latencies[n.origin] = unknownLatency()
 	r.mu.Unlock()
-	r.replace(n, nil)
+	r.swapCurrent(n, nil)
 }
 
-// avoid makes a node the last choice, and logs why.
-func (r *router) avoid(origin string, why *failure) {
+// recordFailure makes a node the last choice, and logs why.
+func (r *router) recordFailure(origin string, reason *failure) {
 	r.mu.Lock()
 	r.failedAt[origin] = time.Now()
-	isNews := time.Since(r.loggedAt[origin]) >= logEvery && r.ctx.Err() == nil
-	if isNews {
+	shouldLog := time.Since(r.loggedAt[origin]) >= warningInterval && r.ctx.Err() == nil
+	if shouldLog {
 		r.loggedAt[origin] = time.Now()
 	}
 	r.mu.Unlock()
-	if isNews {
-		slog.Warn("jeton: leaving a node", "node", origin, "cause", why.message)
+	if shouldLog {
+		slog.Warn("jeton: leaving a node", "node", origin, "cause", reason.message)
 	}
 }
 
@@ -183,96 +184,97 @@ func (r *router) unlock() { <-r.connecting }
 func (r *router) endpoints() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.SortedStableFunc(slices.Values(r.known), func(a, b string) int { return r.failedAt[a].Compare(r.failedAt[b]) })
+	return slices.SortedStableFunc(slices.Values(r.addresses), func(a, b string) int { return r.failedAt[a].Compare(r.failedAt[b]) })
 }
 
-// open returns the connection to an address, and makes one if necessary. The caller has the lock.
+// open returns the connection to an address, and opens it if necessary. The caller must hold r.connecting.
 func (r *router) open(ctx context.Context, origin string) (*node, *failure) {
 	r.mu.Lock()
-	known := r.nodes[origin]
+	addresses := r.nodes[origin]
 	r.mu.Unlock()
-	if known != nil && known.isOpen() {
-		return known, nil
+	if addresses != nil && addresses.isOpen() {
+		return addresses, nil
 	}
-	made, err := r.newNode(r.ctx, origin)
+	connection, err := r.newNode(r.ctx, origin)
 	if err != nil {
-		return nil, unsent(err.Error())
+		return nil, unsentFailure(err.Error())
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.config.ConnectTimeout)
 	defer cancel()
-	var failed *failure
-	if made.pipe, failed = openPipe(ctx, made); failed != nil {
-		return nil, failed
+	var attemptErr *failure
+	if connection.pipe, attemptErr = openPipe(ctx, connection); attemptErr != nil {
+		return nil, attemptErr
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.nodes[origin] = made
-	return made, nil
+	r.nodes[origin] = connection
+	return connection, nil
 }
 
-// visit returns the node at an address that [router.follow] has allowed, or nil if nobody answers there.
-func (r *router) visit(ctx context.Context, origin string) *node {
+// connectTo connects to a validated redirect target. It returns nil if the node is unreachable.
+func (r *router) connectTo(ctx context.Context, origin string) *node {
 	if !r.lock(ctx) {
 		return nil
 	}
 	defer r.unlock()
-	found, failed := r.open(ctx, origin)
-	if failed != nil && ctx.Err() == nil { // Too little time says nothing about the node.
+	connection, attemptErr := r.open(ctx, origin)
+	if attemptErr != nil && ctx.Err() == nil { // An expired context is not the node's fault.
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.unreachable[origin] = time.Now().Add(unreachableFor)
-		r.distances[origin] = noDistance()
+		r.unreachable[origin] = time.Now().Add(unreachableCooldown)
+		r.latencies[origin] = unknownLatency()
 	}
-	return found
+	return connection
 }
 
-// follow returns the address that a node's failure or the scout names, or nothing if the client must not go there.
-func (r *router) follow(address string, from *node) string {
-	to, err := originOf(address, r.config.TLS != nil)
+// redirectTarget validates and normalizes the address of a redirect. It returns "" if the client must not follow the redirect.
+func (r *router) redirectTarget(address string, from *node) string {
+	target, err := normalizeOrigin(address, r.config.TLS != nil)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	// A node that names itself may be about to step down: asking it again needs a pause.
-	if err != nil || to == from.origin || time.Now().Before(r.unreachable[to]) || !slices.Contains(r.known, to) {
+	// A node that redirects to itself may be about to step down, so the retry needs a backoff.
+	if err != nil || target == from.origin || time.Now().Before(r.unreachable[target]) || !slices.Contains(r.addresses, target) {
 		return ""
 	}
-	return to
+	return target
 }
 
-// learn asks a node for the members' addresses, and returns the leader's.
-func (r *router) learn(from *node) (leader string) {
+// discoverMembers updates the known addresses from a node's status. It returns the leader's address, or "" if that is unknown.
+func (r *router) discoverMembers(from *node) (leader string) {
 	ctx, cancel := context.WithTimeout(from.ctx, r.config.ConnectTimeout)
 	defer cancel()
-	found, err := from.status(ctx)
-	if err != nil || len(found.Members) == 0 {
+	nodeStatus, err := from.status(ctx)
+	if err != nil || len(nodeStatus.Members) == 0 {
 		return ""
 	}
-	known := slices.Clone(r.config.Endpoints)
-	for _, member := range found.Members {
-		origin, err := originOf(member.ClientAddress, r.config.TLS != nil)
-		if err == nil && !r.config.OnlyEndpoints && !slices.Contains(known, origin) && len(known) < endpointsMax {
-			known = append(known, origin)
+	addresses := slices.Clone(r.config.Endpoints)
+	for _, member := range nodeStatus.Members {
+		origin, err := normalizeOrigin(member.ClientAddress, r.config.TLS != nil)
+		if err == nil && !r.config.OnlyEndpoints && !slices.Contains(addresses, origin) && len(addresses) < endpointsMax {
+			addresses = append(addresses, origin)
 		}
-		if member.NodeID == found.LeaderID {
+		if member.NodeID == nodeStatus.LeaderID {
 			leader = origin
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if id := hex.EncodeToString(found.ClusterID); slices.Contains(r.config.Endpoints, from.origin) {
+	if id := hex.EncodeToString(nodeStatus.ClusterID); slices.Contains(r.config.Endpoints, from.origin) {
 		r.cluster.Store(id)
 	} else if id != r.cluster.Load() {
 		return ""
 	}
-	r.known = known
+	r.addresses = addresses
 	return leader
 }
 
-// renews returns whether a node has rejected a key that was replaced since. Then the client connects anew.
-func (r *router) renews(n *node, failed *failure) bool {
-	if failed.reason != ErrUnauthenticated {
+// closeIfKeyRotated closes the connection if the node rejected an API key that has since been replaced. It reports whether the
+// caller should reconnect.
+func (r *router) closeIfKeyRotated(n *node, attemptErr *failure) bool {
+	if attemptErr.reason != ErrUnauthenticated {
 		return false
 	}
-	if now, err := r.config.authorization(n.origin); err != nil || now == n.authorization {
+	if header, err := r.config.authorization(n.origin); err != nil || header == n.authorization {
 		return false
 	}
 	n.close()

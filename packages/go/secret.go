@@ -7,27 +7,27 @@ import (
 	"log/slog"
 )
 
-const hiddenText = "(hidden)"
+const redactedText = "(hidden)"
 
-// hidden keeps what a value contains out of logs, whatever prints it.
+// hidden is embedded in types that hold secrets, to redact them from formatted output and logs.
 type hidden struct{}
 
 // Format implements [fmt.Formatter].
-func (hidden) Format(to fmt.State, _ rune) { _, _ = io.WriteString(to, hiddenText) }
+func (hidden) Format(state fmt.State, _ rune) { _, _ = io.WriteString(state, redactedText) }
 
 // LogValue implements [slog.LogValuer].
-func (hidden) LogValue() slog.Value { return slog.StringValue(hiddenText) }
+func (hidden) LogValue() slog.Value { return slog.StringValue(redactedText) }
 
 // MarshalText implements [encoding.TextMarshaler]. It always fails.
 func (hidden) MarshalText() ([]byte, error) {
 	return nil, errors.New("jeton: secrets are not marshalled: convert them to a string first")
 }
 
-// Secret is a text that doesn't print itself. Convert it to a string to use it.
+// Secret is a string that is redacted when printed or logged. Convert it to a string to read it.
 type Secret string
 
 // Format implements [fmt.Formatter].
-func (Secret) Format(to fmt.State, verb rune) { hidden{}.Format(to, verb) }
+func (Secret) Format(state fmt.State, verb rune) { hidden{}.Format(state, verb) }
 
 // LogValue implements [slog.LogValuer].
 func (Secret) LogValue() slog.Value { return hidden{}.LogValue() }

@@ -19,7 +19,7 @@ import (
 )
 
 func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
-	fake := &fakeNode{answer: stores}
+	fake := &fakeNode{handler: acceptPut}
 	var accepted atomic.Value
 	accepted.Store("Bearer first")
 	pipeline := connect.NewBidiStreamHandler("/jeton.v1.PipelineService/Pipeline", fake.serve)
@@ -45,17 +45,17 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 	}
 	ca := write("ca.pem", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	key := write("key", []byte("first\n"))
-	tenant := clientOf(t, Config{
+	tenant := newTestTenant(t, Config{
 		Endpoints: []string{strings.TrimPrefix(server.URL, "https://")}, TLS: TLSFiles(ca, "", ""), APIKeyFile: key,
 		Timeout: 5 * time.Second,
 	})
 	if _, err := tenant.PutRecord(t.Context(), record); err != nil {
 		t.Fatal(err)
 	}
-	// The key is renewed, and the old one ends.
+	// Rotate the API key. The node now rejects the old key.
 	accepted.Store("Bearer second")
-	fake.answers(func(*pb.Operation) (*pb.OperationResult, error) {
-		fake.answers(stores)
+	fake.setHandler(func(*pb.Operation) (*pb.OperationResult, error) {
+		fake.setHandler(acceptPut)
 		failure := &pb.Failure{Code: int32(connect.CodeUnauthenticated), Reason: string(ErrUnauthenticated), NotExecuted: true}
 		return &pb.OperationResult{Response: &pb.OperationResult_Failure{Failure: failure}}, nil
 	})
@@ -64,51 +64,52 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 		t.Errorf("after the renewal: %v", err)
 	}
 	config := tenant.client.config
-	config.APIKeyFile, config.APIKey = "", "third"
-	if _, err := clientOf(t, config).PutRecord(t.Context(), record); !errors.Is(err, Code("UNAUTHENTICATED")) {
+	config.APIKeyFile = ""
+	config.APIKey = "third"
+	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); !errors.Is(err, Code("UNAUTHENTICATED")) {
 		t.Errorf("with an unknown key: %v", err)
 	}
 	config.TLS = TLSFiles("", "", "")
 	config.Timeout = 200 * time.Millisecond
-	if _, err := clientOf(t, config).PutRecord(t.Context(), record); !errors.Is(err, ErrUnreachable) {
+	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("with other authorities: %v", err)
 	}
 }
 
-func TestALateRefreshIsStored(t *testing.T) {
+func TestRefreshResultIsStoredAfterTimeout(t *testing.T) {
 	defer func(before time.Duration) { refreshTimeout = before }(refreshTimeout)
 	refreshTimeout = 50 * time.Millisecond
-	shelf := newFakeNode(t)
+	node := newFakeNode(t)
 	var stored atomic.Pointer[pb.PutRecordRequest]
-	shelf.answers(func(operation *pb.Operation) (*pb.OperationResult, error) {
+	node.setHandler(func(operation *pb.Operation) (*pb.OperationResult, error) {
 		result := new(pb.OperationResult)
-		switch it := operation.Request.(type) {
+		switch typed := operation.Request.(type) {
 		case *pb.Operation_GetRecord:
-			answer := &pb.GetRecordResponse{Outcome: &pb.GetRecordResponse_Refusal{Refusal: &pb.Refusal{Code: pb.Refusal_CODE_NOT_FOUND}}}
+			response := &pb.GetRecordResponse{Outcome: &pb.GetRecordResponse_Refusal{Refusal: &pb.Refusal{Code: pb.Refusal_CODE_NOT_FOUND}}}
 			if put := stored.Load(); put != nil {
-				answer.Outcome = &pb.GetRecordResponse_Record{Record: &pb.Record{Value: put.Value, Version: 1}}
+				response.Outcome = &pb.GetRecordResponse_Record{Record: &pb.Record{Value: put.Value, Version: 1}}
 			}
-			wrap(result, "response", answer)
+			setOneof(result, "response", response)
 		case *pb.Operation_PutRecord:
-			if len(it.PutRecord.Value) > 0 { // Not the marker.
-				stored.Store(it.PutRecord)
+			if len(typed.PutRecord.Value) > 0 { // Ignore the marker record.
+				stored.Store(typed.PutRecord)
 			}
-			wrap(result, "response", &pb.PutRecordResponse{Position: 1, Version: 1})
+			setOneof(result, "response", &pb.PutRecordResponse{Position: 1, Version: 1})
 		case *pb.Operation_UpdateRecord:
-			wrap(result, "response", &pb.UpdateRecordResponse{Refusal: &pb.Refusal{Code: pb.Refusal_CODE_NOT_FOUND}})
+			setOneof(result, "response", &pb.UpdateRecordResponse{Refusal: &pb.Refusal{Code: pb.Refusal_CODE_NOT_FOUND}})
 		case *pb.Operation_Acquire:
-			grant := &pb.LockGrant{Fence: 1, TtlMs: it.Acquire.TtlMs}
-			wrap(result, "response", &pb.AcquireResponse{Outcome: &pb.AcquireResponse_Granted{Granted: grant}})
+			grant := &pb.LockGrant{Fence: 1, TtlMs: typed.Acquire.TtlMs}
+			setOneof(result, "response", &pb.AcquireResponse{Outcome: &pb.AcquireResponse_Granted{Granted: grant}})
 		case *pb.Operation_Await:
-			wrap(result, "response", &pb.AwaitResponse{Outcome: &pb.AwaitResponse_Grounded{Grounded: true}})
+			setOneof(result, "response", &pb.AwaitResponse{Outcome: &pb.AwaitResponse_Grounded{Grounded: true}})
 		case *pb.Operation_Publish:
-			wrap(result, "response", &pb.PublishResponse{})
+			setOneof(result, "response", &pb.PublishResponse{})
 		default:
-			wrap(result, "response", &pb.ReleaseResponse{})
+			setOneof(result, "response", &pb.ReleaseResponse{})
 		}
 		return result, nil
 	})
-	vault, err := clientOf(t, Config{Endpoints: []string{shelf.address}}).Vault([]byte("at least 128 random bits"))
+	vault, err := newTestTenant(t, Config{Endpoints: []string{node.address}}).Vault([]byte("at least 128 random bits"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,8 +122,8 @@ func TestALateRefreshIsStored(t *testing.T) {
 		t.Fatalf("a refresh that hangs: %v", err)
 	}
 	close(answer)
-	vault.tenant.client.refreshes.Wait() // As Close does.
+	vault.tenant.client.refreshes.Wait() // Wait for the refresh, as Close does.
 	if grant, err := vault.Get(t.Context(), "git-host/alice", refresh); err != nil || grant.RefreshToken != "r1" {
-		t.Errorf("the late answer is lost: %v", err)
+		t.Errorf("the late response is lost: %v", err)
 	}
 }

@@ -8,17 +8,17 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// SignIn says how a user has authenticated, for services that ask for more.
+// SignIn describes how a user authenticated, for services that require step-up authentication.
 type SignIn struct {
-	// Methods is `amr` (RFC 8176), such as pwd or otp: at most 16.
+	// Methods lists up to 16 authentication methods (`amr`, RFC 8176), such as pwd or otp.
 	Methods []string
-	// Context is `acr`.
+	// Context is the authentication context class (`acr`).
 	Context string
-	// At is `auth_time`. Zero: now.
+	// At is the time of authentication (`auth_time`). The zero time means now.
 	At time.Time
 }
 
-func (s *SignIn) wire() *pb.Proof {
+func (s *SignIn) toProto() *pb.Proof {
 	if s == nil {
 		return nil
 	}
@@ -27,30 +27,32 @@ func (s *SignIn) wire() *pb.Proof {
 
 // NewSession describes a session. ID and Subject are required.
 type NewSession struct {
-	// ID is the session's `sid`: not guessable.
+	// ID is the session's `sid`. It must be unguessable.
 	ID string
 	// Subject is the user who signed in (`sub`).
 	Subject string
 	Device  string
-	// Attributes and Payload are yours, as in [NewFamily].
+	// Attributes and Payload hold application-defined data, with the same limits as in [NewFamily].
 	Attributes map[string]string
 	Payload    []byte
-	// Lifetime and Idle are the absolute and the idle lifetime. 0: as the tenant's settings say.
+	// Lifetime and Idle are the absolute and idle lifetimes. Zero selects the tenant's default.
 	Lifetime, Idle time.Duration
-	// AuthenticatedAt is the position that you read before you checked the user's credentials: see [Tenant.Position].
+	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
+	// after that position apply.
 	AuthenticatedAt uint64
 	SignIn          *SignIn
 }
 
-// CreatedSession is a new session.
+// CreatedSession is the result of [Tenant.CreateSession].
 type CreatedSession struct {
 	ExpiresAt, IdleExpiresAt time.Time
 	Position                 uint64
 }
 
-// CreateSession starts a session.
+// CreateSession starts a session, and returns its expiry times. An id that is in use is refused with
+// [ErrAlreadyExists].
 func (t *Tenant) CreateSession(ctx context.Context, session NewSession) (CreatedSession, error) {
-	return change(ctx, t, createSession(session))
+	return execute(ctx, t, createSession(session))
 }
 
 func createSession(session NewSession) step[CreatedSession] {
@@ -63,125 +65,128 @@ func createSession(session NewSession) step[CreatedSession] {
 		LifetimeMs:              milliseconds(session.Lifetime),
 		IdleMs:                  milliseconds(session.Idle),
 		AuthenticatedAtPosition: optional(session.AuthenticatedAt),
-		Proof:                   session.SignIn.wire(),
+		Proof:                   session.SignIn.toProto(),
 	}
-	return changeOf(request, func(it *pb.CreateSessionResponse) CreatedSession {
-		created := it.GetCreated()
-		return CreatedSession{instant(created.GetExpiresAtUnixMs()), instant(created.GetIdleExpiresAtUnixMs()), it.Position}
+	return newStep(request, func(response *pb.CreateSessionResponse) CreatedSession {
+		created := response.GetCreated()
+		return CreatedSession{timeFromUnixMs(created.GetExpiresAtUnixMs()), timeFromUnixMs(created.GetIdleExpiresAtUnixMs()), response.Position}
 	})
 }
 
-// SessionChange changes a session. Zero fields stay as they are.
+// SessionChange describes an update to a session. Zero fields are left unchanged.
 type SessionChange struct {
-	// Version must be the session's. It is required for Attributes and Payload.
+	// Version must equal the session's current version. It is required to update Attributes or Payload.
 	Version    uint64
 	Attributes map[string]string
 	Payload    []byte
-	// Client is one that the user signed in to without getting a refresh token, so that it is notified of the logout, too.
+	// Client adds an OAuth client to notify at logout. Set it if the user signed in to a client that received no
+	// refresh token.
 	Client string
-	// SignIn says how the user has authenticated now.
+	// SignIn describes the user's latest authentication.
 	SignIn *SignIn
 }
 
-// TouchSession restarts a session's idle lifetime, and changes the session.
-func (t *Tenant) TouchSession(ctx context.Context, id string, to SessionChange) (StoredVersion, error) {
-	return change(ctx, t, touchSession(id, to))
+// TouchSession restarts a session's idle lifetime, applies the update, and returns the session's version. It returns a
+// [*Refusal] if the session is not active or the version doesn't match.
+func (t *Tenant) TouchSession(ctx context.Context, id string, update SessionChange) (StoredVersion, error) {
+	return execute(ctx, t, touchSession(id, update))
 }
 
-func touchSession(id string, to SessionChange) step[StoredVersion] {
+func touchSession(id string, update SessionChange) step[StoredVersion] {
 	request := &pb.TouchSessionRequest{
-		Session: id, Version: optional(to.Version), Attributes: attributes(to.Attributes), Payload: to.Payload,
-		Client: to.Client, Proof: to.SignIn.wire(),
+		Session: id, Version: optional(update.Version), Attributes: encodeAttributes(update.Attributes), Payload: update.Payload,
+		Client: update.Client, Proof: update.SignIn.toProto(),
 	}
-	return changeOf(request, func(it *pb.TouchSessionResponse) StoredVersion {
-		return StoredVersion{it.GetTouched().GetVersion(), it.Position}
+	return newStep(request, func(response *pb.TouchSessionResponse) StoredVersion {
+		return StoredVersion{response.GetTouched().GetVersion(), response.Position}
 	})
 }
 
 // EndedSession is the result of ending a session.
 type EndedSession struct {
 	RevocationResult
-	// Clients are to be notified (OpenID Connect Back-Channel Logout): at most 128.
+	// Clients lists up to 128 OAuth clients to notify (OpenID Connect Back-Channel Logout).
 	Clients []string
-	// More: there are others. [Tenant.ListSessionClients] returns all.
+	// More is true if Clients is truncated. [Tenant.ListSessionClients] returns the full list.
 	More bool
 }
 
-// EndSession ends a session and all that is bound to it. The reason may be empty.
+// EndSession ends a session and everything bound to it, and returns the OAuth clients to notify. The reason is
+// optional. An unknown session gives the result UNKNOWN, without an error.
 func (t *Tenant) EndSession(ctx context.Context, id, reason string) (EndedSession, error) {
-	return change(ctx, t, endSession(id, reason))
+	return execute(ctx, t, endSession(id, reason))
 }
 
 func endSession(id, reason string) step[EndedSession] {
-	return changeOf(&pb.EndSessionRequest{Session: id, Reason: reason}, func(it *pb.EndSessionResponse) EndedSession {
-		ended := it.GetEnded()
-		return EndedSession{revokedOf(ended.GetResult(), it.Position), ended.GetClients(), ended.GetNextPageToken() != ""}
+	return newStep(&pb.EndSessionRequest{Session: id, Reason: reason}, func(response *pb.EndSessionResponse) EndedSession {
+		ended := response.GetEnded()
+		return EndedSession{decodeRevocationResult(ended.GetResult(), response.Position), ended.GetClients(), ended.GetNextPageToken() != ""}
 	})
 }
 
-// Session is one sign-on of a user.
+// Session is a user's single sign-on session.
 type Session struct {
 	ID, Subject, Device      string
 	Attributes               map[string]string
-	Payload                  []byte // Not in listings.
-	Version                  uint64 // For [Tenant.TouchSession].
+	Payload                  []byte // Omitted from listings.
+	Version                  uint64 // Pass it to [Tenant.TouchSession].
 	Clients                  int
 	CreatedPosition          uint64
 	CreatedAt                time.Time
-	AuthenticatedAt          uint64 // What revocations are compared with.
+	AuthenticatedAt          uint64 // Revocations after this position apply.
 	TouchedAt                time.Time
 	ExpiresAt, IdleExpiresAt time.Time
-	SignIn                   *SignIn // Nil: unknown.
-	// Dead says why the session is not active. Nil: it is active.
+	SignIn                   *SignIn // Nil if unknown.
+	// Dead is the reason why the session is not active, or nil if it is active.
 	Dead *Refusal
 }
 
-func sessionFrom(it *pb.Session) Session {
+func decodeSession(message *pb.Session) Session {
 	session := Session{
-		ID:              it.GetSession(),
-		Subject:         it.GetSubject(),
-		Device:          it.GetDevice(),
-		Attributes:      it.GetAttributes(),
-		Payload:         it.GetPayload(),
-		Version:         it.GetVersion(),
-		Clients:         int(it.GetClients()),
-		CreatedPosition: it.GetCreatedPosition(),
-		CreatedAt:       instant(it.GetCreatedAtUnixMs()),
-		AuthenticatedAt: it.GetAuthenticatedAtPosition(),
-		TouchedAt:       instant(it.GetTouchedAtUnixMs()),
-		ExpiresAt:       instant(it.GetExpiresAtUnixMs()),
-		IdleExpiresAt:   instant(it.GetIdleExpiresAtUnixMs()),
-		Dead:            refusalOf(it.GetDead(), 0),
+		ID:              message.GetSession(),
+		Subject:         message.GetSubject(),
+		Device:          message.GetDevice(),
+		Attributes:      message.GetAttributes(),
+		Payload:         message.GetPayload(),
+		Version:         message.GetVersion(),
+		Clients:         int(message.GetClients()),
+		CreatedPosition: message.GetCreatedPosition(),
+		CreatedAt:       timeFromUnixMs(message.GetCreatedAtUnixMs()),
+		AuthenticatedAt: message.GetAuthenticatedAtPosition(),
+		TouchedAt:       timeFromUnixMs(message.GetTouchedAtUnixMs()),
+		ExpiresAt:       timeFromUnixMs(message.GetExpiresAtUnixMs()),
+		IdleExpiresAt:   timeFromUnixMs(message.GetIdleExpiresAtUnixMs()),
+		Dead:            decodeRefusal(message.GetDead(), 0),
 	}
-	if proof := it.GetProof(); proof != nil {
-		session.SignIn = &SignIn{proof.Methods, proof.Context, instant(proof.GetAtUnixMs())}
+	if proof := message.GetProof(); proof != nil {
+		session.SignIn = &SignIn{proof.Methods, proof.Context, timeFromUnixMs(proof.GetAtUnixMs())}
 	}
 	return session
 }
 
-// GetSession returns a session, even if it has ended.
+// GetSession returns a session, even if it has ended. An unknown id is refused with [ErrNotFound].
 func (t *Tenant) GetSession(ctx context.Context, id string, options ...ReadOption) (Session, error) {
 	response, err := call[*pb.GetSessionResponse](ctx, t, &pb.GetSessionRequest{Session: id, Consistency: consistency(options)})
-	return sessionFrom(response.GetSession()), err
+	return decodeSession(response.GetSession()), err
 }
 
-// ListSessions iterates over a user's active sessions, without payloads. It can include those that were suspended, and for 24
-// hours those that have ended.
+// ListSessions iterates over a user's active sessions, without payloads. With includeEnded, it also yields suspended
+// sessions, and sessions that ended in the last 24 hours.
 func (t *Tenant) ListSessions(
 	ctx context.Context, subject string, includeEnded bool, options ...ReadOption,
 ) iter.Seq2[Session, error] {
-	return pages(func(token string) ([]Session, string, error) {
+	return paginate(func(token string) ([]Session, string, error) {
 		request := &pb.ListSessionsRequest{
 			Subject: subject, IncludeEnded: includeEnded, PageToken: token, Consistency: consistency(options),
 		}
 		response, err := call[*pb.ListSessionsResponse](ctx, t, request)
-		return convert(response.GetPage().GetSessions(), sessionFrom), response.GetPage().GetNextPageToken(), err
+		return mapSlice(response.GetPage().GetSessions(), decodeSession), response.GetPage().GetNextPageToken(), err
 	})
 }
 
 // ListSessionClients iterates over the clients that the user signed in to with a session.
 func (t *Tenant) ListSessionClients(ctx context.Context, id string, options ...ReadOption) iter.Seq2[string, error] {
-	return pages(func(token string) ([]string, string, error) {
+	return paginate(func(token string) ([]string, string, error) {
 		request := &pb.ListSessionClientsRequest{Session: id, PageToken: token, Consistency: consistency(options)}
 		response, err := call[*pb.ListSessionClientsResponse](ctx, t, request)
 		return response.GetPage().GetClients(), response.GetPage().GetNextPageToken(), err

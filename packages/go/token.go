@@ -14,15 +14,15 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// Token is a refresh token. Its holder can use the authorization that it stands for. So it doesn't print itself: convert
-// it to a string to hand it to its client.
+// Token is a refresh token. It is a credential, so it is redacted when printed or logged. Convert it to a string to
+// send it to the OAuth client.
 //
 // Native tokens begin with jrt_. The client library generates them, and the cluster never sees them. Others are opaque: your
 // authorization server generates them, with at least 128 random bits.
 type Token string
 
 // Format implements [fmt.Formatter].
-func (Token) Format(to fmt.State, verb rune) { hidden{}.Format(to, verb) }
+func (Token) Format(state fmt.State, verb rune) { hidden{}.Format(state, verb) }
 
 // LogValue implements [slog.LogValuer].
 func (Token) LogValue() slog.Value { return hidden{}.LogValue() }
@@ -30,22 +30,22 @@ func (Token) LogValue() slog.Value { return hidden{}.LogValue() }
 // MarshalText implements [encoding.TextMarshaler]. It always fails.
 func (Token) MarshalText() ([]byte, error) { return hidden{}.MarshalText() }
 
-// Family returns the family of a native token. It returns false for other texts.
+// Family returns the family id in a native token. It returns false if the token is opaque or malformed.
 func (t Token) Family() (FamilyID, bool) {
 	native, ok := parseNative(t)
 	return native.Family, ok
 }
 
 const (
-	tokenPrefix   = "jrt_"
-	tokenVersion  = 1
-	secretBytes   = 32
-	opaqueMin     = 22
-	opaqueMax     = 4096
-	tokenTagBytes = 4
+	tokenPrefix    = "jrt_"
+	tokenVersion   = 1
+	secretBytes    = 32
+	opaqueBytesMin = 22
+	opaqueBytesMax = 4096
+	tokenTagBytes  = 4
 )
 
-// nativeToken is a native token, taken apart:
+// nativeToken is a parsed native token:
 //
 //	jrt_ base64url( version | kid | tenant tag | family | generation | secret | mac )
 //	                   1       2        4          16         8          32      16   = 79 bytes
@@ -59,17 +59,17 @@ type nativeToken struct {
 	MAC        [16]byte
 }
 
-// parseNative takes a token apart. It checks only the form: the cluster judges the rest.
-func parseNative(token Token) (it nativeToken, ok bool) {
+// parseNative parses a native token. It checks only the format; the cluster verifies the MAC and the secret's digest.
+func parseNative(token Token) (native nativeToken, ok bool) {
 	bytes, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(string(token), tokenPrefix))
 	if err == nil {
-		_, err = binary.Decode(bytes, binary.BigEndian, &it)
+		_, err = binary.Decode(bytes, binary.BigEndian, &native)
 	}
-	// The decoders ignore line breaks and further bytes, but a token has only one spelling.
-	if err != nil || it.Version != tokenVersion || subtle.ConstantTimeCompare([]byte(it.text()), []byte(token)) != 1 {
+	// The decoders ignore line breaks and trailing bytes, so require the canonical encoding.
+	if err != nil || native.Version != tokenVersion || subtle.ConstantTimeCompare([]byte(native.text()), []byte(token)) != 1 {
 		return nativeToken{}, false
 	}
-	return it, true
+	return native, true
 }
 
 func (t nativeToken) text() Token {
@@ -77,14 +77,15 @@ func (t nativeToken) text() Token {
 	return Token(tokenPrefix + base64.RawURLEncoding.EncodeToString(bytes))
 }
 
-// tenantTag returns the four bytes by which tokens name their tenant.
+// tenantTag returns the four bytes that identify a tenant in its tokens.
 func tenantTag(tenant string) [tokenTagBytes]byte {
 	sum := sha256.Sum256([]byte("jeton/tenant-tag/1" + tenant))
 	return [tokenTagBytes]byte(sum[:])
 }
 
-// presented returns what the cluster sees of a token: everything but its secret. The error is that of forged tokens.
-func presented(token Token) (*pb.PresentedToken, error) {
+// encodePresentedToken returns the wire form of a token, with a digest instead of the secret. A malformed token is refused with
+// [ErrNotFound], like a forged token.
+func encodePresentedToken(token Token) (*pb.PresentedToken, error) {
 	if native, ok := parseNative(token); ok {
 		digest := Key(string(native.Secret[:]))
 		return &pb.PresentedToken{
@@ -92,8 +93,8 @@ func presented(token Token) (*pb.PresentedToken, error) {
 			SecretDigest: digest[:], Mac: native.MAC[:],
 		}, nil
 	}
-	if strings.HasPrefix(string(token), tokenPrefix) || len(token) < opaqueMin || len(token) > opaqueMax {
-		return nil, &Refusal{Code: ErrNotFound, Message: "the text is no token"}
+	if strings.HasPrefix(string(token), tokenPrefix) || len(token) < opaqueBytesMin || len(token) > opaqueBytesMax {
+		return nil, &Refusal{Code: ErrNotFound, Message: "the token is malformed"}
 	}
 	digest := Key(string(token))
 	return &pb.PresentedToken{OpaqueDigest: digest[:]}, nil
@@ -102,16 +103,16 @@ func presented(token Token) (*pb.PresentedToken, error) {
 // FamilyID identifies a family of refresh tokens. The zero value means none.
 type FamilyID [16]byte
 
-// ParseFamilyID reads 32 hexadecimal digits.
+// ParseFamilyID parses 32 hexadecimal digits. It fails with [ErrInvalidRequest] for any other input.
 func ParseFamilyID(text string) (id FamilyID, err error) {
 	bytes, err := hex.DecodeString(text)
 	if err != nil || len(bytes) != len(id) {
-		return id, invalid(Violation{"family", fmt.Sprintf("%q is not 32 hexadecimal digits", text)})
+		return id, invalidRequest(Violation{"family", fmt.Sprintf("%q is not 32 hexadecimal digits", text)})
 	}
 	return FamilyID(bytes), nil
 }
 
-// String returns 32 hexadecimal digits, as the claim jeton_family has them.
+// String returns the id as 32 hexadecimal digits, the format of the claim jeton_family.
 func (id FamilyID) String() string { return hex.EncodeToString(id[:]) }
 
 // MarshalText implements [encoding.TextMarshaler].
@@ -123,7 +124,7 @@ func (id *FamilyID) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// bytes returns nothing for the zero value.
+// bytes returns the id as a slice, or nil for the zero value.
 func (id FamilyID) bytes() []byte {
 	if id == (FamilyID{}) {
 		return nil
@@ -131,35 +132,36 @@ func (id FamilyID) bytes() []byte {
 	return id[:]
 }
 
-func familyOf(bytes []byte) (id FamilyID) {
+func decodeFamilyID(bytes []byte) (id FamilyID) {
 	copy(id[:], bytes)
 	return id
 }
 
-// Digest is what the cluster knows a key by: see [Key] and [Pepper].
+// Digest is the hash of a key, which the cluster stores instead of the key. See [Key] and [Pepper].
 type Digest [16]byte
 
-// Format implements [fmt.Formatter]: digests don't print themselves.
-func (Digest) Format(to fmt.State, verb rune) { hidden{}.Format(to, verb) }
+// Format implements [fmt.Formatter]. It redacts the digest.
+func (Digest) Format(state fmt.State, verb rune) { hidden{}.Format(state, verb) }
 
-// Key returns the digest of a key that nobody can guess, with at least 128 random bits: the first half of its SHA-256. For
-// others, use a [Pepper]. Names that needn't be secret, such as those of clients, are fine, too.
+// Key returns the first 16 bytes of the SHA-256 hash of text. Use it for keys with at least 128 random bits, and for
+// public names such as client ids. For guessable secrets, use a [Pepper].
 func Key(text string) (digest Digest) {
 	sum := sha256.Sum256([]byte(text))
 	return Digest(sum[:])
 }
 
-// Pepper is a secret of your servers that the cluster never sees. With it, a dump of the store can't be searched for keys
-// that could be guessed, such as the code that a user types.
+// Pepper is a server-side secret that the cluster never sees. It protects guessable keys, such as user codes, against a
+// brute-force search of the stored digests.
 type Pepper struct {
 	hidden
 	secret []byte
 }
 
-// NewPepper takes at least 16 random bytes, the same in all processes.
+// NewPepper returns a pepper for a random secret, which must be the same in all processes. It fails with
+// [ErrInvalidRequest] if the secret is shorter than 16 bytes.
 func NewPepper(secret []byte) (*Pepper, error) {
 	if len(secret) < 16 {
-		return nil, invalid(Violation{"secret", fmt.Sprintf("has %d bytes: give at least 16 random ones", len(secret))})
+		return nil, invalidRequest(Violation{"secret", fmt.Sprintf("has %d bytes: give at least 16 random ones", len(secret))})
 	}
 	return &Pepper{secret: append([]byte(nil), secret...)}, nil
 }
@@ -167,9 +169,9 @@ func NewPepper(secret []byte) (*Pepper, error) {
 // Key returns the digest of a key that could be guessed.
 func (p *Pepper) Key(text string) (digest Digest) { return Digest(p.mac(text)) }
 
-// Opener returns what opens a value that was sealed for such a key: see [Tenant.Seal].
+// Opener derives an [Opener] from a guessable key. See [Tenant.Seal].
 func (p *Pepper) Opener(text string) Opener {
-	// Not the digest's bytes, half of which the cluster has.
+	// The prefix separates this secret from the key's digest, which the cluster knows.
 	return Opener{secret: p.mac("open:" + text)}
 }
 
@@ -179,11 +181,11 @@ func (p *Pepper) mac(text string) []byte {
 	return mac.Sum(nil)
 }
 
-// Opener opens a sealed value: see [Tenant.Seal].
+// Opener is a secret that decrypts a sealed value. See [Tenant.Seal].
 type Opener struct {
 	hidden
 	secret []byte
 }
 
-// NewOpener takes a key that nobody can guess. For others, use [Pepper.Opener].
+// NewOpener returns an [Opener] for an unguessable key. For guessable keys, use [Pepper.Opener].
 func NewOpener(key string) Opener { return Opener{secret: []byte(key)} }

@@ -9,10 +9,10 @@ import (
 	"github.com/jeton-store/jeton/packages/go/jetonotel"
 )
 
-func TestCallsBelongToTheirCallersSpan(t *testing.T) {
+func TestCallsPropagateTraceparent(t *testing.T) {
 	node := newFakeNode(t)
-	node.answers(stores)
-	tenant := clientOf(t, Config{Endpoints: []string{node.address}, Traceparent: jetonotel.Traceparent})
+	node.setHandler(acceptPut)
+	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}, Traceparent: jetonotel.Traceparent})
 	span := trace.NewSpanContext(trace.SpanContextConfig{
 		TraceID: trace.TraceID{15: 7}, SpanID: trace.SpanID{7: 9}, TraceFlags: trace.FlagsSampled,
 	})

@@ -11,8 +11,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// Transaction performs several changes at one position, or none of them. The results of its steps are filled in when
-// [Tenant.Transact] returns:
+// Transaction applies several writes atomically, at one position. [Tenant.Transact] fills in the results of its steps:
 //
 //	var tx jeton.Transaction
 //	tx.If(jeton.RecordAbsent("consent", key))
@@ -21,17 +20,18 @@ import (
 //	if done, err := tenant.Transact(ctx, &tx); err == nil && !done.Otherwise { use(login.Token) }
 type Transaction struct {
 	conditions []Condition
-	// Then has the steps if all conditions hold, Else those if one doesn't: at most 32 each.
+	// Then runs if all conditions hold, and Else runs otherwise. Each branch may have at most 32 steps.
 	Then, Else Branch
 }
 
-// If adds conditions. They are checked in order before anything changes: at most 32.
+// If adds conditions, up to 32 in total. They are evaluated in order before any step runs.
 func (t *Transaction) If(conditions ...Condition) {
 	t.conditions = append(slices.Clip(t.conditions), conditions...)
 }
 
-// Condition must hold for a transaction. It can't be about records of kinds that count misses.
-type Condition struct{ it *pb.Comparison }
+// Condition is a predicate that selects the branch of a [Transaction]. It can't refer to record kinds that limit failed
+// lookups.
+type Condition struct{ comparison *pb.Comparison }
 
 // RecordAtVersion holds if a read returns the record at this version. A record that was created again starts at version 1, and
 // matches too. To exclude it, set [RecordChange.IfCreated] in a step.
@@ -42,12 +42,12 @@ func RecordAtVersion(kind string, key Digest, version uint64) Condition {
 
 // RecordExists holds if a read returns the record, even if it was consumed.
 func RecordExists(kind string, key Digest) Condition {
-	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordExists{RecordExists: RecordKey{kind, key}.wire()}}}
+	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordExists{RecordExists: RecordKey{kind, key}.toProto()}}}
 }
 
 // RecordAbsent holds if a read doesn't return the record.
 func RecordAbsent(kind string, key Digest) Condition {
-	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordAbsent{RecordAbsent: RecordKey{kind, key}.wire()}}}
+	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordAbsent{RecordAbsent: RecordKey{kind, key}.toProto()}}}
 }
 
 // FamilyActive holds if the family is neither revoked nor suspended nor expired.
@@ -55,188 +55,201 @@ func FamilyActive(id FamilyID) Condition {
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_FamilyAlive{FamilyAlive: id[:]}}}
 }
 
-// LockHeld holds if the lock is still held under this lease: a former holder changes nothing any more.
+// LockHeld holds if the lock is still held under this lease. Use it to fence off writes by a former holder.
 func LockHeld(lease *Lease) Condition {
 	held := &pb.HeldLock{Lock: lease.Lock, Fence: lease.Fence}
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_LockHeld{LockHeld: held}}}
 }
 
-// Branch has the steps of a transaction, in order. Each method takes what the method of [Tenant] with its name takes, and
-// returns where the result will be.
+// Branch is an ordered list of transaction steps. Its methods mirror those of [Tenant]. They return pointers to
+// results, which [Tenant.Transact] fills in if the branch runs.
 type Branch struct{ steps []branchStep }
 
 type branchStep func(t *Tenant) (proto.Message, func(proto.Message) error, error)
 
-func add[A any](b *Branch, it step[A]) *A {
+func addStep[A any](b *Branch, write step[A]) *A {
 	result := new(A)
-	// Clipped, so that copies of a transaction don't overwrite each other's steps.
+	// Clip the slice, so that copies of a transaction don't overwrite each other's steps.
 	b.steps = append(slices.Clip(b.steps), func(t *Tenant) (proto.Message, func(proto.Message) error, error) {
-		request, read, err := it(t)
+		request, decode, err := write(t)
 		return request, func(response proto.Message) (err error) {
-			if !responds(response, request) || refusalIn(response) != nil {
-				return malformed("a step has no result of its own")
+			if !isResponseTo(response, request) || refusalIn(response) != nil {
+				return malformedResponse("a step has no result of its own")
 			}
-			*result, err = read(response)
+			*result, err = decode(response)
 			return err
 		}, err
 	})
 	return result
 }
 
-// CreateFamily creates a family.
-func (b *Branch) CreateFamily(family NewFamily) *IssuedToken { return add(b, createFamily(family)) }
+// CreateFamily adds a step that creates a family. See [Tenant.CreateFamily].
+func (b *Branch) CreateFamily(family NewFamily) *IssuedToken { return addStep(b, createFamily(family)) }
 
 // CreateSessionFamily adds a step that creates a family, which must have a session. See [Tenant.CreateSessionFamily].
 func (b *Branch) CreateSessionFamily(family NewFamily) *IssuedToken {
-	return add(b, createSessionFamily(family))
+	return addStep(b, createSessionFamily(family))
 }
 
-// Refresh exchanges a refresh token: at most one for each family.
-func (b *Branch) Refresh(token Token, by Presenter) *IssuedToken { return add(b, refresh(token, by)) }
-
-// Touch confirms that the client has received the newest token.
-func (b *Branch) Touch(token Token) { add(b, touch(token)) }
-
-// UpdateFamily changes a family.
-func (b *Branch) UpdateFamily(id FamilyID, to FamilyChange) *StoredVersion {
-	return add(b, updateFamily(id, to))
+// Refresh adds a step that exchanges a refresh token. A branch may refresh each family only once. See [Tenant.Refresh].
+func (b *Branch) Refresh(token Token, presenter Presenter) *IssuedToken {
+	return addStep(b, refresh(token, presenter))
 }
 
-// RevokeFamily revokes a family.
+// Touch adds a step that confirms receipt of the newest token. See [Tenant.Touch].
+func (b *Branch) Touch(token Token) { addStep(b, touch(token)) }
+
+// UpdateFamily adds a step that updates a family. See [Tenant.UpdateFamily].
+func (b *Branch) UpdateFamily(id FamilyID, update FamilyChange) *StoredVersion {
+	return addStep(b, updateFamily(id, update))
+}
+
+// RevokeFamily adds a step that revokes a family. See [Tenant.RevokeFamily].
 func (b *Branch) RevokeFamily(id FamilyID, reason string) *RevocationResult {
-	return add(b, revokeFamily(id, reason))
+	return addStep(b, revokeFamily(id, reason))
 }
 
-// PutRecord creates or replaces a record.
-func (b *Branch) PutRecord(record NewRecord) *StoredVersion { return add(b, putRecord(record)) }
+// PutRecord adds a step that creates or replaces a record. See [Tenant.PutRecord].
+func (b *Branch) PutRecord(record NewRecord) *StoredVersion { return addStep(b, putRecord(record)) }
 
 // PutSubjectRecord adds a step that stores a record, which must have a subject. See [Tenant.PutSubjectRecord].
 func (b *Branch) PutSubjectRecord(record NewRecord) *StoredVersion {
-	return add(b, putSubjectRecord(record))
+	return addStep(b, putSubjectRecord(record))
 }
 
-// UpdateRecord changes only the given parts of a record.
-func (b *Branch) UpdateRecord(kind string, key Digest, to RecordChange) *StoredVersion {
-	return add(b, updateRecord(kind, key, to))
+// UpdateRecord adds a step that updates the given fields of a record. See [Tenant.UpdateRecord].
+func (b *Branch) UpdateRecord(kind string, key Digest, update RecordChange) *StoredVersion {
+	return addStep(b, updateRecord(kind, key, update))
 }
 
-// DeleteRecord deletes a record.
+// DeleteRecord adds a step that deletes a record. See [Tenant.DeleteRecord].
 func (b *Branch) DeleteRecord(kind string, key Digest, condition RecordCondition) *Deletion {
-	return add(b, deleteRecord(kind, key, condition))
+	return addStep(b, deleteRecord(kind, key, condition))
 }
 
-// DeleteRecords deletes all records that have an index key. It must stand before all steps that give a record this key.
-func (b *Branch) DeleteRecords(kind string, indexKey Digest) { add(b, deleteRecords(kind, indexKey)) }
+// DeleteRecords adds a step that deletes all records with an index key. It must precede every step that assigns this
+// index key.
+func (b *Branch) DeleteRecords(kind string, indexKey Digest) {
+	addStep(b, deleteRecords(kind, indexKey))
+}
 
-// Consume consumes a record. To create a family from a code, use [NewFamily.Code] instead, which links the two.
-func (b *Branch) Consume(record Consumption) *ConsumedRecord { return add(b, consume(record)) }
+// Consume adds a step that consumes a record. To create a family from a code, use [NewFamily.Code] instead, which links
+// the two.
+func (b *Branch) Consume(record Consumption) *ConsumedRecord { return addStep(b, consume(record)) }
 
-// SeenOnce accepts a proof that is presented for the first time.
-func (b *Branch) SeenOnce(proof Proof) { add(b, seenOnce(proof, time.Time{})) }
+// SeenOnce adds a step that marks a proof as used. See [Tenant.SeenOnce].
+func (b *Branch) SeenOnce(proof Proof) { addStep(b, seenOnce(proof, time.Time{})) }
 
 // SeenOnceIssuedAt adds a step that marks a proof with a known issue time as used. See [Tenant.SeenOnceIssuedAt].
-func (b *Branch) SeenOnceIssuedAt(proof Proof, issuedAt time.Time) { add(b, seenOnce(proof, issuedAt)) }
+func (b *Branch) SeenOnceIssuedAt(proof Proof, issuedAt time.Time) {
+	addStep(b, seenOnce(proof, issuedAt))
+}
 
-// CreateSession starts a session.
+// CreateSession adds a step that starts a session. See [Tenant.CreateSession].
 func (b *Branch) CreateSession(session NewSession) *CreatedSession {
-	return add(b, createSession(session))
+	return addStep(b, createSession(session))
 }
 
-// TouchSession restarts a session's idle lifetime, and changes the session.
-func (b *Branch) TouchSession(id string, to SessionChange) *StoredVersion {
-	return add(b, touchSession(id, to))
+// TouchSession adds a step that updates a session and restarts its idle lifetime. See [Tenant.TouchSession].
+func (b *Branch) TouchSession(id string, update SessionChange) *StoredVersion {
+	return addStep(b, touchSession(id, update))
 }
 
-// EndSession ends a session.
-func (b *Branch) EndSession(id, reason string) *EndedSession { return add(b, endSession(id, reason)) }
+// EndSession adds a step that ends a session. See [Tenant.EndSession].
+func (b *Branch) EndSession(id, reason string) *EndedSession {
+	return addStep(b, endSession(id, reason))
+}
 
-// TransactionResult says which steps took effect.
+// TransactionResult reports which branch of a transaction ran.
 type TransactionResult struct {
-	// Position of everything that the transaction did.
+	// Position is the position of all of the transaction's writes.
 	Position uint64
-	// Otherwise: a condition didn't hold, and the steps of Else took effect.
+	// Otherwise is true if a condition was not met, so that the Else branch ran.
 	Otherwise bool
-	// Unmet is the index of that condition.
+	// Unmet is the index of the first unmet condition, if Otherwise is true.
 	Unmet int
 }
 
-// Transact performs a transaction. If a step is refused, none takes effect, and [Refusal.Step] names it.
+// Transact executes a transaction, and reports which branch ran. If a step is refused, no step takes effect, and the
+// error is a [*Refusal] with the step's index.
 func (t *Tenant) Transact(ctx context.Context, tx *Transaction) (TransactionResult, error) {
-	then, readThen, err := tx.Then.plan(t)
+	then, thenDecoders, err := tx.Then.encodeSteps(t)
 	if err != nil {
 		return TransactionResult{}, err
 	}
-	otherwise, readElse, err := tx.Else.plan(t)
+	otherwise, elseDecoders, err := tx.Else.encodeSteps(t)
 	if err != nil {
 		return TransactionResult{}, err
 	}
-	compare := convert(tx.conditions, func(it Condition) *pb.Comparison { return it.it })
+	compare := mapSlice(tx.conditions, func(condition Condition) *pb.Comparison { return condition.comparison })
 	request := &pb.TransactRequest{Compare: compare, Then: then, Otherwise: otherwise}
 	response, err := call[*pb.TransactResponse](ctx, t, request)
 	if err != nil {
 		return TransactionResult{}, err
 	}
 	done := TransactionResult{Position: response.Position, Otherwise: response.Unmet != nil, Unmet: int(response.GetUnmet())}
-	reads := readThen
+	decoders := thenDecoders
 	if done.Otherwise {
-		reads = readElse
+		decoders = elseDecoders
 	}
 	if stopped := response.GetStopped(); stopped != nil {
-		return done, stoppedBy(stopped, response.Position)
+		return done, stepRefusal(stopped, response.Position)
 	}
-	answers := response.GetDone().GetAnswers()
-	if len(answers) != len(reads) {
-		return done, malformed("not every step was answered")
+	results := response.GetDone().GetAnswers()
+	if len(results) != len(decoders) {
+		return done, malformedResponse("a step's response is missing")
 	}
-	for i, it := range answers {
-		answer := unwrap(it, "answer")
-		if answer == nil {
-			return done, malformed("a step has no answer")
+	for i, encoded := range results {
+		stepResponse := getOneof(encoded, "answer")
+		if stepResponse == nil {
+			return done, malformedResponse("a step has no response")
 		}
-		// What a step did, it did at the position of all.
-		message := answer.ProtoReflect()
+		// All steps share the transaction's position.
+		message := stepResponse.ProtoReflect()
 		if position := message.Descriptor().Fields().ByName("position"); message.Get(position).Uint() == 0 {
 			message.Set(position, protoreflect.ValueOfUint64(response.Position))
 		}
-		if err := reads[i](answer); err != nil {
+		if err := decoders[i](stepResponse); err != nil {
 			return done, err
 		}
 	}
 	return done, nil
 }
 
-func stoppedBy(stopped *pb.TransactionStopped, position uint64) error {
-	answer := unwrap(stopped.Answer, "answer")
-	if answer == nil {
-		return malformed("a step has no answer")
+func stepRefusal(stopped *pb.TransactionStopped, position uint64) error {
+	stepResponse := getOneof(stopped.Answer, "answer")
+	if stepResponse == nil {
+		return malformedResponse("a step has no response")
 	}
-	err := refusalIn(answer)
-	if rotation, ok := answer.(*pb.RotateResponse); ok && rotation.GetSuperseded() != nil {
-		err = supersededOf(rotation)
+	err := refusalIn(stepResponse)
+	if rotation, ok := stepResponse.(*pb.RotateResponse); ok && rotation.GetSuperseded() != nil {
+		err = supersededRefusal(rotation)
 	}
 	refusal, ok := err.(*Refusal)
 	if !ok {
-		return malformed("a transaction was stopped without a refusal")
+		return malformedResponse("a transaction was stopped without a refusal")
 	}
-	refusal.Step, refusal.Position = int(stopped.Operation), position
+	refusal.Step = int(stopped.Operation)
+	refusal.Position = position
 	return refusal
 }
 
-func (b *Branch) plan(t *Tenant) (
-	operations []*pb.TransactOperation, reads []func(proto.Message) error, err error,
+func (b *Branch) encodeSteps(t *Tenant) (
+	operations []*pb.TransactOperation, decoders []func(proto.Message) error, err error,
 ) {
-	for _, it := range b.steps {
-		request, read, err := it(t)
+	for _, buildStep := range b.steps {
+		request, decode, err := buildStep(t)
 		if _, ok := err.(*Refusal); ok {
-			// The step's text is no token. An unknown token stops only a branch that runs.
+			// Substitute an unknown token for the malformed token, so that the step is refused only if its branch runs.
 			request = &pb.TouchRequest{Token: &pb.PresentedToken{OpaqueDigest: new(Digest)[:]}}
-			read = func(proto.Message) error { return malformed("an unknown token was accepted") }
+			decode = func(proto.Message) error { return malformedResponse("an unknown token was accepted") }
 		} else if err != nil {
 			return nil, nil, err
 		}
 		operation := new(pb.TransactOperation)
-		wrap(operation, "operation", request)
-		operations, reads = append(operations, operation), append(reads, read)
+		setOneof(operation, "operation", request)
+		operations = append(operations, operation)
+		decoders = append(decoders, decode)
 	}
-	return operations, reads, nil
+	return operations, decoders, nil
 }

@@ -11,11 +11,12 @@ func TestCopiesOfATransactionKeepTheirOwnStepsAndConditions(t *testing.T) {
 	client := must[*jeton.Client](t)(jeton.New(jeton.Config{Endpoints: []string{jetontest.Dev(t)}}))
 	defer client.Close()
 	var common jeton.Transaction
-	for _, key := range []string{"a", "b", "c"} { // Three leave room for a fourth.
+	for _, key := range []string{"a", "b", "c"} { // Three appends leave spare capacity.
 		common.If(jeton.RecordAbsent("note", jeton.Key(key)))
 		common.Then.PutRecord(jeton.NewRecord{Kind: "note", Key: jeton.Key(key)})
 	}
-	own, other := common, common
+	own := common
+	other := common
 	own.If(jeton.RecordAbsent("note", jeton.Key("own")))
 	other.If(jeton.RecordExists("note", jeton.Key("other")))
 	own.Then.PutRecord(jeton.NewRecord{Kind: "note", Key: jeton.Key("own")})

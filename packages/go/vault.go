@@ -16,92 +16,96 @@ import (
 
 const (
 	vaultKind = "vault"
-	// A record under markerName shows that a key has stored something. All these records have markerIndex as their index key.
+	// Each vault key that has stored a grant has a marker record named markerName. All markers share the index key
+	// markerIndex.
 	markerName  = "\x00marker"
 	markerIndex = "jeton/vault/1/marker"
-	// refreshMargin is how long before its end an access token is refreshed.
+	// refreshMargin is how long before its expiry an access token is refreshed.
 	refreshMargin = 30 * time.Second
-	// failureTTL is how long others get the failure of a refresh, before one of them tries again.
+	// failureTTL is how long a failed refresh is reported to other callers before one of them retries.
 	failureTTL = 2 * time.Second
-	// saveTimeout is longer than any failover: nobody else has the new refresh token.
+	// saveTimeout limits saving a new refresh token. It must outlast a failover, because the token exists nowhere else.
 	saveTimeout = time.Minute
-	// knownFor is how long a grant is remembered. Then the cluster has rereadTimeout to tell whether it was replaced.
-	knownFor      = time.Minute
-	rereadTimeout = time.Second
-	knownMax      = 10_000
-	// rootedLifetime is how long a grant with roots is kept after its last refresh: the longest that records with roots may last.
+	// cacheTTL is how long a cached grant is used before it is read again. That read is limited to rereadTimeout.
+	cacheTTL        = time.Minute
+	rereadTimeout   = time.Second
+	cacheEntriesMax = 10_000
+	// rootedLifetime is how long a grant with roots is stored after its last refresh. It is the maximum lifetime of a
+	// record with roots.
 	rootedLifetime = 400 * 24 * time.Hour
 )
 
 // refreshTimeout is how long a refresh may take before it counts as failed. Tests shorten it.
 var refreshTimeout = time.Minute
 
-// Grant is what the token endpoint of another server has issued. It doesn't print itself.
+// Grant holds the tokens issued by an upstream authorization server. It is redacted when printed or logged.
 type Grant struct {
 	hidden
 	AccessToken string
-	// ExpiresAt is the end of the access token. Zero: unknown.
+	// ExpiresAt is when the access token expires. The zero time means unknown.
 	ExpiresAt    time.Time
 	RefreshToken string
-	// Rest is what else the token endpoint has answered. Members that JSON can't hold are left out.
+	// Rest holds the other members of the token response. Values that can't be encoded as JSON are dropped.
 	Rest map[string]any
-	// Roots are whose it is: it ends with the logins of its subject, or with a grant that you have named. A refresh keeps them.
+	// Roots identifies the owners, such as a subject or a named grant. Revoking a root ends the vault entry. A refresh
+	// keeps the roots.
 	Roots Roots
 }
 
-// Refresh gets new tokens from the other server. The grant is the stored one, or nil if there is none. If the answer has no
-// refresh token, the old one is kept. A panic counts as an error.
+// Refresh is a callback that fetches new tokens from the upstream server. It receives the stored grant, or nil if there
+// is none. If the result has no refresh token, the old refresh token is kept. A panic is treated as an error.
 type Refresh func(ctx context.Context, old *Grant) (*Grant, error)
 
-// Vault shares tokens of other servers, such as a Git host. Many of these revoke a refresh token, and its successors, if
-// several processes use it at once. So one caller refreshes, and all get the result, in whatever language they are written.
+// Vault shares the tokens of upstream servers, such as a Git host, between processes. Many servers revoke a refresh
+// token and its successors if it is used concurrently. A vault therefore lets one caller refresh, and returns the
+// result to all callers, in any language.
 //
 //	Get -> in memory? -> stored? -> single flight: read again, refresh, store -> all callers
 //
-// It is a record, a lock and a single flight. The record is sealed, and stored at the version that was read: a process that
-// was paused replaces nothing newer. conformance/vectors/vault.json of the repository has the format.
+// Each entry is a sealed record, guarded by a single flight. A refresh saves with compare-and-swap, so a paused process
+// can't overwrite newer tokens. See conformance/vectors/vault.json for the format.
 type Vault struct {
 	hidden
-	tenant  *Tenant
-	names   *Pepper
-	records Opener
-	flights []byte
-	// older has the vaults of the keys that the first one replaces.
-	older []*Vault
-	state *vaultState
+	tenant       *Tenant
+	namePepper   *Pepper
+	recordOpener Opener
+	flightSecret []byte
+	// fallbacks holds a vault for each additional key during a key rotation.
+	fallbacks []*Vault
+	state     *vaultState
 
-	mu      sync.Mutex
-	known   map[string]vaultEntry
-	running map[wanted]*refreshing
-	// writes counts the calls of Put and Delete. What was read before one of them may be outdated.
+	mu       sync.Mutex
+	cache    map[string]vaultEntry
+	inFlight map[fetchKey]*pendingFetch
+	// writes counts the calls of Put and Delete, to detect reads that such a call has made stale.
 	writes uint64
 }
 
-// vaultState is what a client keeps for all vaults with one tenant and key, however often the application opens them.
+// vaultState is the state shared by all of a client's vaults with the same tenant and key.
 type vaultState struct {
-	// unsaved has a *refreshed for each answer that the cluster could not store yet, by its key.
+	// unsaved maps record keys to the *unsavedGrant values that could not be stored yet.
 	unsaved sync.Map
-	// latest has a channel for each key that is being refreshed. It is closed when the key's latest refresh is done.
-	latest         sync.Map
-	marked, warned sync.Once
+	// refreshDone maps each key being refreshed to a channel that is closed when its latest refresh finishes.
+	refreshDone             sync.Map
+	markerOnce, warningOnce sync.Once
 }
 
-// refreshed is the answer to a refresh. Its entry has the version of the record that it replaces.
-type refreshed struct {
+// unsavedGrant is the result of a refresh that has yet to be stored. Its entry has the version of the record to replace.
+type unsavedGrant struct {
 	vault *Vault
 	key   Digest
 	entry vaultEntry
 }
 
-// wanted is what callers must agree on to share one read or refresh.
-type wanted struct {
+// fetchKey identifies the calls that can share one read or refresh.
+type fetchKey struct {
 	name string
-	// not is the access token that the other server has refused.
-	not    string
-	writes uint64
+	// rejectedToken is the access token that the upstream server has rejected.
+	rejectedToken string
+	writes        uint64
 }
 
-// vaultEntry is a grant as it is stored, or why there is none.
+// vaultEntry is the serialized form of a grant, or of a failed refresh.
 type vaultEntry struct {
 	AccessToken  string         `json:"accessToken,omitempty"`
 	ExpiresAt    *float64       `json:"expiresAt,omitempty"`
@@ -109,24 +113,27 @@ type vaultEntry struct {
 	Fence        string         `json:"fence,omitempty"`
 	Rest         map[string]any `json:"rest,omitempty"`
 	Failed       string         `json:"failed,omitempty"`
-	// roots are those of the record.
+	// roots holds the roots of the record.
 	roots Roots
-	// version and created are the record's, if it was read. One that was created later has the same versions.
+	// version and created identify the record that was read. The version alone is ambiguous, because it restarts when a
+	// record is recreated.
 	version, created uint64
-	// source is a record from before the entry's first refresh or its move. A revocation since then also ends the entry.
+	// source is a record that predates the entry's first refresh or its migration. Revocations since its creation also
+	// end the entry.
 	source *RecordKey
-	// knownAt is when it was remembered, by monotonic().
-	knownAt time.Duration
+	// cachedAt is the monotonic time at which the entry was cached.
+	cachedAt time.Duration
 }
 
-type refreshing struct {
+type pendingFetch struct {
 	done  chan struct{}
 	entry vaultEntry
 	err   error
 }
 
-// Vault opens the vault under a key of at least 16 random bytes, the same in all processes. The cluster never sees it. To
-// replace the key, give the others, too: the first one stores, all read.
+// Vault opens the vault that is encrypted with key. The key must be random and the same in all processes; the cluster
+// never sees it. During a key rotation, pass the other keys too: the vault writes with the first key and reads with
+// all. It fails with [ErrInvalidRequest] if a key is shorter than 16 bytes.
 func (t *Tenant) Vault(key []byte, others ...[]byte) (*Vault, error) {
 	var older []*Vault
 	for _, key := range others {
@@ -143,44 +150,47 @@ func (t *Tenant) Vault(key []byte, others ...[]byte) (*Vault, error) {
 	names := &Pepper{secret: root.mac("jeton/vault/1/names")}
 	state, _ := t.client.vaults.LoadOrStore([2]any{t.name, names.Key(markerName)}, new(vaultState))
 	return &Vault{
-		tenant:  t.Strict(),
-		names:   names,
-		records: Opener{secret: root.mac("jeton/vault/1/records")},
-		flights: root.mac("jeton/vault/1/flights"),
-		older:   older,
-		state:   state.(*vaultState),
-		known:   map[string]vaultEntry{},
-		running: map[wanted]*refreshing{},
+		tenant:       t.Strict(),
+		namePepper:   names,
+		recordOpener: Opener{secret: root.mac("jeton/vault/1/records")},
+		flightSecret: root.mac("jeton/vault/1/flights"),
+		fallbacks:    older,
+		state:        state.(*vaultState),
+		cache:        map[string]vaultEntry{},
+		inFlight:     map[fetchKey]*pendingFetch{},
 	}, nil
 }
 
-// Get returns a grant whose access token is valid. If it has to be refreshed, one caller does that for all. If that fails, all
-// get [ErrRefreshFailed]. A refresh continues when its callers give up, for at most a minute.
+// Get returns the named grant with a valid access token. If a refresh is needed, one caller runs it on behalf of all.
+// If the refresh fails, all callers receive [ErrRefreshFailed]. A refresh continues for up to a minute even if its
+// callers give up.
 func (v *Vault) Get(ctx context.Context, name string, refresh Refresh) (*Grant, error) {
 	return v.GetNewer(ctx, name, nil, refresh)
 }
 
-// GetNewer is [Vault.Get] for an access token that the other server has refused before its end: it returns another one.
+// GetNewer is like [Vault.Get], but treats the access token of than as expired. Call it when the upstream server
+// rejects an access token before its expiry.
 func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh Refresh) (*Grant, error) {
-	not := cmp.Or(than, &Grant{}).AccessToken
+	rejectedToken := cmp.Or(than, &Grant{}).AccessToken
 	v.mu.Lock()
-	known, want := v.known[name], wanted{name, not, v.writes}
-	if known.isGood(not) && monotonic()-known.knownAt < knownFor {
+	cached := v.cache[name]
+	request := fetchKey{name, rejectedToken, v.writes}
+	if cached.isUsable(rejectedToken) && monotonic()-cached.cachedAt < cacheTTL {
 		v.mu.Unlock()
-		return known.grant(), nil
+		return cached.grant(), nil
 	}
 	// Callers in one process share one flight.
-	shared, hasJoined := v.running[want]
+	shared, hasJoined := v.inFlight[request]
 	if !hasJoined {
-		shared = &refreshing{done: make(chan struct{})}
-		v.running[want] = shared
+		shared = &pendingFetch{done: make(chan struct{})}
+		v.inFlight[request] = shared
 		go func() {
-			shared.entry, shared.err = v.current(want, known, refresh)
+			shared.entry, shared.err = v.fetch(request, cached, refresh)
 			v.mu.Lock()
 			defer v.mu.Unlock()
-			delete(v.running, want)
-			if v.writes == want.writes {
-				v.remember(name, shared.entry)
+			delete(v.inFlight, request)
+			if v.writes == request.writes {
+				v.cacheEntry(name, shared.entry)
 			}
 			close(shared.done)
 		}()
@@ -195,7 +205,7 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 		}
 		if hasJoined && shared.entry.roots != (Roots{}) {
 			// The shared read may be older than a revocation that came before this call.
-			if stored, err := v.read(ctx, v.names.Key(name)); err != nil {
+			if stored, err := v.read(ctx, v.namePepper.Key(name)); err != nil {
 				return nil, err
 			} else if stored.Fence != shared.entry.Fence {
 				return v.GetNewer(ctx, name, than, refresh)
@@ -211,74 +221,77 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 	}
 }
 
-// Put stores a grant, whatever was there: for example, after the user has connected an account. It waits for a refresh that is
-// under way, and replaces its result.
+// Put stores a grant unconditionally, for example after the user has connected an account. It waits for any refresh in
+// progress, and replaces the result. It fails with [ErrHeld] if that wait times out, and with [ErrInvalidRequest] if
+// the access token is empty.
 func (v *Vault) Put(ctx context.Context, name string, grant Grant) error {
 	if grant.AccessToken == "" {
-		return invalid(Violation{"AccessToken", "is empty: give the one that the other server has issued"})
+		return invalidRequest(Violation{"AccessToken", "is empty: give the one that the other server has issued"})
 	}
-	ctx, cancel := v.tenant.client.withDeadline(unnamed(ctx), 0)
+	ctx, cancel := v.tenant.client.withDeadline(withoutRequestID(ctx), 0)
 	defer cancel()
-	key := v.names.Key(name)
+	key := v.namePepper.Key(name)
 	deadline, _ := ctx.Deadline()
-	lease, err := v.tenant.Lock(ctx, lockOf(key), LockOptions{Wait: time.Until(deadline) * 3 / 4})
+	lease, err := v.tenant.Lock(ctx, vaultLockName(key), LockOptions{Wait: time.Until(deadline) * 3 / 4})
 	if err != nil {
 		return err
 	}
-	defer lease.giveBack()
-	return v.overwrite(ctx, name, entryOf(&grant, lease.Fence))
+	defer lease.releaseInBackground()
+	return v.overwrite(ctx, name, newVaultEntry(&grant, lease.Fence))
 }
 
-// Delete forgets a grant. Other processes use what they remember for up to a minute.
+// Delete removes a grant. A missing grant is not an error. Other processes may use their cached copy for up to a
+// minute.
 func (v *Vault) Delete(ctx context.Context, name string) error {
 	return v.overwrite(ctx, name, vaultEntry{})
 }
 
-// overwrite replaces all that this process and the cluster have under a name.
+// overwrite replaces the named entry in the cluster and in the local cache.
 func (v *Vault) overwrite(ctx context.Context, name string, entry vaultEntry) error {
 	err := v.replace(ctx, name, entry)
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.writes++
-	delete(v.known, name)
+	delete(v.cache, name)
 	if err == nil {
-		v.state.unsaved.Delete(v.names.Key(name))
-		v.remember(name, entry)
+		v.state.unsaved.Delete(v.namePepper.Key(name))
+		v.cacheEntry(name, entry)
 	}
 	return err
 }
 
-// replace stores an entry in place of what was stored with any key. An empty entry only deletes that.
+// replace deletes the named entry under all vault keys, and stores the new entry unless it is empty.
 func (v *Vault) replace(ctx context.Context, name string, entry vaultEntry) error {
 	var tx Transaction
-	tx.Then.DeleteRecord(vaultKind, v.names.Key(name), RecordCondition{}) // A replaced record would keep its origin.
-	if record, err := v.sealed(v.names.Key(name), entry); err != nil {
+	tx.Then.DeleteRecord(vaultKind, v.namePepper.Key(name), RecordCondition{}) // A replaced record would keep its origin position.
+	if record, err := v.sealRecord(v.namePepper.Key(name), entry); err != nil {
 		return err
 	} else if entry.AccessToken != "" {
 		tx.Then.PutRecord(record)
 	}
-	for _, older := range v.older {
-		tx.Then.DeleteRecord(vaultKind, older.names.Key(name), RecordCondition{})
+	for _, older := range v.fallbacks {
+		tx.Then.DeleteRecord(vaultKind, older.namePepper.Key(name), RecordCondition{})
 	}
 	_, err := v.tenant.Transact(ctx, &tx)
 	if err == nil && entry.AccessToken != "" {
-		v.mark(ctx)
+		v.storeMarker(ctx)
 	}
 	return err
 }
 
-// mark stores the marker of the first key, once. Without it, only a warning would be missing.
-func (v *Vault) mark(ctx context.Context) {
-	v.state.marked.Do(func() {
-		marker := NewRecord{Kind: vaultKind, Key: v.names.Key(markerName), IndexKeys: []Digest{Key(markerIndex)}}
+// storeMarker stores the primary key's marker once. Errors are ignored, because the marker only serves a warning.
+func (v *Vault) storeMarker(ctx context.Context) {
+	v.state.markerOnce.Do(func() {
+		marker := NewRecord{Kind: vaultKind, Key: v.namePepper.Key(markerName), IndexKeys: []Digest{Key(markerIndex)}}
 		_, _ = v.tenant.PutRecord(ctx, marker)
 	})
 }
 
-// warnOfWrongKey logs if only other keys have stored something. That is no error: applications may share a tenant.
+// warnOfWrongKey logs a warning if only other keys have stored grants. This is not an error, because applications may
+// share a tenant.
 func (v *Vault) warnOfWrongKey(ctx context.Context) {
-	for _, it := range append([]*Vault{v}, v.older...) {
-		if _, err := v.tenant.GetRecord(ctx, vaultKind, it.names.Key(markerName)); !errors.Is(err, ErrNotFound) {
+	for _, vault := range append([]*Vault{v}, v.fallbacks...) {
+		if _, err := v.tenant.GetRecord(ctx, vaultKind, vault.namePepper.Key(markerName)); !errors.Is(err, ErrNotFound) {
 			return
 		}
 	}
@@ -287,134 +300,139 @@ func (v *Vault) warnOfWrongKey(ctx context.Context) {
 	}
 }
 
-// move stores with the first key what was stored with an older one. A process whose first key is the older one may be
-// refreshing it: so its lock is needed, too.
-func (v *Vault) move(ctx context.Context, name string, lease *Lease) error {
-	for _, older := range v.older {
-		key := older.names.Key(name)
+// migrateEntry re-encrypts an entry from an older key with the primary key. It also takes the older key's lock, because a
+// process that still writes with that key may be refreshing the entry.
+func (v *Vault) migrateEntry(ctx context.Context, name string, lease *Lease) error {
+	for _, older := range v.fallbacks {
+		key := older.namePepper.Key(name)
 		if entry, err := older.read(ctx, key); err != nil {
 			return err
 		} else if entry.AccessToken == "" {
 			continue
 		}
-		held, err := v.tenant.Lock(ctx, lockOf(key), LockOptions{Wait: refreshTimeout})
+		olderLease, err := v.tenant.Lock(ctx, vaultLockName(key), LockOptions{Wait: refreshTimeout})
 		if err != nil {
 			return err
 		}
-		defer func() { _ = held.Release(context.WithoutCancel(ctx)) }()
+		defer func() { _ = olderLease.Release(context.WithoutCancel(ctx)) }()
 		entry, err := older.readNewest(ctx, key)
 		if err != nil || entry.AccessToken == "" {
 			return err
 		}
-		entry.Fence, entry.source = strconv.FormatUint(lease.Fence, 10), &RecordKey{Kind: vaultKind, Key: key}
+		entry.Fence = strconv.FormatUint(lease.Fence, 10)
+		entry.source = &RecordKey{Kind: vaultKind, Key: key}
 		return v.replace(ctx, name, entry)
 	}
 	return nil
 }
 
-// current returns the stored grant if it is good, or refreshes it. If the cluster is away, it returns the remembered grant
-// until that expires.
-func (v *Vault) current(want wanted, known vaultEntry, refresh Refresh) (vaultEntry, error) {
+// fetch returns the stored grant, after refreshing it if necessary. If the cluster is unavailable, it returns the
+// cached grant until that grant expires.
+func (v *Vault) fetch(request fetchKey, cached vaultEntry, refresh Refresh) (vaultEntry, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout+saveTimeout)
 	defer cancel()
-	key, reading := v.names.Key(want.name), ctx
-	canFallBack := known.lasts(want.not, rereadTimeout)
+	key := v.namePepper.Key(request.name)
+	readCtx := ctx
+	canFallBack := cached.isValidFor(request.rejectedToken, rereadTimeout)
 	if canFallBack {
-		reading, cancel = context.WithTimeout(ctx, rereadTimeout)
+		readCtx, cancel = context.WithTimeout(ctx, rereadTimeout)
 		defer cancel()
 	}
-	kept, err := v.read(reading, key)
-	if failed, ok := errors.AsType[*Error](err); ok && failed.Retriable && canFallBack {
-		return known, nil
+	stored, err := v.read(readCtx, key)
+	if callErr, ok := errors.AsType[*Error](err); ok && callErr.Retriable && canFallBack {
+		return cached, nil
 	}
-	if err != nil || kept.isGood(want.not) {
-		return kept, err
+	if err != nil || stored.isUsable(request.rejectedToken) {
+		return stored, err
 	}
-	after, _ := strconv.ParseUint(kept.Fence, 10, 64)
+	after, _ := strconv.ParseUint(stored.Fence, 10, 64)
 	for {
-		entry, landed, err := v.fly(ctx, want, refresh, after)
-		if err == nil && landed.Shared {
-			// It may have ended since, with one of its roots: only what is stored counts.
+		entry, flightResult, err := v.sharedRefresh(ctx, request, refresh, after)
+		if err == nil && flightResult.Shared {
+			// Read the stored entry, because one of its roots may have been revoked since the refresh.
 			entry, err = v.read(ctx, key)
 		}
 		if err != nil {
 			return vaultEntry{}, err
 		}
-		after = landed.Fence
-		// What was refreshed just now can't be better, however soon it expires.
-		if entry.Fence == strconv.FormatUint(landed.Fence, 10) || entry.isGood(want.not) {
+		after = flightResult.Fence
+		// Accept a token that was just refreshed even if it expires soon, since another refresh would not help.
+		if entry.Fence == strconv.FormatUint(flightResult.Fence, 10) || entry.isUsable(request.rejectedToken) {
 			return entry, nil
 		}
 	}
 }
 
-// fly refreshes a grant, or waits for the caller that does. A failure is a result, too, so that the others don't repeat it.
-func (v *Vault) fly(ctx context.Context, want wanted, refresh Refresh, after uint64) (vaultEntry, FlightResult, error) {
+// sharedRefresh refreshes a grant, or waits for another caller's refresh. Failures are published too, so that the waiters don't
+// repeat them.
+func (v *Vault) sharedRefresh(ctx context.Context, request fetchKey, refresh Refresh, after uint64) (vaultEntry, FlightResult, error) {
 	var entry vaultEntry
 	var cause error
-	client, hasBegun := v.tenant.client, false
+	client := v.tenant.client
+	hasBegun := false
 	work := func(ctx context.Context, lease *Lease) ([]byte, error) {
 		if hasBegun = client.beginRefresh(); !hasBegun {
-			return nil, closed("the client")
+			return nil, closedError("the client")
 		}
-		if entry, cause = v.refresh(ctx, want, refresh, lease); cause != nil {
-			// The others get its type only: its message may contain a token.
+		if entry, cause = v.refresh(ctx, request, refresh, lease); cause != nil {
+			// Publish only the error's type, because its message may contain a token.
 			entry = vaultEntry{Failed: fmt.Sprintf("%T", cause)}
 		}
 		return json.Marshal(entry)
 	}
-	flight := Flight{Secret: v.flights, ResultTTL: failureTTL, After: after}
-	landed, err := v.tenant.SingleFlight(ctx, lockOf(v.names.Key(want.name)), flight, work)
+	flight := Flight{Secret: v.flightSecret, ResultTTL: failureTTL, After: after}
+	flightResult, err := v.tenant.SingleFlight(ctx, vaultLockName(v.namePepper.Key(request.name)), flight, work)
 	if hasBegun {
 		client.refreshes.Done()
 	}
-	if err == nil && landed.Shared && json.Unmarshal(landed.Result, &entry) != nil {
-		err = malformed("the result of a refresh is no token")
+	if err == nil && flightResult.Shared && json.Unmarshal(flightResult.Result, &entry) != nil {
+		err = malformedResponse("the result of a refresh is not a grant")
 	}
 	if err == nil && entry.Failed != "" {
 		message := fmt.Sprintf("the upstream token was not refreshed: %v", cmp.Or(cause, errors.New(entry.Failed)))
 		err = &Error{Code: ErrRefreshFailed, Message: message, Retriable: true, cause: cause}
 	}
-	return entry, landed, err
+	return entry, flightResult, err
 }
 
 // refresh gets new tokens and stores them, with the lock held.
-func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease *Lease) (vaultEntry, error) {
-	key, done := v.names.Key(want.name), make(chan struct{})
+func (v *Vault) refresh(ctx context.Context, request fetchKey, refresh Refresh, lease *Lease) (vaultEntry, error) {
+	key := v.namePepper.Key(request.name)
+	done := make(chan struct{})
 	defer close(done)
-	defer v.state.latest.CompareAndDelete(key, done)
-	if previous, ok := v.state.latest.Swap(key, done); ok {
-		// A refresh that has lost its lease has presented the stored refresh token already.
+	defer v.state.refreshDone.CompareAndDelete(key, done)
+	if previous, ok := v.state.refreshDone.Swap(key, done); ok {
+		// Wait for the previous refresh. It has lost its lease, but has already spent the stored refresh token.
 		<-previous.(chan struct{})
 	}
-	kept, err := v.readNewest(ctx, key)
-	if err == nil && kept.AccessToken == "" && len(v.older) > 0 {
-		if err = v.move(ctx, want.name, lease); err == nil {
-			kept, err = v.read(ctx, key)
+	stored, err := v.readNewest(ctx, key)
+	if err == nil && stored.AccessToken == "" && len(v.fallbacks) > 0 {
+		if err = v.migrateEntry(ctx, request.name, lease); err == nil {
+			stored, err = v.read(ctx, key)
 		}
 	}
-	if err == nil && kept.AccessToken == "" {
-		kept.source, err = v.beginEntry(ctx, want.name, lease)
+	if err == nil && stored.AccessToken == "" {
+		stored.source, err = v.beginEntry(ctx, request.name, lease)
 	}
-	if err != nil || kept.isGood(want.not) {
-		return kept, err
+	if err != nil || stored.isUsable(request.rejectedToken) {
+		return stored, err
 	}
 	if !lease.Held() {
 		return vaultEntry{}, ErrLeaseLost
 	}
-	results := make(chan refreshing, 2)
-	timeout := time.AfterFunc(refreshTimeout, func() { results <- refreshing{err: context.DeadlineExceeded} })
-	// However late the answer is, and also if the lease is lost meanwhile: nobody else has the new refresh token.
+	results := make(chan pendingFetch, 2)
+	timeout := time.AfterFunc(refreshTimeout, func() { results <- pendingFetch{err: context.DeadlineExceeded} })
+	// Save the response even after a timeout or a lost lease, because the new refresh token exists nowhere else.
 	v.tenant.client.refreshes.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout)
 		defer cancel()
-		grant, err := guarded(func() (*Grant, error) { return refresh(ctx, kept.grant()) })
+		grant, err := callRecovering(func() (*Grant, error) { return refresh(ctx, stored.grant()) })
 		timeout.Stop()
 		var entry vaultEntry
 		if err == nil {
-			entry, err = v.keep(key, kept, entryOf(cmp.Or(grant, &Grant{}), lease.Fence))
+			entry, err = v.saveRefreshed(key, stored, newVaultEntry(cmp.Or(grant, &Grant{}), lease.Fence))
 		}
-		results <- refreshing{entry: entry, err: err}
+		results <- pendingFetch{entry: entry, err: err}
 	})
 	first := <-results
 	return first.entry, first.err
@@ -422,34 +440,39 @@ func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease
 
 // beginEntry prepares the first refresh of an entry, and returns the entry's source.
 func (v *Vault) beginEntry(ctx context.Context, name string, lease *Lease) (*RecordKey, error) {
-	v.state.warned.Do(func() { v.warnOfWrongKey(ctx) })
-	for _, it := range append([]*Vault{v}, v.older...) {
-		// This is always refused. Unlike a read, it shows whether the entry is only suspended.
+	v.state.warningOnce.Do(func() { v.warnOfWrongKey(ctx) })
+	for _, vault := range append([]*Vault{v}, v.fallbacks...) {
+		// This update is always refused. Unlike a read, the refusal distinguishes a suspended entry from a missing
+		// entry.
 		probe := RecordChange{IfVersion: 1 << 62, Lifetime: time.Second}
-		if _, err := v.tenant.UpdateRecord(ctx, vaultKind, it.names.Key(name), probe); !errors.Is(err, ErrNotFound) {
+		if _, err := v.tenant.UpdateRecord(ctx, vaultKind, vault.namePepper.Key(name), probe); !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
 	}
-	key := v.names.Key(fmt.Sprint("\x00source", lease.Fence, name))
+	key := v.namePepper.Key(fmt.Sprint("\x00source", lease.Fence, name))
 	_, err := v.tenant.PutRecord(ctx, NewRecord{Kind: vaultKind, Key: key, Lifetime: 24 * time.Hour})
 	return &RecordKey{Kind: vaultKind, Key: key}, err
 }
 
-// keep stores the answer to a refresh of the old entry. If the cluster is away, the client keeps the answer for later.
-func (v *Vault) keep(key Digest, old, answer vaultEntry) (vaultEntry, error) {
-	var unusable error
-	if answer.AccessToken == "" {
-		if unusable = errors.New("the answer has no access token"); answer.RefreshToken == "" {
-			return vaultEntry{}, unusable
+// saveRefreshed stores the result of refreshing the old entry. If the cluster is unavailable, the result stays in memory to be
+// saved later.
+func (v *Vault) saveRefreshed(key Digest, old, refreshed vaultEntry) (vaultEntry, error) {
+	var responseErr error
+	if refreshed.AccessToken == "" {
+		if responseErr = errors.New("the token response has no access token"); refreshed.RefreshToken == "" {
+			return vaultEntry{}, responseErr
 		}
-		// Its refresh token is the only one left.
-		answer.expire(old.AccessToken)
+		// Save the response anyway, because it contains the only valid refresh token.
+		refreshed.expire(old.AccessToken)
 	}
-	answer.RefreshToken, answer.source = cmp.Or(answer.RefreshToken, old.RefreshToken), old.source
+	refreshed.RefreshToken = cmp.Or(refreshed.RefreshToken, old.RefreshToken)
+	refreshed.source = old.source
 	if old.AccessToken != "" {
-		answer.roots, answer.version, answer.created = old.roots, old.version, old.created
+		refreshed.roots = old.roots
+		refreshed.version = old.version
+		refreshed.created = old.created
 	}
-	unsaved := &refreshed{v, key, answer}
+	unsaved := &unsavedGrant{v, key, refreshed}
 	v.state.unsaved.Store(key, unsaved)
 	ctx, cancel := context.WithTimeout(context.Background(), saveTimeout)
 	defer cancel()
@@ -457,21 +480,26 @@ func (v *Vault) keep(key Digest, old, answer vaultEntry) (vaultEntry, error) {
 	if err == nil && saved.AccessToken == "" {
 		err = errors.New("the grant was deleted during its refresh")
 	}
-	return saved, cmp.Or(err, unusable)
+	return saved, cmp.Or(err, responseErr)
 }
 
-// save stores an answer, unless there is a newer one: then that counts. The result is empty if the grant has ended.
-func (r *refreshed) save(ctx context.Context) (vaultEntry, error) {
-	v, key, entry := r.vault, r.key, r.entry
-	record, err := v.sealed(key, entry)
+// save stores the grant and returns it. If a newer grant is already stored, it returns that grant instead. The result
+// is empty if the grant has ended.
+func (r *unsavedGrant) save(ctx context.Context) (vaultEntry, error) {
+	v := r.vault
+	key := r.key
+	entry := r.entry
+	record, err := v.sealRecord(key, entry)
 	if err == nil {
-		record.IfAbsent, record.IfVersion, record.IfCreated = entry.version == 0, entry.version, entry.created
+		record.IfAbsent = entry.version == 0
+		record.IfVersion = entry.version
+		record.IfCreated = entry.created
 		_, err = v.tenant.PutRecord(ctx, record)
 	}
 	switch {
 	case err == nil:
 		v.state.unsaved.CompareAndDelete(key, r)
-		v.mark(ctx)
+		v.storeMarker(ctx)
 	case errors.Is(err, ErrVersionMismatch), errors.Is(err, ErrAlreadyExists), errors.Is(err, ErrNotFound), errors.Is(err, ErrRevoked):
 		v.state.unsaved.CompareAndDelete(key, r)
 		return v.read(ctx, key)
@@ -479,10 +507,10 @@ func (r *refreshed) save(ctx context.Context) (vaultEntry, error) {
 	return entry, err
 }
 
-// readNewest first stores an answer that is left over, since the stored refresh token is spent then.
+// readNewest saves any unsaved refresh result, which supersedes the stored refresh token, and then reads the entry.
 func (v *Vault) readNewest(ctx context.Context, key Digest) (vaultEntry, error) {
-	if answer, ok := v.state.unsaved.Load(key); ok {
-		if _, err := answer.(*refreshed).save(ctx); err != nil {
+	if pending, ok := v.state.unsaved.Load(key); ok {
+		if _, err := pending.(*unsavedGrant).save(ctx); err != nil {
 			return vaultEntry{}, err
 		}
 	}
@@ -497,23 +525,25 @@ func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err err
 	} else if err != nil {
 		return entry, err
 	}
-	text, err := v.tenant.Open(vaultKind, key, record.Value, v.records)
+	text, err := v.tenant.Open(vaultKind, key, record.Value, v.recordOpener)
 	if err == nil {
 		err = json.Unmarshal(text, &entry)
 	}
 	if err == nil && entry.AccessToken == "" {
 		entry.expire("") // Clients in other languages store a lone refresh token in this way.
 	}
-	entry.roots, entry.version, entry.created = record.Roots, record.Version, record.CreatedPosition
+	entry.roots = record.Roots
+	entry.version = record.Version
+	entry.created = record.CreatedPosition
 	return entry, err
 }
 
-func (v *Vault) sealed(key Digest, entry vaultEntry) (NewRecord, error) {
+func (v *Vault) sealRecord(key Digest, entry vaultEntry) (NewRecord, error) {
 	text, err := json.Marshal(entry)
 	if err != nil {
 		return NewRecord{}, fmt.Errorf("jeton: the grant can't be stored: %w", err)
 	}
-	value, err := v.tenant.Seal(vaultKind, key, text, v.records)
+	value, err := v.tenant.Seal(vaultKind, key, text, v.recordOpener)
 	record := NewRecord{Kind: vaultKind, Key: key, Value: value, Roots: entry.roots, MadeFrom: entry.source}
 	if entry.roots != (Roots{}) {
 		record.Lifetime = rootedLifetime
@@ -521,25 +551,25 @@ func (v *Vault) sealed(key Digest, entry vaultEntry) (NewRecord, error) {
 	return record, err
 }
 
-// remember keeps a grant in memory, unless it may end with something else. The caller has the mutex.
-func (v *Vault) remember(name string, entry vaultEntry) {
-	delete(v.known, name)
+// cacheEntry caches a grant, unless it has roots and could therefore be revoked. The caller must hold v.mu.
+func (v *Vault) cacheEntry(name string, entry vaultEntry) {
+	delete(v.cache, name)
 	if entry.AccessToken == "" || entry.roots != (Roots{}) {
 		return
 	}
-	for other := range v.known {
-		if len(v.known) < knownMax {
+	for other := range v.cache {
+		if len(v.cache) < cacheEntriesMax {
 			break
 		}
-		delete(v.known, other)
+		delete(v.cache, other)
 	}
-	entry.knownAt = cmp.Or(entry.knownAt, monotonic())
-	v.known[name] = entry
+	entry.cachedAt = cmp.Or(entry.cachedAt, monotonic())
+	v.cache[name] = entry
 }
 
-func lockOf(key Digest) string { return vaultKind + "/" + hex.EncodeToString(key[:]) }
+func vaultLockName(key Digest) string { return vaultKind + "/" + hex.EncodeToString(key[:]) }
 
-func entryOf(grant *Grant, fence uint64) vaultEntry {
+func newVaultEntry(grant *Grant, fence uint64) vaultEntry {
 	entry := vaultEntry{
 		AccessToken: grant.AccessToken, RefreshToken: grant.RefreshToken, Fence: strconv.FormatUint(fence, 10),
 		Rest: maps.Clone(grant.Rest), roots: grant.Roots,
@@ -554,12 +584,13 @@ func entryOf(grant *Grant, fence uint64) vaultEntry {
 	return entry
 }
 
-// expire gives an entry an access token that has long expired. Without any, the entry would count as empty.
+// expire sets an expired access token, because an entry without an access token counts as empty.
 func (e *vaultEntry) expire(accessToken string) {
-	e.AccessToken, e.ExpiresAt = cmp.Or(accessToken, "none"), new(1.0)
+	e.AccessToken = cmp.Or(accessToken, "none")
+	e.ExpiresAt = new(1.0)
 }
 
-// grant returns nil for an empty entry.
+// grant converts the entry to a [Grant]. It returns nil for an empty entry.
 func (e vaultEntry) grant() *Grant {
 	if e.AccessToken == "" {
 		return nil
@@ -571,10 +602,12 @@ func (e vaultEntry) grant() *Grant {
 	return grant
 }
 
-// isGood returns whether the access token needs no refresh, and isn't the refused one.
-func (e vaultEntry) isGood(not string) bool { return e.lasts(not, refreshMargin) }
+// isUsable reports whether the access token needs no refresh and differs from the rejected token.
+func (e vaultEntry) isUsable(rejectedToken string) bool {
+	return e.isValidFor(rejectedToken, refreshMargin)
+}
 
-func (e vaultEntry) lasts(not string, margin time.Duration) bool {
+func (e vaultEntry) isValidFor(rejectedToken string, margin time.Duration) bool {
 	isValid := e.ExpiresAt == nil || time.Until(time.UnixMilli(int64(*e.ExpiresAt))) > margin
-	return e.AccessToken != "" && e.AccessToken != not && isValid
+	return e.AccessToken != "" && e.AccessToken != rejectedToken && isValid
 }

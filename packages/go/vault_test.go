@@ -10,18 +10,18 @@ import (
 	"github.com/jeton-store/jeton/packages/go/jetontest"
 )
 
-func TestAFirstGrantEndsWithARevocationDuringItsRefresh(t *testing.T) {
+func TestRevocationDuringFirstRefreshEndsGrant(t *testing.T) {
 	client := must[*jeton.Client](t)(jeton.New(jeton.Config{Endpoints: []string{jetontest.Dev(t)}}))
 	defer client.Close()
 	tenant := client.Tenant("default")
 	vault := must[*jeton.Vault](t)(tenant.Vault([]byte("a key of 128 random bits")))
-	for name, meanwhile := range map[string]jeton.Criterion{
+	for name, criterion := range map[string]jeton.Criterion{
 		"subject": jeton.WhereSubject("subject"), "grant": jeton.WhereGrant("grant"), "kept": jeton.WhereSubject("another"),
 	} {
 		for _, isEnded := range []bool{name != "kept", false} { // A later login is stored again.
 			_, err := vault.Get(t.Context(), name, func(ctx context.Context, _ *jeton.Grant) (_ *jeton.Grant, err error) {
 				if isEnded || name == "kept" {
-					_, err = tenant.RevokeWhere(ctx, meanwhile)
+					_, err = tenant.RevokeWhere(ctx, criterion)
 					must[uint64](t)(tenant.RequireReauthentication(ctx, name, ""))
 				}
 				return &jeton.Grant{AccessToken: "a", Roots: jeton.Roots{Subject: name, Grant: name}}, err
@@ -30,12 +30,12 @@ func TestAFirstGrantEndsWithARevocationDuringItsRefresh(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 			if isEnded {
-				time.Sleep(2100 * time.Millisecond) // Until then, all callers get that failure.
+				time.Sleep(2100 * time.Millisecond) // Wait until the shared failure expires.
 			}
 		}
 		must[uint64](t)(tenant.RequireReauthentication(t.Context(), name, ""))
 		must[*jeton.Grant](t)(vault.Get(t.Context(), name, func(context.Context, *jeton.Grant) (*jeton.Grant, error) {
-			return nil, errors.New("the entry has ended, although it is no login")
+			return nil, errors.New("the entry has ended, although it is not a login")
 		}))
 	}
 }

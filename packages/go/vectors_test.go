@@ -15,20 +15,20 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/seal"
 )
 
-// vectors reads test data that all clients share.
-func vectors[T any](t *testing.T, name string) (it T) {
+// loadVectors reads test data that all clients share.
+func loadVectors[T any](t *testing.T, name string) (fixture T) {
 	t.Helper()
 	content, err := os.ReadFile(filepath.Join("../../conformance/vectors", name+".json"))
 	if err == nil {
-		err = json.Unmarshal(content, &it)
+		err = json.Unmarshal(content, &fixture)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return it
+	return fixture
 }
 
-// hexBytes are written as hexadecimal digits.
+// hexBytes is a byte slice that is hex-encoded in JSON.
 type hexBytes []byte
 
 func (b *hexBytes) UnmarshalText(text []byte) (err error) {
@@ -45,15 +45,15 @@ func (n *number) UnmarshalText(text []byte) error {
 	return err
 }
 
-func equal(t *testing.T, what string, got, want []byte) {
+func assertEqualBytes(t *testing.T, what string, got, want []byte) {
 	t.Helper()
 	if string(got) != string(want) {
 		t.Errorf("%s: got %x, want %x", what, got, want)
 	}
 }
 
-func TestDigests(t *testing.T) {
-	it := vectors[struct {
+func TestDigestsMatchVectors(t *testing.T) {
+	fixture := loadVectors[struct {
 		Digest, Peppered []struct {
 			Text           string
 			Pepper, Digest hexBytes
@@ -63,26 +63,26 @@ func TestDigests(t *testing.T) {
 			Tag    hexBytes
 		} `json:"tenant_tag"`
 	}](t, "digests")
-	for _, vector := range it.Digest {
+	for _, vector := range fixture.Digest {
 		digest := Key(vector.Text)
-		equal(t, vector.Text, digest[:], vector.Digest)
+		assertEqualBytes(t, vector.Text, digest[:], vector.Digest)
 	}
-	for _, vector := range it.Peppered {
+	for _, vector := range fixture.Peppered {
 		pepper, err := NewPepper(vector.Pepper)
 		if err != nil {
 			t.Fatal(err)
 		}
 		digest := pepper.Key(vector.Text)
-		equal(t, vector.Text, digest[:], vector.Digest)
+		assertEqualBytes(t, vector.Text, digest[:], vector.Digest)
 	}
-	for _, vector := range it.TenantTag {
+	for _, vector := range fixture.TenantTag {
 		tag := tenantTag(vector.Tenant)
-		equal(t, vector.Tenant, tag[:], vector.Tag)
+		assertEqualBytes(t, vector.Tenant, tag[:], vector.Tag)
 	}
 }
 
-func TestTokens(t *testing.T) {
-	it := vectors[struct {
+func TestTokensMatchVectors(t *testing.T) {
+	fixture := loadVectors[struct {
 		Native []struct {
 			Text         Token
 			Tenant       string
@@ -102,42 +102,42 @@ func TestTokens(t *testing.T) {
 		}
 		NotOpaque []struct{ Text Token } `json:"not_opaque"`
 	}](t, "tokens")
-	for _, vector := range it.Native {
+	for _, vector := range fixture.Native {
 		token, ok := parseNative(vector.Text)
 		if !ok || token.Kid != vector.Kid || token.Generation != uint64(vector.Generation) || token.Tag != tenantTag(vector.Tenant) {
 			t.Errorf("%s: %v", vector.Tenant, ok)
 		}
-		equal(t, "family", token.Family[:], vector.Family)
-		equal(t, "secret", token.Secret[:], vector.Secret)
-		equal(t, "mac", token.MAC[:], vector.Mac)
-		shown, err := presented(vector.Text)
-		equal(t, "digest", shown.GetSecretDigest(), vector.SecretDigest)
+		assertEqualBytes(t, "family", token.Family[:], vector.Family)
+		assertEqualBytes(t, "secret", token.Secret[:], vector.Secret)
+		assertEqualBytes(t, "mac", token.MAC[:], vector.Mac)
+		presented, err := encodePresentedToken(vector.Text)
+		assertEqualBytes(t, "digest", presented.GetSecretDigest(), vector.SecretDigest)
 		if err != nil || token.text() != vector.Text {
 			t.Errorf("it is not written as it was read: %v", err)
 		}
 	}
-	for _, vector := range it.Malformed {
+	for _, vector := range fixture.Malformed {
 		if _, ok := parseNative(vector.Text); ok {
 			t.Errorf("%s is accepted", vector.What)
 		}
 	}
-	for _, vector := range it.Opaque {
-		shown, _ := presented(vector.Text)
-		equal(t, "digest", shown.GetOpaqueDigest(), vector.Digest)
+	for _, vector := range fixture.Opaque {
+		presented, _ := encodePresentedToken(vector.Text)
+		assertEqualBytes(t, "digest", presented.GetOpaqueDigest(), vector.Digest)
 	}
-	for i, vector := range it.NotOpaque {
-		if shown, err := presented(vector.Text); err == nil && len(shown.OpaqueDigest) > 0 {
+	for i, vector := range fixture.NotOpaque {
+		if presented, err := encodePresentedToken(vector.Text); err == nil && len(presented.OpaqueDigest) > 0 {
 			t.Errorf("text %d is accepted", i)
 		}
 	}
 }
 
-func TestSeals(t *testing.T) {
+func TestSealsMatchVectors(t *testing.T) {
 	type bad []struct {
 		Why  string
 		Seal hexBytes
 	}
-	it := vectors[struct {
+	fixture := loadVectors[struct {
 		Native struct {
 			Vectors []struct {
 				Tenant, Client string
@@ -179,38 +179,38 @@ func TestSeals(t *testing.T) {
 			} `json:"must_not_open"`
 		}
 	}](t, "seals")
-	var places []seal.Place
-	check := func(place seal.Place, nonce, content, want []byte) {
+	var scopes []seal.Scope
+	check := func(scope seal.Scope, nonce, content, want []byte) {
 		t.Helper()
-		equal(t, "seal", seal.Seal(place, nonce, content), want)
-		opened, _ := seal.Open(place, want)
-		equal(t, "content", opened, content)
-		places = append(places, place)
+		assertEqualBytes(t, "seal", seal.Seal(scope, nonce, content), want)
+		opened, _ := seal.Open(scope, want)
+		assertEqualBytes(t, "content", opened, content)
+		scopes = append(scopes, scope)
 	}
-	refuse := func(place seal.Place, seals bad) {
+	refuse := func(scope seal.Scope, seals bad) {
 		t.Helper()
-		for _, it := range seals {
-			if _, ok := seal.Open(place, it.Seal); ok {
-				t.Errorf("opened, although %s", it.Why)
+		for _, fixture := range seals {
+			if _, ok := seal.Open(scope, fixture.Seal); ok {
+				t.Errorf("opened, although %s", fixture.Why)
 			}
 		}
 	}
-	for _, v := range it.Native.Vectors {
+	for _, v := range fixture.Native.Vectors {
 		check(seal.Native(v.Tenant, v.Family, uint64(v.Generation), v.Client, v.Presented), v.Nonce, v.Successor, v.Seal)
 	}
-	refuse(places[0], it.Native.MustNotOpen)
-	places = nil
-	for _, v := range it.Opaque.Vectors {
+	refuse(scopes[0], fixture.Native.MustNotOpen)
+	scopes = nil
+	for _, v := range fixture.Opaque.Vectors {
 		digest := Key(v.Presented)
 		check(seal.Opaque(v.Tenant, digest[:], v.Client, v.Presented), v.Nonce, []byte(v.Successor), v.Seal)
 	}
-	refuse(places[0], it.Opaque.MustNotOpen)
-	places = nil
-	for _, v := range it.Flight.Vectors {
+	refuse(scopes[0], fixture.Opaque.MustNotOpen)
+	scopes = nil
+	for _, v := range fixture.Flight.Vectors {
 		check(seal.Flight(v.Tenant, v.Lock, uint64(v.Fence), v.Secret), v.Nonce, v.Result, v.Seal)
 	}
-	refuse(places[0], it.Flight.MustNotOpen)
-	for i, v := range it.Record.Vectors {
+	refuse(scopes[0], fixture.Flight.MustNotOpen)
+	for i, v := range fixture.Record.Vectors {
 		var openers [][]byte
 		for _, opener := range v.Openers {
 			secret := NewOpener(opener.Text)
@@ -219,13 +219,13 @@ func TestSeals(t *testing.T) {
 			}
 			openers = append(openers, append(secret.secret, opener.Bytes...))
 		}
-		equal(t, "record", seal.Record(v.Tenant, v.Kind, v.Key, v.Value, openers, v.Random), v.Sealed)
+		assertEqualBytes(t, "record", seal.Record(v.Tenant, v.Kind, v.Key, v.Value, openers, v.Random), v.Sealed)
 		for _, opener := range openers {
 			opened, _ := seal.OpenRecord(v.Tenant, v.Kind, v.Key, v.Sealed, opener)
-			equal(t, "value", opened, v.Value)
+			assertEqualBytes(t, "value", opened, v.Value)
 		}
 		if i == 0 {
-			for _, bad := range it.Record.MustNotOpen {
+			for _, bad := range fixture.Record.MustNotOpen {
 				if _, ok := seal.OpenRecord(v.Tenant, v.Kind, v.Key, bad.Sealed, openers[0]); ok {
 					t.Errorf("opened, although %s", bad.Why)
 				}
@@ -234,8 +234,8 @@ func TestSeals(t *testing.T) {
 	}
 }
 
-func TestRequests(t *testing.T) {
-	it := vectors[struct {
+func TestRequestsMatchVectors(t *testing.T) {
+	fixture := loadVectors[struct {
 		Cases []struct {
 			Name, Operation string
 			Bytes           hexBytes
@@ -262,10 +262,10 @@ func TestRequests(t *testing.T) {
 			}
 		}
 	}](t, "requests")
-	for _, vector := range it.Cases {
+	for _, vector := range fixture.Cases {
 		call := vector.Call
-		on := &Tenant{name: call.Tenant}
-		by := Presenter{
+		handle := &Tenant{name: call.Tenant}
+		presenter := Presenter{
 			Client: call.Client, Binding: call.Binding, Device: call.Origin.Device, IP: call.Origin.IP,
 			Successor: call.Successor, Adopt: call.Adopt,
 		}
@@ -273,14 +273,14 @@ func TestRequests(t *testing.T) {
 		var err error
 		switch vector.Operation {
 		case "rotate":
-			it := refreshWith(call.Token, by, [secretBytes]byte(call.SuccessorSecret), [seal.NonceSize]byte(call.Nonce))
-			request, _, err = it(on)
+			fixture := refreshWith(call.Token, presenter, [secretBytes]byte(call.SuccessorSecret), [seal.NonceSize]byte(call.Nonce))
+			request, _, err = fixture(handle)
 		case "rotate_opaque":
-			it := refreshWith(call.Token, by, [secretBytes]byte{}, [seal.NonceSize]byte(call.Nonce))
-			request, _, err = it(on)
+			fixture := refreshWith(call.Token, presenter, [secretBytes]byte{}, [seal.NonceSize]byte(call.Nonce))
+			request, _, err = fixture(handle)
 		case "create_family":
 			family := NewFamily{
-				ID: familyOf(call.Family), Subject: call.Subject, Client: call.Client, Device: call.Device, IP: call.IP,
+				ID: decodeFamilyID(call.Family), Subject: call.Subject, Client: call.Client, Device: call.Device, IP: call.IP,
 				Session: call.Session, Binding: call.Binding, Attributes: call.Attributes, Payload: call.Payload,
 				Lifetime: time.Duration(call.Lifetime) * time.Millisecond, Idle: time.Duration(call.Idle) * time.Millisecond,
 				AuthenticatedAt: uint64(call.AuthenticatedAt),
@@ -291,16 +291,16 @@ func TestRequests(t *testing.T) {
 			if call.Cap != nil {
 				family.Cap = &FamilyCap{Max: call.Cap.Max, PerClient: true}
 			}
-			request, _, err = createFamilyWith(family, [secretBytes]byte(call.Secret))(on)
+			request, _, err = createFamilyWith(family, [secretBytes]byte(call.Secret))(handle)
 		case "consume":
-			shown := map[string]Digest{}
+			preconditions := map[string]Digest{}
 			for name, value := range call.Preconditions {
-				shown[name] = Key(value)
+				preconditions[name] = Key(value)
 			}
 			request, _, err = consume(Consumption{
-				Kind: call.Kind, Key: Key(call.KeyText), Preconditions: shown, RevokeOnReplay: call.RevokeOnReplay,
-				Family: familyOf(call.Family),
-			})(on)
+				Kind: call.Kind, Key: Key(call.KeyText), Preconditions: preconditions, RevokeOnReplay: call.RevokeOnReplay,
+				Family: decodeFamilyID(call.Family),
+			})(handle)
 		default:
 			t.Errorf("%s: an operation of this kind is not tested", vector.Name)
 			continue
@@ -309,7 +309,7 @@ func TestRequests(t *testing.T) {
 			t.Errorf("%s: %v", vector.Name, err)
 			continue
 		}
-		got := onTheWire(t, call.Tenant, request, call.RequestID, time.Duration(call.Age)*time.Millisecond)
+		got := roundTripRequest(t, call.Tenant, request, call.RequestID, time.Duration(call.Age)*time.Millisecond)
 		want := request.ProtoReflect().New().Interface()
 		if err := proto.Unmarshal(vector.Bytes, want); err != nil || !proto.Equal(got, want) {
 			t.Errorf("%s (%v):\ngot  %v\nwant %v", vector.Name, err, got, want)
@@ -317,14 +317,14 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-// onTheWire returns a request as a node decodes it, after so much time since its first attempt.
-func onTheWire(t *testing.T, tenant string, request proto.Message, id []byte, age time.Duration) proto.Message {
+// roundTripRequest encodes a request of the given age, and decodes it as a node would.
+func roundTripRequest(t *testing.T, tenant string, request proto.Message, id []byte, age time.Duration) proto.Message {
 	t.Helper()
 	o, err := encodeRequest(tenant, request, [16]byte(id))
 	if err != nil {
 		t.Fatal(err)
 	}
-	o.began = monotonic() - age
+	o.startedAt = monotonic() - age
 	encoded, _ := o.encode(7, time.Second)
 	message := new(pb.PipelineRequest)
 	if err := proto.Unmarshal(encoded, message); err != nil {
@@ -334,11 +334,11 @@ func onTheWire(t *testing.T, tenant string, request proto.Message, id []byte, ag
 	if operation.Tag != 7 || operation.DeadlineMs != 1000 {
 		t.Fatal(operation)
 	}
-	return unwrap(operation, "request")
+	return getOneof(operation, "request")
 }
 
-func TestVaultFormat(t *testing.T) {
-	it := vectors[struct {
+func TestVaultFormatMatchesVectors(t *testing.T) {
+	fixture := loadVectors[struct {
 		Secret, Names, Records, Flights, Key, Sealed hexBytes
 		Tenant, Name, Lock, Text                     string
 		Failure                                      struct {
@@ -347,29 +347,29 @@ func TestVaultFormat(t *testing.T) {
 			Sealed hexBytes
 		}
 	}](t, "vault")
-	vault, err := (&Tenant{client: new(Client), name: it.Tenant}).Vault(it.Secret)
+	vault, err := (&Tenant{client: new(Client), name: fixture.Tenant}).Vault(fixture.Secret)
 	if err != nil {
 		t.Fatal(err)
 	}
-	equal(t, "secret of names", vault.names.secret, it.Names)
-	equal(t, "secret of records", vault.records.secret, it.Records)
-	equal(t, "secret of flights", vault.flights, it.Flights)
-	key := vault.names.Key(it.Name)
-	equal(t, "key", key[:], it.Key)
-	if lockOf(key) != it.Lock {
-		t.Errorf("the lock is %s", lockOf(key))
+	assertEqualBytes(t, "secret of names", vault.namePepper.secret, fixture.Names)
+	assertEqualBytes(t, "secret of records", vault.recordOpener.secret, fixture.Records)
+	assertEqualBytes(t, "secret of flights", vault.flightSecret, fixture.Flights)
+	key := vault.namePepper.Key(fixture.Name)
+	assertEqualBytes(t, "key", key[:], fixture.Key)
+	if vaultLockName(key) != fixture.Lock {
+		t.Errorf("the lock is %s", vaultLockName(key))
 	}
-	text, err := vault.tenant.Open(vaultKind, key, it.Sealed, vault.records)
-	equal(t, "value", text, []byte(it.Text))
+	text, err := vault.tenant.Open(vaultKind, key, fixture.Sealed, vault.recordOpener)
+	assertEqualBytes(t, "value", text, []byte(fixture.Text))
 	var entry vaultEntry
 	if err != nil || json.Unmarshal(text, &entry) != nil {
 		t.Fatal(err)
 	}
-	written, _ := json.Marshal(entryOf(entry.grant(), 4096))
-	equal(t, "written value", written, []byte(it.Text))
-	result := &pb.FlightResult{Fence: uint64(it.Failure.Fence), SealedResult: it.Failure.Sealed}
-	landed, err := vault.tenant.land(it.Lock, Flight{Secret: vault.flights}, result)
-	if equal(t, "failure", landed.Result, []byte(it.Failure.Text)); err != nil {
+	written, _ := json.Marshal(newVaultEntry(entry.grant(), 4096))
+	assertEqualBytes(t, "written value", written, []byte(fixture.Text))
+	result := &pb.FlightResult{Fence: uint64(fixture.Failure.Fence), SealedResult: fixture.Failure.Sealed}
+	flightResult, err := vault.tenant.openFlightResult(fixture.Lock, Flight{Secret: vault.flightSecret}, result)
+	if assertEqualBytes(t, "failure", flightResult.Result, []byte(fixture.Failure.Text)); err != nil {
 		t.Error(err)
 	}
 }

@@ -13,56 +13,59 @@ import (
 	"unicode/utf8"
 )
 
-// ErrStale is the error of a [View] that can't decide: it is too old, or the token is older than the revocations that it has.
+// ErrStale means that a [View] can't check a token, because the view is out of date or the token predates the view's
+// revocation history.
 const ErrStale Code = "STALE"
 
 const (
-	forgetEvery = 10 * time.Second
-	// anewEvery is when the view starts again if it received a revocation that this release doesn't know.
-	anewEvery = time.Minute
+	pruneInterval = 10 * time.Second
+	// reloadInterval is how often a view reloads after receiving a revocation of an unknown kind.
+	reloadInterval = time.Minute
 )
 
-// ViewOptions say how old a view may be.
+// ViewOptions configures how much staleness a [View] tolerates.
 type ViewOptions struct {
-	// MaxStaleness is the age, by a monotonic clock, up to which the view accepts tokens. 0: 3 s.
+	// MaxStaleness is how long the view accepts tokens after it was last confirmed up to date, by a monotonic clock.
+	// The default is 3 s.
 	MaxStaleness time.Duration
-	// AllowStale also accepts tokens if the view is older. It still denies what it knows to be revoked. It accepts no token
-	// until it has loaded, and none that is older than the revocations that it has.
+	// AllowStale makes the view accept tokens beyond MaxStaleness, unless it knows that they are revoked. The view
+	// still accepts no token before it has loaded, and no token that predates its revocation history.
 	AllowStale bool
 }
 
-// View knows all revocations of a tenant, so that a resource server can check access tokens in memory. Close it.
+// View is an in-memory copy of a tenant's revocations, with which a resource server checks access tokens locally. It is
+// safe for concurrent use. Call [View.Close] when it is no longer needed.
 type View struct {
 	tenant  *Tenant
 	options ViewOptions
 	cancel  context.CancelFunc
 
-	mu    sync.Mutex
-	marks marks
-	// horizon is that of the latest echo. Nil: the view has not loaded.
+	mu          sync.Mutex
+	revocations revocationIndex
+	// horizon comes from the latest echo. It is nil until the view has loaded.
 	horizon *horizon
 	cluster string
-	// confirmedAt is when the view certainly knew everything, by monotonic(). 0: never.
+	// confirmedAt is the monotonic time at which the view was last known to be up to date, or 0.
 	confirmedAt time.Duration
-	// forgottenAt is when the view last removed old marks, by the same clock.
-	forgottenAt time.Duration
-	position    uint64
-	failed      error
-	// trouble is why the view can't be updated now. Unlike `failed`, it may pass at any time.
-	trouble error
+	// prunedAt is the monotonic time at which expired revocations were last removed.
+	prunedAt time.Duration
+	position uint64
+	fatalErr error
+	// transientErr is the latest retriable error of the watch. Unlike fatalErr, it doesn't make Fresh fail early.
+	transientErr error
 	// changed is closed, and replaced, when the view changes.
 	changed chan struct{}
 }
 
-// horizon separates the tokens that the feed can decide about from older ones, whose revocations it may lack.
+// horizon is the start of the feed's revocation history. The feed may lack the revocations of older tokens.
 type horizon struct {
-	at       time.Time // Zero: no limit.
+	at       time.Time // Zero if there is no limit.
 	position uint64
-	// formedAt is a further limit for tokens with a position, which may be that of a lost cluster.
+	// formedAt is when the cluster was formed. The position in an older token may come from a previous cluster.
 	formedAt time.Time
 }
 
-func (h *horizon) hides(claims Claims) bool {
+func (h *horizon) excludes(claims Claims) bool {
 	if !claims.IssuedAt.IsZero() {
 		return claims.IssuedAt.Before(h.at) || claims.Position != 0 && claims.IssuedAt.Before(h.formedAt)
 	}
@@ -71,39 +74,41 @@ func (h *horizon) hides(claims Claims) bool {
 
 var warnedOfHorizon sync.Once
 
-// View begins to follow the revocations of the tenant. Check needs no network from then on.
+// View returns a view that follows the tenant's revocations in the background. Call [View.Fresh] to wait until it has
+// loaded.
 func (t *Tenant) View(options ViewOptions) *View {
 	options.MaxStaleness = cmp.Or(options.MaxStaleness, 3*time.Second)
 	ctx, cancel := context.WithCancel(t.client.router.ctx)
 	view := &View{tenant: t.Strict(), options: options, cancel: cancel, changed: make(chan struct{})}
-	go view.keep(ctx)
+	go view.watchLoop(ctx)
 	return view
 }
 
-// Close ends the view. It becomes stale.
+// Close stops updating the view, which then becomes stale.
 func (v *View) Close() { v.cancel() }
 
-// Check returns nil if nothing revokes an access token. Its signature and expiry are yours to check. Otherwise the error is a
-// [*AccessDenied], [ErrInvalidRequest] for unusable claims, or [ErrStale] if the view can't decide.
+// Check returns nil if an access token is not revoked, without calling the cluster. It returns an [*AccessDenied] for a
+// revoked token, [ErrInvalidRequest] for invalid claims, and [ErrStale] if the view can't decide. You must verify the
+// signature and expiry yourself.
 func (v *View) Check(claims Claims) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if denied := v.marks.judge(claims); denied != nil {
+	if denied := v.revocations.check(claims); denied != nil {
 		return denied
 	}
 	for _, id := range [...]string{claims.ID, claims.Subject, claims.Client, claims.Device, claims.Session} {
-		// No revocation can name it, so the cluster doesn't accept it either.
+		// Such an id could never be revoked, so reject it as the cluster does.
 		if len(id) > 256 || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
-			return invalid(Violation{"claims", "include an id with a control character, or with more than 256 bytes"})
+			return invalidRequest(Violation{"claims", "include an id with a control character, or with more than 256 bytes"})
 		}
 	}
 	if claims.ID != "" && claims.Client == "" {
-		return invalid(Violation{"Client", "is empty: give the client that the token's ID was issued to"})
+		return invalidRequest(Violation{"Client", "is empty: give the client that the token's ID was issued to"})
 	}
 	if v.horizon == nil {
 		return ErrStale
 	}
-	if v.horizon.hides(claims) {
+	if v.horizon.excludes(claims) {
 		warnedOfHorizon.Do(func() {
 			slog.Warn("jeton: only the cluster can check an access token that is older than the view's revocations: " +
 				"set the tenant's access_ttl_max to the lifetime of your access tokens")
@@ -116,94 +121,102 @@ func (v *View) Check(claims Claims) error {
 	return ErrStale
 }
 
-// CheckOrAsk is [View.Check], but asks the cluster if the view can't decide. Accept the token only if the error is nil.
+// CheckOrAsk is like [View.Check], but calls the cluster instead of returning [ErrStale]. Accept the token only if the
+// error is nil.
 func (v *View) CheckOrAsk(ctx context.Context, claims Claims) error {
 	err := v.Check(claims)
 	if !errors.Is(err, ErrStale) {
 		return err
 	}
-	answers, err := v.tenant.CheckAccess(ctx, []Claims{claims})
-	if err == nil && answers[0] != nil {
-		return answers[0]
+	results, err := v.tenant.CheckAccess(ctx, []Claims{claims})
+	if err == nil && results[0] != nil {
+		return results[0]
 	}
 	return err
 }
 
-// Fresh waits until the view is up to date, and includes a position: that of your own change, or 0. It fails at once while the
-// tenant is unknown or the client is rejected. The view keeps trying nevertheless.
+// Fresh waits until the view is up to date and includes position, which may be 0. It fails with [ErrDeadlineExceeded]
+// if that takes too long, and immediately while the tenant is unknown or the client's credentials are rejected. The
+// view keeps retrying in the background.
 func (v *View) Fresh(ctx context.Context, position uint64) error {
 	ctx, cancel := v.tenant.client.withDeadline(ctx, 0)
 	defer cancel()
 	for {
 		v.mu.Lock()
-		ready, failed, trouble, changed := v.isFresh() && v.position >= position, v.failed, v.trouble, v.changed
+		ready := v.isFresh() && v.position >= position
+		fatalErr := v.fatalErr
+		transientErr := v.transientErr
+		changed := v.changed
 		v.mu.Unlock()
-		if ready || failed != nil {
-			return failed
+		if ready || fatalErr != nil {
+			return fatalErr
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
 			message := "the view did not become fresh in time"
-			if trouble != nil {
-				message += ": " + trouble.Error()
+			if transientErr != nil {
+				message += ": " + transientErr.Error()
 			}
 			return &Error{Code: ErrDeadlineExceeded, Message: message, Retriable: true, OutcomeKnown: true, cause: ctx.Err()}
 		}
 	}
 }
 
-// isFresh returns whether the view may accept tokens. The caller has the mutex.
+// isFresh reports whether the view is recent enough to accept tokens. The caller must hold v.mu.
 func (v *View) isFresh() bool {
-	return v.confirmedAt > 0 && !v.marks.incomplete && monotonic()-v.confirmedAt <= v.options.MaxStaleness
+	return v.confirmedAt > 0 && !v.revocations.incomplete && monotonic()-v.confirmedAt <= v.options.MaxStaleness
 }
 
-// keep follows the revocations until the view or its client is closed.
-func (v *View) keep(ctx context.Context) {
+// watchLoop follows the revocations until the view or its client is closed.
+func (v *View) watchLoop(ctx context.Context) {
 	for ctx.Err() == nil {
-		w := &watcher{tenant: v.tenant, needsSnapshot: true, probeEvery: 200 * time.Millisecond, silenceMax: time.Second}
-		w.failed = func(err error) { v.change(func() { v.trouble = err }) }
-		beganAt := monotonic()
-		err := w.run(ctx, func(it feedUpdate) bool {
-			v.change(func() { v.take(it) })
-			return !v.marks.incomplete || monotonic()-beganAt < anewEvery
+		w := &watcher{tenant: v.tenant, needsSnapshot: true, probeInterval: 200 * time.Millisecond, receiveTimeout: time.Second}
+		w.onError = func(err error) { v.mutate(func() { v.transientErr = err }) }
+		startedAt := monotonic()
+		err := w.run(ctx, func(update feedUpdate) bool {
+			v.mutate(func() { v.apply(update) })
+			return !v.revocations.incomplete || monotonic()-startedAt < reloadInterval
 		})
 		if err != nil {
-			v.change(func() { v.failed = err })
+			v.mutate(func() { v.fatalErr = err })
 			sleep(ctx, time.Second+rand.N(time.Second)) // The tenant or the key may be created later.
 		}
 	}
-	v.change(func() { v.failed = closed("the view") })
+	v.mutate(func() { v.fatalErr = closedError("the view") })
 }
 
-// take adds what the watcher has received. The caller has the mutex.
-func (v *View) take(it feedUpdate) {
-	if it.isSnapshot {
-		v.marks = marks{byName: map[markName]mark{}}
-		if cluster := string(it.at.GetClusterId()); cluster != v.cluster {
-			v.cluster, v.horizon, v.confirmedAt = cluster, nil, 0 // Another cluster has its own horizon.
+// apply applies an update from the watcher. The caller must hold v.mu.
+func (v *View) apply(update feedUpdate) {
+	if update.isSnapshot {
+		v.revocations = revocationIndex{entries: map[revocationKey]revocationEntry{}}
+		if cluster := string(update.cursor.GetClusterId()); cluster != v.cluster {
+			v.cluster = cluster
+			v.horizon = nil
+			v.confirmedAt = 0 // Another cluster has its own horizon.
 		}
 	}
-	for _, event := range it.events {
-		v.marks.take(event)
+	for _, event := range update.events {
+		v.revocations.apply(event)
 	}
-	v.horizon = cmp.Or(it.horizon, v.horizon)
-	if !it.incomplete {
-		v.confirmedAt = max(v.confirmedAt, it.echoed)
-		v.position = it.at.GetPosition()
+	v.horizon = cmp.Or(update.horizon, v.horizon)
+	if !update.incomplete {
+		v.confirmedAt = max(v.confirmedAt, update.probeSentAt)
+		v.position = update.cursor.GetPosition()
 	}
-	if it.echoed-v.forgottenAt > forgetEvery {
-		v.forgottenAt = it.echoed
-		v.marks.forget(instant(it.at.GetAtUnixMs()))
+	if update.probeSentAt-v.prunedAt > pruneInterval {
+		v.prunedAt = update.probeSentAt
+		v.revocations.prune(timeFromUnixMs(update.cursor.GetAtUnixMs()))
 	}
-	v.failed, v.trouble = nil, nil
+	v.fatalErr = nil
+	v.transientErr = nil
 }
 
-// change runs a function with the mutex, and wakes all callers that wait for the view.
-func (v *View) change(do func()) {
+// mutate runs a function with v.mu held, and wakes all callers that wait for the view.
+func (v *View) mutate(fn func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	do()
+	fn()
 	close(v.changed)
 	v.changed = make(chan struct{})
 }

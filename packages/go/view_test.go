@@ -13,34 +13,34 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-func TestAViewSaysWhyItIsNotFresh(t *testing.T) {
-	view := clientOf(t, Config{Endpoints: []string{"127.0.0.1:1"}}).View(ViewOptions{})
+func TestFreshReportsConnectionError(t *testing.T) {
+	view := newTestTenant(t, Config{Endpoints: []string{"127.0.0.1:1"}}).View(ViewOptions{})
 	defer view.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if err := view.Fresh(ctx, 0); err == nil || !strings.Contains(err.Error(), "connection refused") {
-		t.Errorf("it doesn't say that nobody is there: %v", err)
+		t.Errorf("it doesn't say that the node is unreachable: %v", err)
 	}
 }
 
-func TestAViewRefusesHalfASurrogatePair(t *testing.T) {
+func TestViewRejectsUnpairedSurrogate(t *testing.T) {
 	view := &View{options: ViewOptions{AllowStale: true}}
 	if err := view.Check(Claims{Device: "phone\xed\xa0\xbd"}); !errors.Is(err, ErrInvalidRequest) {
 		t.Errorf("no revocation could name this device: %v", err)
 	}
 }
 
-func TestTheFamilyOfZerosIsNotTheWholeTenant(t *testing.T) {
+func TestSuspendingZeroFamilyDoesNotSuspendTenant(t *testing.T) {
 	zeros := &pb.SuspendedRoot{Root: &pb.SuspendedRoot_FamilyId{FamilyId: make([]byte, 16)}}
-	known := marks{byName: map[markName]mark{}}
-	known.take(&pb.RevocationEvent{Changes: []*pb.RevocationChange{{Change: &pb.RevocationChange_Suspended{Suspended: zeros}}}})
-	if denied := known.judge(Claims{Subject: "alice", Client: "web"}); denied != nil {
+	index := revocationIndex{entries: map[revocationKey]revocationEntry{}}
+	index.apply(&pb.RevocationEvent{Changes: []*pb.RevocationChange{{Change: &pb.RevocationChange_Suspended{Suspended: zeros}}}})
+	if denied := index.check(Claims{Subject: "alice", Client: "web"}); denied != nil {
 		t.Errorf("alice is denied: %v", denied)
 	}
 }
 
-// feeds makes a node send an empty snapshot, and to each watch these messages and then its echoes.
-func (f *fakeNode) feeds(messages ...*pb.WatchResponse) {
+// serveFeed makes the node serve an empty snapshot. Each watch receives the messages, followed by echoes of its probes.
+func (f *fakeNode) serveFeed(messages ...*pb.WatchResponse) {
 	at := &pb.FeedPosition{Position: 1}
 	const snapshots, watches = "/jeton.v1.WatchService/SnapshotRevocations", "/jeton.v1.WatchService/Watch"
 	f.mux.Handle(snapshots, connect.NewServerStreamHandler(snapshots, func(
@@ -70,12 +70,12 @@ func (f *fakeNode) feeds(messages ...*pb.WatchResponse) {
 	}))
 }
 
-func TestAViewDoesNotAdmitATokenBehindTheHorizon(t *testing.T) {
+func TestViewRejectsTokenOlderThanItsHistory(t *testing.T) {
 	node := newFakeNode(t)
 	ended := &pb.RevocationChange{Change: &pb.RevocationChange_SessionEnded{SessionEnded: "ended"}}
 	event := &pb.RevocationEvent{At: &pb.FeedPosition{Position: 1}, Changes: []*pb.RevocationChange{ended}}
-	node.feeds(&pb.WatchResponse{Response: &pb.WatchResponse_Event{Event: event}})
-	view := clientOf(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second}).View(ViewOptions{AllowStale: true})
+	node.serveFeed(&pb.WatchResponse{Response: &pb.WatchResponse_Event{Event: event}})
+	view := newTestTenant(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second}).View(ViewOptions{AllowStale: true})
 	defer view.Close()
 	if err := view.Fresh(t.Context(), 0); err != nil {
 		t.Fatal(err)
@@ -99,8 +99,8 @@ func TestAViewDoesNotAdmitATokenBehindTheHorizon(t *testing.T) {
 func TestAnIncompleteEchoLoadsAViewButDoesNotMakeItFresh(t *testing.T) {
 	node := newFakeNode(t)
 	node.isSweeping.Store(true)
-	node.feeds()
-	view := clientOf(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second}).View(ViewOptions{AllowStale: true})
+	node.serveFeed()
+	view := newTestTenant(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second}).View(ViewOptions{AllowStale: true})
 	defer view.Close()
 	for deadline := time.Now().Add(30 * time.Second); view.Check(Claims{Subject: "alice"}) != nil; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -120,18 +120,18 @@ func TestAnIncompleteEchoLoadsAViewButDoesNotMakeItFresh(t *testing.T) {
 
 func TestAViewAdmitsNothingBeforeItsFirstEcho(t *testing.T) {
 	view := &View{options: ViewOptions{AllowStale: true}}
-	view.take(feedUpdate{isSnapshot: true})
+	view.apply(feedUpdate{isSnapshot: true})
 	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
 		t.Errorf("the view decides without a horizon: %v", err)
 	}
-	view.take(feedUpdate{horizon: &horizon{}})
-	view.take(feedUpdate{isSnapshot: true, at: &pb.FeedPosition{ClusterId: []byte("another")}})
+	view.apply(feedUpdate{horizon: &horizon{}})
+	view.apply(feedUpdate{isSnapshot: true, cursor: &pb.FeedPosition{ClusterId: []byte("another")}})
 	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
 		t.Errorf("the view decides with another cluster's horizon: %v", err)
 	}
 }
 
-func TestAViewIsStaleAfterWhatItDoesNotKnow(t *testing.T) {
+func TestViewIsStaleAfterUnknownMessage(t *testing.T) {
 	eventOf := func(change *pb.RevocationChange) *pb.WatchResponse {
 		event := &pb.RevocationEvent{At: &pb.FeedPosition{Position: 1}, Changes: []*pb.RevocationChange{change}}
 		return &pb.WatchResponse{Response: &pb.WatchResponse_Event{Event: event}}
@@ -142,8 +142,8 @@ func TestAViewIsStaleAfterWhatItDoesNotKnow(t *testing.T) {
 		"root":    eventOf(&pb.RevocationChange{Change: &pb.RevocationChange_Suspended{Suspended: &pb.SuspendedRoot{}}}),
 	} {
 		node := newFakeNode(t)
-		node.feeds(message)
-		view := clientOf(t, Config{Endpoints: []string{node.address}, Timeout: 500 * time.Millisecond}).View(ViewOptions{})
+		node.serveFeed(message)
+		view := newTestTenant(t, Config{Endpoints: []string{node.address}, Timeout: 500 * time.Millisecond}).View(ViewOptions{})
 		if view.Fresh(t.Context(), 0) == nil || !errors.Is(view.Check(Claims{Subject: "alice"}), ErrStale) {
 			t.Errorf("an unknown %s is skipped", name)
 		}
@@ -151,17 +151,18 @@ func TestAViewIsStaleAfterWhatItDoesNotKnow(t *testing.T) {
 	}
 }
 
-func TestAWatchBeginsAtTheNodeOfTheCalls(t *testing.T) {
-	current, other := newFakeNode(t), newFakeNode(t)
-	current.answers(stores)
-	current.feeds()
-	tenant := clientOf(t, Config{Endpoints: []string{current.address, other.address}, Timeout: 30 * time.Second})
+func TestWatchStartsOnCurrentNode(t *testing.T) {
+	current := newFakeNode(t)
+	other := newFakeNode(t)
+	current.setHandler(acceptPut)
+	current.serveFeed()
+	tenant := newTestTenant(t, Config{Endpoints: []string{current.address, other.address}, Timeout: 30 * time.Second})
 	router := tenant.client.router
-	router.failedAt["http://"+other.address] = time.Now() // So the other one is tried first.
+	router.failedAt["http://"+other.address] = time.Now() // Make this endpoint the last choice.
 	if _, err := tenant.PutRecord(t.Context(), record); err != nil {
 		t.Fatal(err)
 	}
-	router.avoid("http://"+current.address, lost("it is now the last in the order"))
+	router.recordFailure("http://"+current.address, connectionFailure("it is now the last in the order"))
 	other.mux.HandleFunc("/jeton.v1.WatchService/", func(http.ResponseWriter, *http.Request) { t.Error("another node is watched") })
 	view := tenant.View(ViewOptions{})
 	defer view.Close()
@@ -170,25 +171,25 @@ func TestAWatchBeginsAtTheNodeOfTheCalls(t *testing.T) {
 	}
 }
 
-func TestAViewForgetsByTheClustersClock(t *testing.T) {
+func TestViewPrunesByClusterClock(t *testing.T) {
 	ended := &pb.RevocationChange{Change: &pb.RevocationChange_SessionEnded{SessionEnded: "s1"}}
 	event := &pb.RevocationEvent{UntilUnixMs: new(uint64(2000)), Changes: []*pb.RevocationChange{ended}}
 	view := &View{options: ViewOptions{AllowStale: true}}
-	view.take(feedUpdate{isSnapshot: true, events: []*pb.RevocationEvent{event}})
-	view.take(feedUpdate{echoed: time.Minute, at: &pb.FeedPosition{AtUnixMs: 1999}})
+	view.apply(feedUpdate{isSnapshot: true, events: []*pb.RevocationEvent{event}})
+	view.apply(feedUpdate{probeSentAt: time.Minute, cursor: &pb.FeedPosition{AtUnixMs: 1999}})
 	if err := view.Check(Claims{Session: "s1"}); !errors.Is(err, ErrRevoked) {
 		t.Errorf("it has forgotten by its own clock: %v", err)
 	}
-	view.take(feedUpdate{echoed: 2 * time.Minute, at: &pb.FeedPosition{AtUnixMs: 2000}, horizon: &horizon{}})
+	view.apply(feedUpdate{probeSentAt: 2 * time.Minute, cursor: &pb.FeedPosition{AtUnixMs: 2000}, horizon: &horizon{}})
 	if err := view.Check(Claims{Session: "s1"}); err != nil {
 		t.Errorf("it never forgets: %v", err)
 	}
 }
 
-func TestACutoffNeedsAllItsNamesAndSparesItsExceptions(t *testing.T) {
+func TestCutoffRequiresAllCriteriaAndHonoursExceptions(t *testing.T) {
 	cutoff := &pb.CutoffMade{Subject: "alice", Device: "phone", ExceptSessions: []string{"kept"}}
-	known := marks{byName: map[markName]mark{}}
-	known.take(&pb.RevocationEvent{
+	index := revocationIndex{entries: map[revocationKey]revocationEntry{}}
+	index.apply(&pb.RevocationEvent{
 		At: &pb.FeedPosition{Position: 7}, Changes: []*pb.RevocationChange{{Change: &pb.RevocationChange_Cutoff{Cutoff: cutoff}}},
 	})
 	for claims, isDenied := range map[Claims]bool{
@@ -198,7 +199,7 @@ func TestACutoffNeedsAllItsNamesAndSparesItsExceptions(t *testing.T) {
 		{Subject: "alice", Device: "phone", Session: "kept", Position: 6}:              false,
 		{Subject: "alice", Position: 6}:                                                false,
 	} {
-		if denied := known.judge(claims); (denied != nil) != isDenied {
+		if denied := index.check(claims); (denied != nil) != isDenied {
 			t.Errorf("%+v: %v", claims, denied)
 		}
 	}

@@ -18,41 +18,43 @@ import (
 )
 
 const (
-	// snapshotTimeout is for a whole snapshot.
+	// snapshotTimeout limits the download of a complete snapshot.
 	snapshotTimeout = time.Minute
-	// watchPauseMax is the longest pause after a node that could not be watched.
-	watchPauseMax = 5 * time.Second
-	// probesMax limits the probes that are not echoed.
+	// watchBackoffMax is the maximum backoff after a failed watch.
+	watchBackoffMax = 5 * time.Second
+	// probesMax limits the number of outstanding probes.
 	probesMax = 32
 )
 
-// Place says where to begin to watch: at one of the constants, or after a [Notice.Place].
+// Place is the starting point of a watch: one of the From constants, or a [Notice.Place] to resume after.
 type Place string
 
 const (
-	// FromLatest begins with what happens from now on.
+	// FromLatest starts a watch with the next revocation, and skips all earlier ones.
 	FromLatest Place = "latest"
-	// FromNow is the zero Place. It means FromLatest, but logs a warning, because it may be a place that was never saved.
+	// FromNow is the zero Place. It behaves like FromLatest, but logs a warning, because the caller may have failed to
+	// load a saved Place.
 	FromNow Place = ""
-	// FromSnapshot begins with everything that is in force.
+	// FromSnapshot starts a watch with all revocations that are currently in force.
 	FromSnapshot Place = "snapshot"
 )
 
 var warnedOfPlace sync.Once
 
-// Notice is what one command has revoked, suspended or resumed.
+// Notice reports the revocations, suspensions and resumptions of one write.
 type Notice struct {
 	Position uint64
 	At       time.Time
 	Changes  []Change
-	// Place is where to continue after this notice, also in another process: for 24 hours. Before the end of a snapshot, it is
-	// FromSnapshot.
+	// Place is a cursor for resuming after this notice, in any process, for 24 hours. Until a snapshot is complete, it
+	// is FromSnapshot.
 	Place Place
-	// Reset: a snapshot begins. It replaces everything that was received before. If it is empty, there are no Changes.
+	// Reset is true on the first notice of a snapshot, which replaces all earlier notices. An empty snapshot has no
+	// Changes.
 	Reset bool
 }
 
-// Change is one thing that was revoked, suspended or resumed. Fields that don't belong to its kind are zero.
+// Change is a single revocation, suspension or resumption. Fields that don't apply to its kind are zero.
 type Change struct {
 	// Kind is FAMILY_REVOKED, SESSION_ENDED, CUTOFF (everything older that matches all given fields is revoked),
 	// REAUTHENTICATION, ACCESS_TOKEN_REVOKED, SUSPENDED or RESUMED (without fields: the whole tenant), or UNRECOGNIZED if only a
@@ -65,8 +67,9 @@ type Change struct {
 	ExceptSessions                   []string
 }
 
-// Watch iterates over revocations as they happen: each once, in order, whatever nodes fail. It ends with its context, and
-// with an [*Error] if there is no such tenant, or if the cluster rejects the client's certificate or API key.
+// Watch iterates over revocations as they happen. It yields each one once and in order, even across node failures,
+// until ctx is done. It ends with an [*Error] if from is invalid, the tenant is unknown, or the cluster rejects the
+// client's credentials.
 func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error] {
 	if from == FromNow {
 		from = FromLatest
@@ -75,23 +78,23 @@ func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error]
 		})
 	}
 	return func(yield func(Notice, error) bool) {
-		w := &watcher{tenant: t, probeEvery: 500 * time.Millisecond, silenceMax: 2 * time.Second}
+		w := &watcher{tenant: t, probeInterval: 500 * time.Millisecond, receiveTimeout: 2 * time.Second}
 		if w.needsSnapshot = from == FromSnapshot; !w.needsSnapshot && from != FromLatest {
 			bytes, err := base64.RawURLEncoding.DecodeString(string(from))
-			w.place = new(pb.FeedPosition)
-			if err != nil || proto.Unmarshal(bytes, w.place) != nil || len(w.place.ClusterId) != 16 {
-				yield(Notice{}, invalid(Violation{"from", "is no place of a notice"}))
+			w.cursor = new(pb.FeedPosition)
+			if err != nil || proto.Unmarshal(bytes, w.cursor) != nil || len(w.cursor.ClusterId) != 16 {
+				yield(Notice{}, invalidRequest(Violation{"from", "is not the Place of a notice"}))
 				return
 			}
 		}
-		err := w.run(ctx, func(it feedUpdate) bool {
-			if it.isSnapshot && len(it.events) == 0 {
-				it.events = []*pb.RevocationEvent{{At: it.at}}
+		err := w.run(ctx, func(update feedUpdate) bool {
+			if update.isSnapshot && len(update.events) == 0 {
+				update.events = []*pb.RevocationEvent{{At: update.cursor}}
 			}
-			for i, event := range it.events {
-				notice := noticeOf(event, it.at, it.isSnapshot && i == 0)
-				if it.isSnapshot && i < len(it.events)-1 {
-					notice.Place = FromSnapshot // Without the rest, a process that continues there would miss revocations.
+			for i, event := range update.events {
+				notice := decodeNotice(event, update.cursor, update.isSnapshot && i == 0)
+				if update.isSnapshot && i < len(update.events)-1 {
+					notice.Place = FromSnapshot // Resuming within a snapshot would miss revocations.
 				}
 				if !yield(notice, nil) {
 					return false
@@ -105,185 +108,186 @@ func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error]
 	}
 }
 
-func noticeOf(event *pb.RevocationEvent, place *pb.FeedPosition, reset bool) Notice {
-	encoded, _ := proto.Marshal(place)
+func decodeNotice(event *pb.RevocationEvent, cursor *pb.FeedPosition, reset bool) Notice {
+	encoded, _ := proto.Marshal(cursor)
 	return Notice{
 		Position: event.GetAt().GetPosition(),
-		At:       instant(event.GetAt().GetAtUnixMs()),
-		Changes:  convert(event.Changes, changeFrom),
+		At:       timeFromUnixMs(event.GetAt().GetAtUnixMs()),
+		Changes:  mapSlice(event.Changes, decodeChange),
 		Place:    Place(base64.RawURLEncoding.EncodeToString(encoded)),
 		Reset:    reset,
 	}
 }
 
-func changeFrom(change *pb.RevocationChange) Change {
-	switch it := change.Change.(type) {
+func decodeChange(change *pb.RevocationChange) Change {
+	switch typed := change.Change.(type) {
 	case *pb.RevocationChange_FamilyRevoked:
-		return Change{Kind: "FAMILY_REVOKED", Family: familyOf(it.FamilyRevoked.FamilyId)}
+		return Change{Kind: "FAMILY_REVOKED", Family: decodeFamilyID(typed.FamilyRevoked.FamilyId)}
 	case *pb.RevocationChange_SessionEnded:
-		return Change{Kind: "SESSION_ENDED", Session: it.SessionEnded}
+		return Change{Kind: "SESSION_ENDED", Session: typed.SessionEnded}
 	case *pb.RevocationChange_Cutoff:
-		cutoff := it.Cutoff
+		cutoff := typed.Cutoff
 		return Change{
 			Kind: "CUTOFF", Subject: cutoff.Subject, Client: cutoff.Client, Device: cutoff.Device, Session: cutoff.Session,
-			ExceptFamilies: convert(cutoff.ExceptFamilyIds, familyOf), ExceptSessions: cutoff.ExceptSessions,
+			ExceptFamilies: mapSlice(cutoff.ExceptFamilyIds, decodeFamilyID), ExceptSessions: cutoff.ExceptSessions,
 		}
 	case *pb.RevocationChange_ReauthenticationOf:
-		return Change{Kind: "REAUTHENTICATION", Subject: it.ReauthenticationOf}
+		return Change{Kind: "REAUTHENTICATION", Subject: typed.ReauthenticationOf}
 	case *pb.RevocationChange_AccessTokenRevoked:
-		return Change{Kind: "ACCESS_TOKEN_REVOKED", ID: it.AccessTokenRevoked.Jti, Client: it.AccessTokenRevoked.Client}
+		return Change{Kind: "ACCESS_TOKEN_REVOKED", ID: typed.AccessTokenRevoked.Jti, Client: typed.AccessTokenRevoked.Client}
 	case *pb.RevocationChange_Suspended:
-		return rootOf("SUSPENDED", it.Suspended)
+		return decodeSuspension("SUSPENDED", typed.Suspended)
 	case *pb.RevocationChange_Resumed:
-		return rootOf("RESUMED", it.Resumed)
+		return decodeSuspension("RESUMED", typed.Resumed)
 	}
 	return Change{Kind: "UNRECOGNIZED"}
 }
 
-func rootOf(kind string, it *pb.SuspendedRoot) Change {
-	if it.GetRoot() == nil {
+func decodeSuspension(kind string, root *pb.SuspendedRoot) Change {
+	if root.GetRoot() == nil {
 		return Change{Kind: "UNRECOGNIZED"}
 	}
-	return Change{Kind: kind, Subject: it.GetSubject(), Client: it.GetClient(), Family: familyOf(it.GetFamilyId())}
+	return Change{Kind: kind, Subject: root.GetSubject(), Client: root.GetClient(), Family: decodeFamilyID(root.GetFamilyId())}
 }
 
-// feedUpdate is what a watcher receives: events, or the echo of a probe.
+// feedUpdate is a message of the revocation feed: either events, or the echo of a probe.
 type feedUpdate struct {
 	events     []*pb.RevocationEvent
 	isSnapshot bool
-	// echoed is when the probe was sent: everything that was acknowledged before has arrived.
-	echoed time.Duration
-	at     *pb.FeedPosition
+	// probeSentAt is when the echoed probe was sent. All revocations acknowledged before that time have been received.
+	probeSentAt time.Duration
+	cursor      *pb.FeedPosition
 	// horizon is set in every echo.
 	horizon *horizon
 	// incomplete marks an echo that proves no freshness: a sweep has yet to write the events of a revocation.
 	incomplete bool
 }
 
-// watcher follows revocations on one node after the other, without gaps or repetitions.
+// watcher follows the revocation feed without gaps or duplicates. It loads a snapshot if needed, and then streams
+// events and echoes. If the stream breaks or stalls, it resumes from its cursor on another node.
 //
-//	snapshot -> watch from its place -> events, echoes -> broken or silent -> another node, from the last place
-//
-// An echo proves that the node had applied everything that was committed when the probe was sent. So neither a node that was
-// cut off nor a process that was paused seems up to date.
+// An echo proves that the node has applied everything committed before the probe was sent. A partitioned node or a
+// paused process therefore never appears up to date.
 type watcher struct {
-	tenant        *Tenant
-	place         *pb.FeedPosition
-	needsSnapshot bool
-	probeEvery    time.Duration
-	silenceMax    time.Duration
-	// failed, if set, receives why a node could not be watched.
-	failed func(error)
+	tenant         *Tenant
+	cursor         *pb.FeedPosition
+	needsSnapshot  bool
+	probeInterval  time.Duration
+	receiveTimeout time.Duration
+	// onError is called, if set, with each retriable error.
+	onError func(error)
 }
 
-// run calls a function with everything that it receives, until that returns false or the context ends.
+// run passes each update to receive until receive returns false or ctx is done. It returns only errors that a retry
+// can't fix.
 func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error {
 	router := w.tenant.client.router
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(router.ctx, cancel)()
 	for failures, endpoint := 0, ""; ; failures++ {
-		// The node of the client's calls is near, so it is the first choice, unless the watch has just left it.
-		if current := router.usable(); current != nil && current.origin != endpoint {
+		// Prefer the client's current node, which is nearby, unless the watch has just failed there.
+		if current := router.currentNode(); current != nil && current.origin != endpoint {
 			endpoint = current.origin
 		} else {
 			endpoint = router.endpoints()[0]
 		}
 		n, err := router.newNode(ctx, endpoint)
 		if err == nil {
-			err = w.runAt(n, func(it feedUpdate) bool {
+			err = w.watchNode(n, func(update feedUpdate) bool {
 				failures = 0
-				return receive(it)
+				return receive(update)
 			})
 			n.close()
 		}
 		if err == nil || ctx.Err() != nil {
 			return nil
 		}
-		failed := failureOfStream(err)
-		router.avoid(endpoint, failed)
-		switch failed.reason {
+		attemptErr := streamFailure(err)
+		router.recordFailure(endpoint, attemptErr)
+		switch attemptErr.reason {
 		case ErrNotFound: // Release 0.2.0 returned this code, and errors.Is still finds it.
-			return &Error{Code: ErrTenantUnknown, Message: failed.message, OutcomeKnown: true, cause: ErrNotFound}
+			return &Error{Code: ErrTenantUnknown, Message: attemptErr.message, OutcomeKnown: true, cause: ErrNotFound}
 		case ErrInvalidRequest, ErrUnauthenticated, ErrPermissionDenied:
-			if !router.renews(n, failed) {
-				return &Error{Code: failed.reason, Message: failed.message, OutcomeKnown: true, Violations: failed.violations}
+			if !router.closeIfKeyRotated(n, attemptErr) {
+				return &Error{Code: attemptErr.reason, Message: attemptErr.message, OutcomeKnown: true, Violations: attemptErr.violations}
 			}
 		case "COMPACTED", "WRONG_CLUSTER":
 			w.needsSnapshot = true
 		}
-		if w.failed != nil {
-			w.failed(err)
+		if w.onError != nil {
+			w.onError(err)
 		}
-		sleep(ctx, failed.retryAfter+rand.N(min(50*time.Millisecond<<min(failures, 10), watchPauseMax)))
+		sleep(ctx, attemptErr.retryAfter+rand.N(min(50*time.Millisecond<<min(failures, 10), watchBackoffMax)))
 	}
 }
 
-// runAt follows one node, and returns why that has ended. Nil: the receiver wants no more.
-func (w *watcher) runAt(n *node, receive func(feedUpdate) bool) error {
+// watchNode follows the feed of one node until the stream fails. It returns nil if receive returns false.
+func (w *watcher) watchNode(n *node, receive func(feedUpdate) bool) error {
 	if w.needsSnapshot {
-		it, err := w.snapshot(n)
+		update, err := w.snapshot(n)
 		if err != nil {
 			return err
 		}
-		w.place, w.needsSnapshot = it.at, false
-		if !receive(it) {
+		w.cursor = update.cursor
+		w.needsSnapshot = false
+		if !receive(update) {
 			return nil
 		}
 	}
-	// A resource server may make no other calls, from which the client would learn the members.
+	// Discover members here too, because a resource server may make no other calls.
 	go func() {
 		router := w.tenant.client.router
-		for pause := time.Duration(0); !router.config.OnlyEndpoints && sleep(n.ctx, pause); pause = learnEvery {
-			router.learn(n)
+		for pause := time.Duration(0); !router.config.OnlyEndpoints && sleep(n.ctx, pause); pause = discoveryInterval {
+			router.discoverMembers(n)
 		}
 	}()
 	stream := procedure[pb.WatchRequest, pb.WatchResponse](n, "/jeton.v1.WatchService/Watch").CallBidiStream(n.ctx)
-	start := &pb.WatchStart{Tenant: w.tenant.name, From: w.place}
+	start := &pb.WatchStart{Tenant: w.tenant.name, From: w.cursor}
 	if err := stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	// probes has the nonces that are not echoed yet. The nonce of a probe is the time at which it was sent.
+	// probes holds the nonces of outstanding probes. A probe's nonce is its send time.
 	probes := make(chan uint64, probesMax)
 	go func() {
-		for pause := time.Duration(0); sleep(n.ctx, pause); pause = w.probeEvery {
+		for pause := time.Duration(0); sleep(n.ctx, pause); pause = w.probeInterval {
 			if nonce := uint64(monotonic()); len(probes) < probesMax {
 				probes <- nonce
-				// If this fails, the stream ends.
+				// A send error also ends the stream, so Receive reports it.
 				_ = stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Probe{Probe: &pb.WatchProbe{Nonce: nonce}}})
 			}
 		}
 	}()
 	for {
-		silence := time.AfterFunc(w.silenceMax, n.close) // A slow receiver is not the node's silence.
+		timer := time.AfterFunc(w.receiveTimeout, n.close) // Time spent in receive doesn't count.
 		response, err := stream.Receive()
-		if !silence.Stop() {
-			return errors.New("no sign of life")
+		if !timer.Stop() {
+			return errors.New("the watch timed out waiting for a message")
 		} else if err != nil {
 			return err
 		}
-		var it feedUpdate
+		var update feedUpdate
 		switch got := response.Response.(type) {
 		case *pb.WatchResponse_Started:
-			w.place = got.Started
+			w.cursor = got.Started
 			continue
 		case *pb.WatchResponse_Event:
-			it = feedUpdate{events: []*pb.RevocationEvent{got.Event}, at: got.Event.At}
+			update = feedUpdate{events: []*pb.RevocationEvent{got.Event}, cursor: got.Event.At}
 		case *pb.WatchResponse_Echo:
-			for it.at == nil && len(probes) > 0 {
+			for update.cursor == nil && len(probes) > 0 {
 				if <-probes == got.Echo.Nonce {
-					it = feedUpdate{
-						echoed: time.Duration(got.Echo.Nonce), at: got.Echo.At, incomplete: got.Echo.Incomplete,
-						horizon: &horizon{instant(got.Echo.HorizonUnixMs), got.Echo.HorizonPosition, instant(got.Echo.FormedUnixMs)},
+					update = feedUpdate{
+						probeSentAt: time.Duration(got.Echo.Nonce), cursor: got.Echo.At, incomplete: got.Echo.Incomplete,
+						horizon: &horizon{timeFromUnixMs(got.Echo.HorizonUnixMs), got.Echo.HorizonPosition, timeFromUnixMs(got.Echo.FormedUnixMs)},
 					}
 				}
 			}
 		}
-		if it.at == nil {
-			// It may be a revocation, so no later echo may count.
-			return errors.New("it sent a message that this release doesn't know")
+		if update.cursor == nil {
+			// The unknown message may be a revocation, so later echoes must not mark the view as fresh.
+			return errors.New("the node sent a message that this release doesn't know")
 		}
-		if w.place = it.at; !receive(it) {
+		if w.cursor = update.cursor; !receive(update) {
 			return nil
 		}
 	}
@@ -294,18 +298,18 @@ func (w *watcher) snapshot(n *node) (feedUpdate, error) {
 	defer cancel()
 	const path = "/jeton.v1.WatchService/SnapshotRevocations"
 	calls := procedure[pb.SnapshotRevocationsRequest, pb.SnapshotRevocationsResponse](n, path)
-	it := feedUpdate{isSnapshot: true}
+	update := feedUpdate{isSnapshot: true}
 	stream, err := calls.CallServerStream(ctx, connect.NewRequest(&pb.SnapshotRevocationsRequest{Tenant: w.tenant.name}))
 	if err != nil {
-		return it, err
+		return update, err
 	}
 	defer func() { _ = stream.Close() }()
 	for stream.Receive() {
-		it.events = append(it.events, stream.Msg().Events...)
-		it.at = stream.Msg().CompleteAt // Only the last part has it.
+		update.events = append(update.events, stream.Msg().Events...)
+		update.cursor = stream.Msg().CompleteAt // Set only in the last message.
 	}
-	if stream.Err() == nil && it.at == nil {
-		return it, errors.New("the snapshot is incomplete")
+	if stream.Err() == nil && update.cursor == nil {
+		return update, errors.New("the snapshot is incomplete")
 	}
-	return it, stream.Err()
+	return update, stream.Err()
 }

@@ -1,4 +1,5 @@
-// Judges histories with Porcupine, and compares its verdicts with those in the files. See scripts/judge-histories.
+// Command judge checks histories for linearizability with Porcupine, and compares the results with those recorded in
+// the files. See scripts/judge-histories.
 package main
 
 import (
@@ -26,7 +27,8 @@ type History struct {
 	}
 }
 
-// Operation has the fields of all models' operations. Answer is JSON as it was written, or nil if it is unknown.
+// Operation is the union of the fields of all models' operations. Answer is the raw JSON response, or nil if the
+// outcome is unknown.
 type Operation struct {
 	Do                                       string
 	Presented, Holder, Value, Login, Subject uint64
@@ -38,12 +40,12 @@ type Operation struct {
 	Answer json.RawMessage
 }
 
-// answered reports whether this is the answer, or the answer is unknown.
-func (op Operation) answered(format string, values ...any) bool {
+// responseMatches reports whether the response equals the formatted string or is unknown.
+func (op Operation) responseMatches(format string, values ...any) bool {
 	return op.Answer == nil || string(op.Answer) == fmt.Sprintf(format, values...)
 }
 
-// content returns what an answer of this name contains.
+// content returns the payload of the response, if the response is the named variant.
 func (op Operation) content(name string) (string, bool) {
 	content, found := strings.CutPrefix(string(op.Answer), fmt.Sprintf(`{"is":%q,"of":`, name))
 	if !found {
@@ -52,7 +54,7 @@ func (op Operation) content(name string) (string, bool) {
 	return content, true
 }
 
-func judge(path string) (history History, verdict porcupine.CheckResult, err error) {
+func checkHistory(path string) (history History, verdict porcupine.CheckResult, err error) {
 	text, err := os.ReadFile(path)
 	if err == nil {
 		err = json.Unmarshal(text, &history)
@@ -66,7 +68,8 @@ func judge(path string) (history History, verdict porcupine.CheckResult, err err
 	}
 	var operations []porcupine.Operation
 	for _, call := range history.Calls {
-		// Porcupine treats a call at the tick of an answer as concurrent with it; our checker, as later.
+		// Porcupine treats a call and a response at the same tick as concurrent, but our checker orders the call later.
+		// Doubling the ticks encodes that order.
 		operation := porcupine.Operation{
 			ClientId: call.Caller, Call: 2*call.Invoked + 1, Return: math.MaxInt64, Input: call.Operation,
 		}
@@ -81,7 +84,7 @@ func judge(path string) (history History, verdict porcupine.CheckResult, err err
 	model := porcupine.Model{
 		Init: func() any { return initial },
 		Step: func(before, input, _ any) (bool, any) {
-			after, possible := before.(state).after(input.(Operation))
+			after, possible := before.(state).step(input.(Operation))
 			return possible, after
 		},
 	}
@@ -90,23 +93,24 @@ func judge(path string) (history History, verdict porcupine.CheckResult, err err
 
 func main() {
 	paths, _ := filepath.Glob(filepath.Join(os.Args[1], "*.json"))
-	counts, wrong := map[porcupine.CheckResult]int{}, len(paths) == 0
+	counts := map[porcupine.CheckResult]int{}
+	hasFailed := len(paths) == 0
 	for _, path := range paths {
-		history, verdict, err := judge(path)
+		history, verdict, err := checkHistory(path)
 		counts[verdict]++
 		ours := history.Linearizable
 		switch {
 		case err != nil:
 			fmt.Printf("%s: %v\n", path, err)
-			wrong = true
+			hasFailed = true
 		case ours != nil && verdict != porcupine.Unknown && *ours != (verdict == porcupine.Ok):
 			fmt.Printf("%s: our checker says linearizable: %t, Porcupine says %s\n", path, *ours, verdict)
-			wrong = true
+			hasFailed = true
 		}
 	}
 	fmt.Printf("%d histories: %d linearizable, %d not, %d undecided by Porcupine\n", len(paths),
 		counts[porcupine.Ok], counts[porcupine.Illegal], counts[porcupine.Unknown])
-	if wrong {
+	if hasFailed {
 		os.Exit(1)
 	}
 	fmt.Println("both checkers agree")

@@ -10,7 +10,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// Traceparent returns the span of a context as a traceparent header, or nothing if it has none.
+// Traceparent returns the context's span as a traceparent header, or "" if the context has no span.
 func Traceparent(ctx context.Context) string {
 	span := trace.SpanContextFromContext(ctx)
 	if !span.IsValid() {

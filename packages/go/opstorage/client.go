@@ -14,25 +14,26 @@ type ClientConfig struct {
 	ID string
 	// LoginPage is the path of your login page. The request's id is added as the parameter `request`.
 	LoginPage string
-	// Redirects are where answers may go, and LogoutRedirects where the browser may go after a logout.
+	// Redirects and LogoutRedirects list the allowed redirect URIs for authorization responses and for logouts.
 	Redirects, LogoutRedirects []string
 	// Public clients have no secret, and must use PKCE: apps in a browser or on a device.
 	Public bool
 	// Native apps may redirect to any port of the loopback interface.
 	Native bool
-	// Grants are what the client may do. Nil: codes and refresh tokens.
+	// Grants lists the allowed grant types. The default is authorization code and refresh token.
 	Grants []oidc.GrantType
-	// Scopes are allowed besides the standard ones.
+	// Scopes lists the scopes allowed in addition to the standard scopes.
 	Scopes []string
-	// JWT gives the client access tokens that resource servers can check in memory. Others ask the provider.
+	// JWT selects JWT access tokens, which resource servers can check locally. Opaque access tokens require
+	// introspection.
 	JWT bool
-	// IDTokenLifetime is how long ID tokens are valid. 0: 1 h.
+	// IDTokenLifetime is how long ID tokens are valid. The default is 1 h.
 	IDTokenLifetime time.Duration
 	// DevMode allows redirects to http addresses.
 	DevMode bool
 }
 
-// NewClient makes a client for a [Directory].
+// NewClient returns an [op.Client] for use in a [Directory].
 func NewClient(config ClientConfig) op.Client {
 	if config.Grants == nil {
 		config.Grants = []oidc.GrantType{oidc.GrantTypeCode, oidc.GrantTypeRefreshToken}

@@ -15,12 +15,12 @@ import (
 
 const deviceKind = "opstorage/device"
 
-// Device is a device that waits for its user (RFC 8628).
+// Device is a pending device authorization (RFC 8628).
 type Device struct {
-	// Client and Scopes are what the device asks for. Show them to the user.
+	// Client and Scopes describe the requested access. Show them to the user.
 	Client string
 	Scopes []string
-	// ExpiresAt is when it stops waiting.
+	// ExpiresAt is when the authorization request expires.
 	ExpiresAt time.Time
 
 	Login  *Login `json:",omitempty"`
@@ -44,11 +44,11 @@ func (s *Storage) StoreDeviceAuthorization(
 	return err
 }
 
-// deviceKey returns the digest of a code that people type as they like.
+// deviceKey returns the digest of a user code, ignoring case, spaces and punctuation.
 func deviceKey(pepper *jeton.Pepper, userCode string) jeton.Digest {
-	return pepper.Key(strings.Map(func(it rune) rune {
-		if unicode.IsLetter(it) || unicode.IsDigit(it) {
-			return unicode.ToUpper(it)
+	return pepper.Key(strings.Map(func(char rune) rune {
+		if unicode.IsLetter(char) || unicode.IsDigit(char) {
+			return unicode.ToUpper(char)
 		}
 		return -1
 	}, userCode))
@@ -60,29 +60,33 @@ func (s *Storage) GetDeviceAuthorizatonState(
 ) (*op.DeviceAuthorizationState, error) {
 	record, err := s.tenant.NewestRecord(ctx, deviceKind, jeton.Key(deviceCode))
 	if errors.Is(err, jeton.ErrNotFound) {
-		return &op.DeviceAuthorizationState{ClientID: client}, nil // It has expired.
+		return &op.DeviceAuthorizationState{ClientID: client}, nil // The authorization has expired.
 	}
 	if err != nil {
-		return nil, failed(ctx, err)
+		return nil, toOAuthError(ctx, err)
 	}
-	device, err := s.deviceOf(ctx, record)
+	device, err := s.decodeDevice(ctx, record)
 	if err != nil {
 		return nil, err
 	}
 	if device.Client != client {
 		return nil, errors.New("the device belongs to another client")
 	}
-	exchangeOf(ctx).device, exchangeOf(ctx).grant = record.Key, record.Roots.Grant
+	stateFromContext(ctx).device = record.Key
+	stateFromContext(ctx).grant = record.Roots.Grant
 	state := &op.DeviceAuthorizationState{
 		ClientID: client, Scopes: device.Scopes, Expires: device.ExpiresAt, Denied: device.Denied, Done: device.Login != nil,
 	}
 	if device.Login != nil {
-		state.Subject, state.AMR, state.AuthTime = device.Login.Subject, device.Login.Methods, device.Login.At
+		state.Subject = device.Login.Subject
+		state.AMR = device.Login.Methods
+		state.AuthTime = device.Login.At
 	}
 	return state, nil
 }
 
-// Device returns the device that waits with the code that a user has typed. Limit how often a user may try.
+// Device returns the pending authorization for a user code. It fails if the code is unknown, expired or already
+// redeemed. Rate-limit each user's attempts.
 func (s *Storage) Device(ctx context.Context, userCode string) (*Device, error) {
 	if _, err := s.signingKeys(ctx); err != nil {
 		return nil, err // With a wrong secret, no code would be found.
@@ -95,34 +99,35 @@ func (s *Storage) Device(ctx context.Context, userCode string) (*Device, error) 
 		}
 	}
 	if err != nil {
-		return nil, failed(ctx, err)
+		return nil, toOAuthError(ctx, err)
 	}
-	return s.deviceOf(ctx, record)
+	return s.decodeDevice(ctx, record)
 }
 
-func (s *Storage) deviceOf(ctx context.Context, record jeton.Record) (*Device, error) {
+func (s *Storage) decodeDevice(ctx context.Context, record jeton.Record) (*Device, error) {
 	if !record.ConsumedAt.IsZero() {
-		return nil, errors.New("the device has got its tokens")
+		return nil, errors.New("the device code was already redeemed")
 	}
 	device := &Device{key: record.Key, version: record.Version}
-	return device, failed(ctx, s.open(record, device))
+	return device, toOAuthError(ctx, s.open(record, device))
 }
 
-// AnswerDevice stores the answer of the user who has logged in. A nil login denies the device access.
+// AnswerDevice approves a device authorization for login, or denies it if login is nil. It fails if the subject is
+// invalid, or if the authorization has changed since it was read.
 func (s *Storage) AnswerDevice(ctx context.Context, device *Device, login *Login) error {
-	answered := *device
-	answered.Denied = login == nil
+	updated := *device
+	updated.Denied = login == nil
 	if login != nil {
-		checked, err := login.checked()
+		checked, err := login.validate()
 		if err != nil {
 			return err
 		}
-		answered.Login = &checked
+		updated.Login = &checked
 	}
-	record, err := s.sealed(jeton.NewRecord{Kind: deviceKind, Key: device.key}, answered)
+	record, err := s.sealRecord(jeton.NewRecord{Kind: deviceKind, Key: device.key}, updated)
 	if err == nil {
 		change := jeton.RecordChange{IfVersion: device.version, Value: record.Value}
 		_, err = s.tenant.UpdateRecord(ctx, deviceKind, device.key, change)
 	}
-	return failed(ctx, err)
+	return toOAuthError(ctx, err)
 }

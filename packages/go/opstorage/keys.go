@@ -18,15 +18,15 @@ import (
 const (
 	keysKind = "opstorage/keys"
 	keyBits  = 2048
-	// keyLifetime is how long a key signs.
+	// keyLifetime is how long a key is used for signing.
 	keyLifetime = 90 * 24 * time.Hour
-	// keysKept includes the keys whose tokens may still be in use.
-	keysKept = 3
-	// keysCached is how long a process uses the keys that it has read. A new key signs only after twice that time: then all
+	// retainedKeys is the number of keys retained, including retired keys whose tokens may still be in use.
+	retainedKeys = 3
+	// keyCacheTTL is how long a process caches the keys. A new key is used only after twice that time, when all
 	// processes publish it.
-	keysCached = 5 * time.Minute
-	// keysRetried is when a process reads them again if the cluster gave no answer.
-	keysRetried = 5 * time.Second
+	keyCacheTTL = 5 * time.Minute
+	// keyRetryInterval is the delay before reloading the keys after a failed read.
+	keyRetryInterval = 5 * time.Second
 )
 
 // signingKey is a key that all processes share. It implements [op.SigningKey].
@@ -57,7 +57,7 @@ func (s *Storage) SigningKey(ctx context.Context) (op.SigningKey, error) {
 	}
 	signing := keys[0]
 	for _, key := range keys {
-		if time.Since(key.CreatedAt) > 2*keysCached {
+		if time.Since(key.CreatedAt) > 2*keyCacheTTL {
 			signing = key
 		}
 	}
@@ -79,25 +79,26 @@ func (s *Storage) KeySet(ctx context.Context) ([]op.Key, error) {
 	return published, err
 }
 
-// signingKeys returns all keys, oldest first. It creates one if there is none that may sign for long.
+// signingKeys returns all keys, oldest first. It generates a key if none is younger than keyLifetime.
 func (s *Storage) signingKeys(ctx context.Context) ([]*signingKey, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.keysLoadedAt) < keysCached {
+	if time.Since(s.keysLoadedAt) < keyCacheTTL {
 		return s.keys, nil
 	}
 	for {
 		keys, version, err := s.loadKeys(ctx)
 		if err != nil {
 			if len(s.keys) > 0 {
-				// Older keys are better than none, and requests must not wait in turn for the cluster.
-				s.keysLoadedAt = time.Now().Add(keysRetried - keysCached)
+				// Serve the cached keys for a while, so that requests don't each wait for the unavailable cluster.
+				s.keysLoadedAt = time.Now().Add(keyRetryInterval - keyCacheTTL)
 				return s.keys, nil
 			}
-			return nil, failed(ctx, err)
+			return nil, toOAuthError(ctx, err)
 		}
 		if len(keys) > 0 && time.Since(keys[len(keys)-1].CreatedAt) < keyLifetime {
-			s.keys, s.keysLoadedAt = keys, time.Now()
+			s.keys = keys
+			s.keysLoadedAt = time.Now()
 			return keys, nil
 		}
 		private, err := rsa.GenerateKey(rand.Reader, keyBits)
@@ -109,15 +110,15 @@ func (s *Storage) signingKeys(ctx context.Context) ([]*signingKey, error) {
 			return nil, err
 		}
 		keys = append(keys, &signingKey{KeyID: rand.Text(), CreatedAt: time.Now(), PKCS8: encoded})
-		if err := s.storeKeys(ctx, keys[max(0, len(keys)-keysKept):], version); err != nil {
-			return nil, failed(ctx, err)
+		if err := s.storeKeys(ctx, keys[max(0, len(keys)-retainedKeys):], version); err != nil {
+			return nil, toOAuthError(ctx, err)
 		}
 	}
 }
 
-// storeKeys replaces the keys at this version. If another process was faster, its keys count.
+// storeKeys replaces the keys if their version still matches. Losing the race to another process is not an error.
 func (s *Storage) storeKeys(ctx context.Context, keys []*signingKey, version uint64) error {
-	record, err := s.sealed(jeton.NewRecord{
+	record, err := s.sealRecord(jeton.NewRecord{
 		Kind: keysKind, Key: jeton.Key(keysKind), IfAbsent: version == 0, IfVersion: version,
 	}, keys)
 	if err == nil {
@@ -128,7 +129,8 @@ func (s *Storage) storeKeys(ctx context.Context, keys []*signingKey, version uin
 	}
 	if err == nil {
 		for _, pepper := range s.peppers {
-			// Processes of an older version may still run. Mostly, there is nothing.
+			// Let any legacy record expire instead of deleting it, because processes of an older release may still read
+			// it.
 			_, _ = s.tenant.UpdateRecord(ctx, keysKind, pepper.Key(keysKind), jeton.RecordChange{Lifetime: time.Hour})
 		}
 	}
@@ -140,10 +142,11 @@ func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uin
 	version = record.Version
 	for _, pepper := range s.peppers {
 		if errors.Is(err, jeton.ErrNotFound) || errors.Is(err, jeton.ErrSealUnreadable) {
-			// Older versions have stored them here. They stay until keys are stored again.
+			// Fall back to the legacy record of older releases, which remains until the keys are next stored.
 			older, olderErr := s.get(ctx, keysKind, pepper.Key(keysKind), &keys)
 			if !errors.Is(olderErr, jeton.ErrNotFound) {
-				record, err = older, olderErr
+				record = older
+				err = olderErr
 			}
 		}
 	}
@@ -151,7 +154,7 @@ func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uin
 		return nil, 0, nil
 	}
 	if _, older := s.tenant.Open(keysKind, record.Key, record.Value, opener(s.peppers[0])); err == nil && older != nil {
-		// They may outlast the secret that they were stored with.
+		// Re-encrypt the keys with the primary secret, because the other secret may be retired.
 		if err = s.storeKeys(ctx, keys, version); err == nil {
 			return s.loadKeys(ctx)
 		}

@@ -9,7 +9,7 @@ import (
 )
 
 func TestKeysArePublishedDuringAnOutage(t *testing.T) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // It accepts connections, and never answers.
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // Accepts connections but never responds.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,13 +24,13 @@ func TestKeysArePublishedDuringAnOutage(t *testing.T) {
 		t.Fatal(err)
 	}
 	storage.keys = []*signingKey{{KeyID: "read before the outage"}}
-	began := time.Now()
+	start := time.Now()
 	for range 10 {
 		if keys, err := storage.signingKeys(t.Context()); err != nil || len(keys) != 1 {
 			t.Fatalf("%d keys: %v", len(keys), err)
 		}
 	}
-	if took := time.Since(began); took > 5*time.Second {
+	if took := time.Since(start); took > 5*time.Second {
 		t.Errorf("each of 10 requests waited for the cluster: %v in all", took)
 	}
 }

@@ -10,59 +10,59 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-// exchange is what the methods of a storage must know of each other during one HTTP request.
-type exchange struct {
+// requestState is the state that the storage's methods share during one HTTP request.
+type requestState struct {
 	request *http.Request
-	// outage is the server's own trouble, such as a cluster that gave no answer.
+	// outage is a server-side error, such as an unreachable cluster.
 	outage error
-	// device is the record of the device that is getting its tokens.
+	// device is the record key of the device authorization being redeemed.
 	device jeton.Digest
-	// grant names what is made from that device.
+	// grant is the grant name of the device authorization.
 	grant string
-	// issued is what the access token of this request was made from.
+	// issued holds the family and position for the claims of this request's access token.
 	issued jeton.IssuedToken
 }
 
-type exchangeKey struct{}
+type requestStateKey struct{}
 
-func exchangeOf(ctx context.Context) *exchange {
-	if it, ok := ctx.Value(exchangeKey{}).(*exchange); ok {
-		return it
+func stateFromContext(ctx context.Context) *requestState {
+	if state, ok := ctx.Value(requestStateKey{}).(*requestState); ok {
+		return state
 	}
-	return new(exchange)
+	return new(requestState)
 }
 
-// failed returns an error in the words of OAuth. A refusal is invalid_grant. After the server's own trouble, which a limit
-// of the cluster is too, the client may retry.
-func failed(ctx context.Context, err error) error {
+// toOAuthError converts an error to an OAuth error. A refusal becomes invalid_grant. Server-side errors, including cluster
+// limits, are recorded as an outage, so that the client can retry.
+func toOAuthError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
 	if _, ok := errors.AsType[*jeton.Refusal](err); ok && !errors.Is(err, jeton.ErrLimitReached) {
 		return oidc.ErrInvalidGrant().WithParent(err)
 	}
-	exchangeOf(ctx).outage = err
+	stateFromContext(ctx).outage = err
 	return oidc.ErrServerError().WithParent(err).WithDescription("the login can't be looked up now: try again")
 }
 
-// intercept replaces what the provider makes of an outage. It wraps the errors of most methods as invalid_grant, or as an
-// inactive token.
-func intercept(next http.Handler) http.Handler {
+// interceptOutages replaces the provider's response with status 503 after an outage. The provider would report most storage
+// errors as invalid_grant or as an inactive token.
+func interceptOutages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		it := &exchange{request: r}
-		next.ServeHTTP(&response{ResponseWriter: w, exchange: it}, r.WithContext(context.WithValue(r.Context(), exchangeKey{}, it)))
+		state := &requestState{request: r}
+		next.ServeHTTP(&outageWriter{ResponseWriter: w, state: state}, r.WithContext(context.WithValue(r.Context(), requestStateKey{}, state)))
 	})
 }
 
-type response struct {
+type outageWriter struct {
 	http.ResponseWriter
-	exchange *exchange
+	state    *requestState
 	replaced bool
 }
 
-func (r *response) WriteHeader(status int) {
+func (r *outageWriter) WriteHeader(status int) {
 	isRedirect := status >= 300 && status < 400
-	if r.exchange.outage == nil || isRedirect || r.replaced {
+	if r.state.outage == nil || isRedirect || r.replaced {
 		r.ResponseWriter.WriteHeader(status)
 		return
 	}
@@ -73,7 +73,7 @@ func (r *response) WriteHeader(status int) {
 	_, _ = r.ResponseWriter.Write([]byte(`{"error":"temporarily_unavailable"}`))
 }
 
-func (r *response) Write(body []byte) (int, error) {
+func (r *outageWriter) Write(body []byte) (int, error) {
 	if r.replaced {
 		return len(body), nil
 	}

@@ -26,23 +26,25 @@ const (
 	codeLifetime    = 5 * time.Minute
 )
 
-// replayGrace is for clients that send a code twice by mistake. After it, a code that is resent with the right client and
-// verifier ends the login (RFC 6749 section 4.1.2).
+// replayGrace tolerates clients that send a code twice by mistake. After this period, replaying a code with the right
+// client and verifier ends the login (RFC 6749 section 4.1.2).
 const replayGrace = 5 * time.Second
 
-// Login says who has logged in, and how.
+// Login describes an authenticated user.
 type Login struct {
 	// Subject is the user (`sub`), without a colon.
 	Subject string
-	// Methods is `amr`, such as pwd or otp. Context is `acr`.
+	// Methods lists the authentication methods (`amr`), such as pwd or otp. Context is the authentication context class
+	// (`acr`).
 	Methods []string `json:",omitempty"`
 	Context string   `json:",omitempty"`
-	// At is `auth_time`. Zero: now.
+	// At is the time of authentication (`auth_time`). The zero time means now.
 	At time.Time
 }
 
-// checked returns a login with its time. Opaque access tokens have the subject after a colon.
-func (l Login) checked() (Login, error) {
+// validate validates the subject, and defaults the time to now. Opaque access tokens use a colon as separator, so a
+// subject must not contain one.
+func (l Login) validate() (Login, error) {
 	if l.Subject == "" || strings.Contains(l.Subject, ":") {
 		return l, fmt.Errorf("the subject %q is empty or has a colon: give another name of the user", l.Subject)
 	}
@@ -54,39 +56,40 @@ func (l Login) checked() (Login, error) {
 
 // Request is an authorization request. It implements [op.AuthRequest].
 type Request struct {
-	// ID names the request in the address of the login page.
+	// ID identifies the request in the URL of the login page.
 	ID string
-	// Asked is what the client asks for, such as scopes, login hint and prompt.
+	// Asked holds the client's request parameters, such as scopes, login hint and prompt.
 	Asked oidc.AuthRequest
-	// Expected is the user whom the client expects (id_token_hint). Empty: any.
+	// Expected is the subject of the id_token_hint. If it is empty, any user may log in.
 	Expected string
-	// Login is the user's answer. Nil: there is none yet.
+	// Login is the user who approved the request, or nil while the request is pending.
 	Login *Login
-	// Grant names everything that is made from this login: see [jeton.WhereGrant]. It is the claim `sid` of ID tokens.
+	// Grant identifies everything derived from this login; see [jeton.WhereGrant]. It is the claim `sid` of ID tokens.
 	Grant string
-	// Browser is the secret of the browser that has logged in: see [Storage.ApproveBrowser]. Empty: any can complete the login.
+	// Browser is the cookie value set by [Storage.ApproveBrowser]. If it is empty, any browser can complete the login.
 	Browser string `json:",omitempty"`
 
-	// position was read before the user's credentials are checked.
+	// position is the cluster's position from before the user's credentials were checked.
 	position uint64
-	// isReplayed is set if the code was exchanged before the grace.
+	// isReplayed is true if the code was redeemed more than replayGrace ago.
 	isReplayed bool
 }
 
 // CreateAuthRequest implements [op.Storage].
-func (s *Storage) CreateAuthRequest(ctx context.Context, asked *oidc.AuthRequest, expected string) (op.AuthRequest, error) {
-	if slices.Contains(asked.Prompt, oidc.PromptNone) {
-		return nil, oidc.ErrLoginRequired() // There is no page that could answer without the user.
+func (s *Storage) CreateAuthRequest(ctx context.Context, params *oidc.AuthRequest, expected string) (op.AuthRequest, error) {
+	if slices.Contains(params.Prompt, oidc.PromptNone) {
+		return nil, oidc.ErrLoginRequired() // Every login needs user interaction.
 	}
-	request := &Request{ID: rand.Text(), Asked: *asked, Expected: expected, Grant: rand.Text()}
+	request := &Request{ID: rand.Text(), Asked: *params, Expected: expected, Grant: rand.Text()}
 	return request, s.put(ctx, jeton.NewRecord{
 		Kind: requestKind, Key: jeton.Key(request.ID), IfAbsent: true, Lifetime: requestLifetime,
-		Roots: jeton.Roots{Client: asked.ClientID},
+		Roots: jeton.Roots{Client: params.ClientID},
 	}, request)
 }
 
-// Request returns a request by the id that your login page was called with. Call it before you check the password: then a
-// logout that happens meanwhile applies to the new login, too.
+// Request returns the authorization request with the id that your login page received. It fails if the request is
+// unknown, expired or completed. Call it before you check the password, so that a concurrent logout also applies to the
+// new login.
 func (s *Storage) Request(ctx context.Context, id string) (*Request, error) {
 	key := jeton.Key(id)
 	record, err := s.tenant.GetRecord(ctx, loginKind, key)
@@ -94,33 +97,34 @@ func (s *Storage) Request(ctx context.Context, id string) (*Request, error) {
 		record, err = s.tenant.GetRecord(ctx, requestKind, key)
 	}
 	if err != nil {
-		return nil, failed(ctx, err)
+		return nil, toOAuthError(ctx, err)
 	}
 	if !record.ConsumedAt.IsZero() {
 		return nil, errors.New("this login was completed before")
 	}
 	request := &Request{position: record.Position}
-	return request, failed(ctx, s.open(record, request))
+	return request, toOAuthError(ctx, s.open(record, request))
 }
 
-// Approve stores that the user has logged in, and agrees. Each request is answered once. Redirect the browser to
-// [op.AuthCallbackURL] next. Pages for browsers should call [Storage.ApproveBrowser] instead.
+// Approve records that the user has logged in and consented. Redirect the browser to [op.AuthCallbackURL] next. It
+// fails if the subject is invalid or the request was already approved. Login pages for browsers should call
+// [Storage.ApproveBrowser] instead.
 func (s *Storage) Approve(ctx context.Context, request *Request, login Login) error {
-	login, err := login.checked()
+	login, err := login.validate()
 	if err != nil {
 		return err
 	}
-	answered := *request
-	answered.Login = &login
+	updated := *request
+	updated.Login = &login
 	return s.put(ctx, jeton.NewRecord{
 		Kind: loginKind, Key: jeton.Key(request.ID), IfAbsent: true, Lifetime: codeLifetime, AuthenticatedAt: request.position,
 		Roots: jeton.Roots{Subject: login.Subject, Client: request.Asked.ClientID, Grant: request.Grant},
-	}, answered)
+	}, updated)
 }
 
-// ApproveBrowser is [Storage.Approve] for the browser that has sent r: it gets a cookie, and only it can complete the login.
-// Without that, an attacker could begin a login, send a user the address of your login page, and then log in as this user. Your
-// login page must be on the provider's host, and the provider made by [NewProvider].
+// ApproveBrowser is like [Storage.Approve], but sets a cookie so that only the browser that sent r can complete the
+// login. Otherwise an attacker could start a login, send the login page's URL to a user, and then log in as that user.
+// The login page must be on the provider's host, and the provider must come from [NewProvider].
 func (s *Storage) ApproveBrowser(w http.ResponseWriter, r *http.Request, request *Request, login Login) error {
 	bound := *request
 	bound.Browser = rand.Text()
@@ -128,14 +132,14 @@ func (s *Storage) ApproveBrowser(w http.ResponseWriter, r *http.Request, request
 		return err
 	}
 	http.SetCookie(w, &http.Cookie{
-		Name: cookieOf(request.ID), Value: bound.Browser, Path: "/", MaxAge: int(codeLifetime.Seconds()),
+		Name: cookieName(request.ID), Value: bound.Browser, Path: "/", MaxAge: int(codeLifetime.Seconds()),
 		Secure:   r.TLS != nil || strings.HasPrefix(op.IssuerFromContext(r.Context()), "https:"),
 		HttpOnly: true, SameSite: http.SameSiteLaxMode,
 	})
 	return nil
 }
 
-func cookieOf(request string) string { return "login-" + request }
+func cookieName(request string) string { return "login-" + request }
 
 // AuthRequestByID implements [op.Storage].
 func (s *Storage) AuthRequestByID(ctx context.Context, id string) (op.AuthRequest, error) {
@@ -143,11 +147,11 @@ func (s *Storage) AuthRequestByID(ctx context.Context, id string) (op.AuthReques
 	if err != nil || request.Browser == "" {
 		return request, err
 	}
-	callback := exchangeOf(ctx).request
+	callback := stateFromContext(ctx).request
 	if callback == nil {
 		return nil, errors.New("ApproveBrowser needs a provider that was made by opstorage.NewProvider")
 	}
-	cookie, err := callback.Cookie(cookieOf(id))
+	cookie, err := callback.Cookie(cookieName(id))
 	if err == nil && subtle.ConstantTimeCompare([]byte(cookie.Value), []byte(request.Browser)) == 1 {
 		return request, nil
 	}
@@ -159,45 +163,46 @@ func (s *Storage) SaveAuthCode(ctx context.Context, id, code string) error {
 	_, err := s.tenant.UpdateRecord(ctx, loginKind, jeton.Key(id), jeton.RecordChange{
 		IndexKeys: []jeton.Digest{jeton.Key(code)}, Lifetime: codeLifetime,
 	})
-	return failed(ctx, err)
+	return toOAuthError(ctx, err)
 }
 
-// AuthRequestByCode implements [op.Storage]. It also returns a used code: the exchange refuses that, after the provider has
-// verified client and PKCE.
+// AuthRequestByCode implements [op.Storage]. It also returns the request of a used code. The exchange refuses that code
+// after the provider has verified the client and PKCE.
 func (s *Storage) AuthRequestByCode(ctx context.Context, code string) (op.AuthRequest, error) {
 	record, err := s.tenant.NewestRecord(ctx, loginKind, jeton.Key(code))
 	if err != nil {
-		return nil, failed(ctx, err)
+		return nil, toOAuthError(ctx, err)
 	}
 	if len(record.Value) == 0 {
 		return nil, errors.New("the code was used before") // Earlier releases erased the value.
 	}
 	request := &Request{isReplayed: !record.ConsumedAt.IsZero() && time.Since(record.ConsumedAt) > replayGrace}
-	return request, failed(ctx, s.open(record, request))
+	return request, toOAuthError(ctx, s.open(record, request))
 }
 
-// DeleteAuthRequest implements [op.Storage]. A login that was exchanged for tokens is remembered: its code may be resent.
+// DeleteAuthRequest implements [op.Storage]. It keeps a login that was exchanged for tokens, to detect a replay of its
+// code.
 func (s *Storage) DeleteAuthRequest(ctx context.Context, id string) error {
-	if exchangeOf(ctx).issued.Position > 0 {
+	if stateFromContext(ctx).issued.Position > 0 {
 		return nil
 	}
 	_, err := s.tenant.DeleteRecord(ctx, loginKind, jeton.Key(id), jeton.RecordCondition{})
-	return failed(ctx, err)
+	return toOAuthError(ctx, err)
 }
 
-// GetID implements [op.AuthRequest], as the following methods do.
+// GetID returns the request's id.
 func (r *Request) GetID() string { return r.ID }
 
-// Done returns whether the user has answered.
+// Done reports whether the user has approved the request.
 func (r *Request) Done() bool { return r.Login != nil }
 
 // GetSubject returns the user who has logged in, or the expected one.
 func (r *Request) GetSubject() string { return cmp.Or(r.login().Subject, r.Expected) }
 
-// GetACR returns how well the user has authenticated.
+// GetACR returns the authentication context class.
 func (r *Request) GetACR() string { return r.login().Context }
 
-// GetAMR returns how the user has authenticated.
+// GetAMR returns the authentication methods.
 func (r *Request) GetAMR() []string { return r.login().Methods }
 
 // GetAuthTime returns when the user has authenticated.
@@ -205,13 +210,13 @@ func (r *Request) GetAuthTime() time.Time { return r.login().At }
 
 func (r *Request) login() *Login { return cmp.Or(r.Login, &Login{}) }
 
-// GetAudience returns whom the tokens are for.
+// GetAudience returns the audience of the tokens, which is the client's id.
 func (r *Request) GetAudience() []string { return []string{r.Asked.ClientID} }
 
-// GetClientID returns the client.
+// GetClientID returns the client's id.
 func (r *Request) GetClientID() string { return r.Asked.ClientID }
 
-// GetCodeChallenge returns what the client must prove to exchange the code (RFC 7636).
+// GetCodeChallenge returns the PKCE challenge (RFC 7636), or nil if there is none.
 func (r *Request) GetCodeChallenge() *oidc.CodeChallenge {
 	if r.Asked.CodeChallenge == "" {
 		return nil
@@ -222,13 +227,13 @@ func (r *Request) GetCodeChallenge() *oidc.CodeChallenge {
 // GetNonce returns the client's nonce.
 func (r *Request) GetNonce() string { return r.Asked.Nonce }
 
-// GetRedirectURI returns where the answer goes.
+// GetRedirectURI returns the request's redirect_uri.
 func (r *Request) GetRedirectURI() string { return r.Asked.RedirectURI }
 
-// GetResponseType returns what the client wants.
+// GetResponseType returns the request's response_type.
 func (r *Request) GetResponseType() oidc.ResponseType { return r.Asked.ResponseType }
 
-// GetResponseMode returns how the client wants it.
+// GetResponseMode returns the request's response_mode.
 func (r *Request) GetResponseMode() oidc.ResponseMode { return r.Asked.ResponseMode }
 
 // GetScopes returns the scopes.

@@ -1,23 +1,23 @@
-// Package opstorage stores the logins of an OpenID provider that is built with github.com/zitadel/oidc: authorization
-// requests, codes, tokens, devices and signing keys. You add clients and people:
+// Package opstorage stores the state of an OpenID provider built with github.com/zitadel/oidc: authorization requests,
+// codes, tokens, devices and signing keys. You supply the clients and users:
 //
 //	storage, err := opstorage.New(client.Tenant("acme").Strict(), directory, opstorage.Options{Secret: secret})
 //	provider, err := opstorage.NewProvider(&op.Config{GrantTypeRefreshToken: true}, storage, op.StaticIssuer(issuer))
 //
-// Any number of provider processes share the logins, and keep no state. Your login page does the rest:
+// Provider processes are stateless, and any number of them can share the logins. Your login page approves each request:
 //
 //	request, err := storage.Request(ctx, id) // before you check the password
 //	err = storage.ApproveBrowser(w, r, request, opstorage.Login{Subject: "alice"})
 //	http.Redirect(w, r, op.AuthCallbackURL(provider)(ctx, id), http.StatusFound)
 //
-// What is stored:
+// The storage uses these record kinds, and one family per login:
 //
-//	opstorage/request   what a client has asked for, until the user answers
-//	opstorage/login     the user's answer. It is found by its code, and consumed with it. All that is made from it hangs on
+//	opstorage/request   a pending authorization request
+//	opstorage/login     an approved request, found and consumed by its code. Every derived token is bound to
 //	                    its grant, which is also the claim `sid` of ID tokens
 //	a family            the refresh tokens of a login
-//	opstorage/access    an access token, which hangs on its family, user and client
-//	opstorage/device    a device that waits for its user
+//	opstorage/access    an access token, which is bound to its family, user and client
+//	opstorage/device    a pending device authorization
 //	opstorage/keys      the signing keys
 //
 // The cluster sees only digests of keys, and values that are sealed under a secret of yours.
@@ -42,16 +42,16 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-// lifetimeMax is the longest lifetime that the cluster accepts, less a day for clocks that differ.
+// lifetimeMax is the longest lifetime that the cluster accepts, minus a day for clock skew.
 const lifetimeMax = 399 * 24 * time.Hour
 
-// Directory is what only you know: clients and people.
+// Directory gives the storage access to your clients and users.
 type Directory interface {
-	// Client returns a client. An unknown one is an error.
+	// Client returns the client with this id, or an error if it is unknown.
 	Client(ctx context.Context, id string) (op.Client, error)
 	// CheckSecret returns nil if this is the client's secret.
 	CheckSecret(ctx context.Context, client, secret string) error
-	// SetUserinfo adds what the scopes reveal about a user. The subject is set already.
+	// SetUserinfo adds the user's claims that the scopes permit. The subject is already set.
 	SetUserinfo(ctx context.Context, info *oidc.UserInfo, subject string, scopes []string) error
 }
 
@@ -64,24 +64,26 @@ type KeyDirectory interface {
 
 // Options configure a storage. Secret is required.
 type Options struct {
-	// Secret has at least 16 random bytes, the same in all processes. Without it, nobody can read what is stored.
+	// Secret encrypts the stored data. It must have at least 16 random bytes, and be the same in all processes.
 	Secret []byte
-	// OtherSecrets are read, too, while a secret is being replaced: the new one first, then the old one.
+	// OtherSecrets lists additional secrets for decryption. During a rotation, first add the new secret here, and then
+	// swap it with Secret.
 	OtherSecrets [][]byte
-	// AccessLifetime is how long access tokens are valid. 0: 5 min. It is shortened to 399 days.
+	// AccessLifetime is how long access tokens are valid. The default is 5 min, and values above 399 days are capped.
 	AccessLifetime time.Duration
 	// ResourceServers are the clients that may introspect the tokens of all clients.
 	ResourceServers []string
-	// Family changes the refresh tokens of a new login, for example their lifetime. Nil: as the tenant's settings say.
+	// Family customizes the token family of each new login, for example its lifetime. If it is nil, the tenant's
+	// defaults apply.
 	Family func(context.Context, *jeton.NewFamily)
 }
 
-// Storage is an [op.Storage]. To add grants, embed it in a type of yours that has their methods.
+// Storage implements [op.Storage]. To support more grant types, embed it in a type that adds their methods.
 type Storage struct {
 	tenant    *jeton.Tenant
 	directory Directory
 	options   Options
-	// peppers are made of the secrets. The first one stores.
+	// peppers holds one pepper per secret. Writes use the first.
 	peppers []*jeton.Pepper
 
 	mu           sync.Mutex
@@ -102,7 +104,7 @@ var errWrongSecret = fmt.Errorf(
 	jeton.ErrSealUnreadable,
 )
 
-// New creates a storage in a tenant.
+// New returns a storage that keeps its data in the tenant. It fails if a secret is shorter than 16 bytes.
 func New(tenant *jeton.Tenant, directory Directory, options Options) (*Storage, error) {
 	options.AccessLifetime = min(cmp.Or(options.AccessLifetime, 5*time.Minute), lifetimeMax)
 	storage := &Storage{tenant: tenant.Strict(), directory: directory, options: options}
@@ -138,17 +140,17 @@ func (s *Storage) crypto(keyID string) op.Crypto {
 	return op.NewCompositeCrypto(op.NewAES256GCMCrypto(s.CryptoKey(), keyID), decrypters)
 }
 
-// NewProvider is [op.NewProvider] for a [Storage], or a type that embeds one. It encrypts access tokens with the storage's
-// secrets, unless you set [op.Config.CryptoKey]. If the cluster gives no answer, clients get the status 503, and not an
-// invalid_grant, after which they would drop their login.
+// NewProvider wraps [op.NewProvider] for a [Storage], or a type that embeds one. It encrypts access tokens with the
+// storage's secrets, unless you set [op.Config.CryptoKey]. If the cluster is unavailable, the provider responds with
+// status 503 instead of invalid_grant, so that clients keep their tokens.
 func NewProvider(
 	config *op.Config, storage op.Storage, issuer func(insecure bool) (op.IssuerFromRequest, error), options ...op.Option,
 ) (*op.Provider, error) {
-	ours := []op.Option{op.WithHttpInterceptors(intercept)}
-	if it, ok := storage.(interface{ crypto(keyID string) op.Crypto }); ok && config.CryptoKey == [32]byte{} {
-		ours = append(ours, op.WithCrypto(it.crypto(config.CryptoKeyId)))
+	defaults := []op.Option{op.WithHttpInterceptors(interceptOutages)}
+	if value, ok := storage.(interface{ crypto(keyID string) op.Crypto }); ok && config.CryptoKey == [32]byte{} {
+		defaults = append(defaults, op.WithCrypto(value.crypto(config.CryptoKeyId)))
 	}
-	return op.NewProvider(config, storage, issuer, append(ours, options...)...)
+	return op.NewProvider(config, storage, issuer, append(defaults, options...)...)
 }
 
 // Health implements [op.Storage].
@@ -172,7 +174,7 @@ func (s *Storage) GetKeyByIDAndClientID(ctx context.Context, keyID, client strin
 	if directory, ok := s.directory.(KeyDirectory); ok {
 		return directory.ClientKey(ctx, client, keyID)
 	}
-	return nil, errors.New("clients have no keys here")
+	return nil, errors.New("the directory doesn't implement KeyDirectory")
 }
 
 // ValidateJWTProfileScopes implements [op.Storage]: services that authenticate with a key get no other scope than openid.
@@ -183,16 +185,16 @@ func (s *Storage) ValidateJWTProfileScopes(_ context.Context, _ string, scopes [
 	return nil, nil
 }
 
-// put stores a value, sealed. The record has everything else.
+// put seals value, and stores it as the value of record.
 func (s *Storage) put(ctx context.Context, record jeton.NewRecord, value any) error {
-	record, err := s.sealed(record, value)
+	record, err := s.sealRecord(record, value)
 	if err == nil {
 		_, err = s.tenant.PutRecord(ctx, record)
 	}
-	return failed(ctx, err)
+	return toOAuthError(ctx, err)
 }
 
-func (s *Storage) sealed(record jeton.NewRecord, value any) (jeton.NewRecord, error) {
+func (s *Storage) sealRecord(record jeton.NewRecord, value any) (jeton.NewRecord, error) {
 	text, err := json.Marshal(value)
 	if err == nil {
 		record.Value, err = s.tenant.Seal(record.Kind, record.Key, text, opener(s.peppers[0]))
@@ -200,7 +202,7 @@ func (s *Storage) sealed(record jeton.NewRecord, value any) (jeton.NewRecord, er
 	return record, err
 }
 
-// get reads a record, and its value.
+// get reads a record, and decodes its content into value.
 func (s *Storage) get(ctx context.Context, kind string, key jeton.Digest, value any) (jeton.Record, error) {
 	record, err := s.tenant.GetRecord(ctx, kind, key)
 	if err == nil {
@@ -209,7 +211,7 @@ func (s *Storage) get(ctx context.Context, kind string, key jeton.Digest, value 
 	return record, err
 }
 
-// open reads the value of a record.
+// open decrypts a record with any of the secrets, and decodes it into value.
 func (s *Storage) open(record jeton.Record, value any) error {
 	for _, pepper := range s.peppers {
 		text, err := s.tenant.Open(record.Kind, record.Key, record.Value, opener(pepper))

@@ -69,20 +69,20 @@ type server struct {
 
 func start(t *testing.T, endpoint string) server {
 	t.Helper()
-	return startWith(t, endpoint, "at least 128 random bits")
+	return startWithSecrets(t, endpoint, "at least 128 random bits")
 }
 
-// startWith starts a process with these secrets: the first one stores, all are read.
-func startWith(t *testing.T, endpoint string, secrets ...string) server {
+// startWithSecrets starts a provider that encrypts with the first secret and decrypts with all secrets.
+func startWithSecrets(t *testing.T, endpoint string, secrets ...string) server {
 	t.Helper()
 	options := opstorage.Options{Secret: []byte(secrets[0]), ResourceServers: []string{"api"}}
 	for _, secret := range secrets[1:] {
 		options.OtherSecrets = append(options.OtherSecrets, []byte(secret))
 	}
-	return startAs(t, endpoint, options)
+	return startWithOptions(t, endpoint, options)
 }
 
-func startAs(t *testing.T, endpoint string, options opstorage.Options) server {
+func startWithOptions(t *testing.T, endpoint string, options opstorage.Options) server {
 	t.Helper()
 	client, err := jeton.New(jeton.Config{Endpoints: []string{endpoint}, Timeout: 20 * time.Second})
 	if err != nil {
@@ -100,17 +100,17 @@ func startAs(t *testing.T, endpoint string, options opstorage.Options) server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	it := server{httptest.NewServer(provider), storage}
-	it.Client().CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	value := server{httptest.NewServer(provider), storage}
+	value.Client().CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	t.Cleanup(func() {
-		it.Close()
+		value.Close()
 		client.Close()
 	})
-	return it
+	return value
 }
 
-// call sends a form, as a client with a secret if it has one, and returns the answer.
-func (s server) call(t *testing.T, path, client string, form url.Values) (status int, answer map[string]any, location *url.URL) {
+// call sends a form, with the client's secret if it has one, and returns the response.
+func (s server) call(t *testing.T, path, client string, form url.Values) (status int, body map[string]any, location *url.URL) {
 	t.Helper()
 	if form == nil {
 		form = url.Values{}
@@ -135,9 +135,9 @@ func (s server) call(t *testing.T, path, client string, form url.Values) (status
 		t.Fatal(err)
 	}
 	defer func() { _ = response.Body.Close() }()
-	_ = json.NewDecoder(response.Body).Decode(&answer)
+	_ = json.NewDecoder(response.Body).Decode(&body)
 	location, _ = response.Location()
-	return response.StatusCode, answer, location
+	return response.StatusCode, body, location
 }
 
 const verifier = "a verifier that has more than forty-three characters"
@@ -161,15 +161,15 @@ func (s server) authorizeFor(t *testing.T, client, subject, scope string) string
 	if err != nil || request.Done() || request.Asked.Nonce != "the nonce" {
 		t.Fatalf("%+v: %v", request, err)
 	}
-	answer := opstorage.Login{Subject: subject, Methods: []string{"pwd"}}
+	body := opstorage.Login{Subject: subject, Methods: []string{"pwd"}}
 	if err := s.storage.Approve(t.Context(), request, opstorage.Login{Subject: "users:" + subject}); err == nil {
 		t.Error("access tokens can't contain this subject")
 	}
-	if err := s.storage.Approve(t.Context(), request, answer); err != nil {
+	if err := s.storage.Approve(t.Context(), request, body); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.storage.Approve(t.Context(), request, answer); err == nil {
-		t.Error("a request is answered twice")
+	if err := s.storage.Approve(t.Context(), request, body); err == nil {
+		t.Error("a request was approved twice")
 	}
 	_, _, back := s.call(t, "/authorize/callback", client, url.Values{"id": {id}})
 	if back == nil || back.Query().Get("state") != "the state" {
@@ -208,9 +208,10 @@ func claimsOf(t *testing.T, token any) (claims map[string]any) {
 	return claims
 }
 
-func TestLogins(t *testing.T) {
+func TestProviderLoginFlows(t *testing.T) {
 	endpoint := jetontest.Dev(t)
-	one, other := start(t, endpoint), start(t, endpoint)
+	one := start(t, endpoint)
+	other := start(t, endpoint)
 
 	t.Run("the ID token and userinfo describe the user", func(t *testing.T) {
 		_, tokens := other.exchange(t, "browser", one.authorize(t, "browser", "anna"))
@@ -232,8 +233,8 @@ func TestLogins(t *testing.T) {
 			t.Errorf("%v", claims)
 		}
 		introspect := func(client string) any {
-			_, answer, _ := other.call(t, "/oauth/introspect", client, url.Values{"token": {second["access_token"].(string)}})
-			return answer["active"]
+			_, body, _ := other.call(t, "/oauth/introspect", client, url.Values{"token": {second["access_token"].(string)}})
+			return body["active"]
 		}
 		if introspect("web") != true || introspect("api") != true {
 			t.Error("the access token is not active")
@@ -249,7 +250,7 @@ func TestLogins(t *testing.T) {
 
 	t.Run("a logout ends one login", func(t *testing.T) {
 		_, here := one.exchange(t, "browser", one.authorize(t, "browser", "chen"))
-		_, there := one.exchange(t, "browser", one.authorize(t, "browser", "chen"))
+		_, exists := one.exchange(t, "browser", one.authorize(t, "browser", "chen"))
 		_, _, location := other.call(t, "/end_session", "browser", url.Values{"id_token_hint": {here["id_token"].(string)}})
 		if location == nil || location.Path != "/bye" {
 			t.Errorf("the browser goes to %v", location)
@@ -257,12 +258,12 @@ func TestLogins(t *testing.T) {
 		if _, refused := one.refresh(t, "browser", here["refresh_token"]); refused["error"] != "invalid_grant" {
 			t.Errorf("after the logout: %v", refused)
 		}
-		if status, _ := one.refresh(t, "browser", there["refresh_token"]); status != http.StatusOK {
+		if status, _ := one.refresh(t, "browser", exists["refresh_token"]); status != http.StatusOK {
 			t.Errorf("the other login: %d", status)
 		}
 	})
 
-	t.Run("a device waits for its user", func(t *testing.T) {
+	t.Run("a device gets tokens once, after approval", func(t *testing.T) {
 		_, device, _ := one.call(t, "/device_authorization", "tv", url.Values{"scope": {"openid offline_access"}})
 		poll := func() map[string]any {
 			_, tokens, _ := other.call(t, "/oauth/token", "tv", url.Values{
@@ -273,11 +274,11 @@ func TestLogins(t *testing.T) {
 		if waiting := poll(); waiting["error"] != "authorization_pending" {
 			t.Errorf("%v", waiting)
 		}
-		asked, err := other.storage.Device(t.Context(), strings.ToLower(device["user_code"].(string)))
-		if err != nil || asked.Client != "tv" {
-			t.Fatalf("%+v: %v", asked, err)
+		params, err := other.storage.Device(t.Context(), strings.ToLower(device["user_code"].(string)))
+		if err != nil || params.Client != "tv" {
+			t.Fatalf("%+v: %v", params, err)
 		}
-		if err := other.storage.AnswerDevice(t.Context(), asked, &opstorage.Login{Subject: "anna"}); err != nil {
+		if err := other.storage.AnswerDevice(t.Context(), params, &opstorage.Login{Subject: "anna"}); err != nil {
 			t.Fatal(err)
 		}
 		tokens := poll()
@@ -290,27 +291,27 @@ func TestLogins(t *testing.T) {
 	})
 }
 
-func TestASecretIsReplaced(t *testing.T) {
+func TestSecretCanBeRotated(t *testing.T) {
 	const old, fresh = "the old one, of 128 random bits", "the new one, of 128 random bits"
 	endpoint := jetontest.Dev(t)
-	first := startWith(t, endpoint, old)
+	first := startWithSecrets(t, endpoint, old)
 	code := first.authorize(t, "browser", "anna")
 	_, tokens := first.exchange(t, "browser", first.authorize(t, "browser", "ben"))
 	_, device, _ := first.call(t, "/device_authorization", "tv", url.Values{"scope": {"openid"}})
 
-	wrong := startWith(t, endpoint, fresh)
-	if _, err := wrong.storage.KeySet(t.Context()); !errors.Is(err, jeton.ErrSealUnreadable) {
+	violations := startWithSecrets(t, endpoint, fresh)
+	if _, err := violations.storage.KeySet(t.Context()); !errors.Is(err, jeton.ErrSealUnreadable) {
 		t.Errorf("a wrong secret: %v", err)
 	}
-	if _, err := wrong.storage.Device(t.Context(), device["user_code"].(string)); !errors.Is(err, jeton.ErrSealUnreadable) {
+	if _, err := violations.storage.Device(t.Context(), device["user_code"].(string)); !errors.Is(err, jeton.ErrSealUnreadable) {
 		t.Errorf("a device, with a wrong secret: %v", err)
 	}
 
-	if status, answer := wrong.exchange(t, "browser", code); status != http.StatusServiceUnavailable {
-		t.Errorf("a code, with a wrong secret: %d %v", status, answer)
+	if status, body := violations.exchange(t, "browser", code); status != http.StatusServiceUnavailable {
+		t.Errorf("a code, with a wrong secret: %d %v", status, body)
 	}
 
-	both := startWith(t, endpoint, fresh, old)
+	both := startWithSecrets(t, endpoint, fresh, old)
 	status, info, _ := both.call(t, "/userinfo", "browser", url.Values{"bearer": {tokens["access_token"].(string)}})
 	if status != http.StatusOK || info["sub"] != "ben" {
 		t.Errorf("an access token from before: %d %v", status, info)
@@ -327,17 +328,17 @@ func TestASecretIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	last := startWith(t, endpoint, fresh)
+	last := startWithSecrets(t, endpoint, fresh)
 	if kept, err := last.storage.KeySet(t.Context()); err != nil || kept[0].ID() != keys[0].ID() {
 		t.Errorf("the signing key has changed: %v", err)
 	}
-	if status, answer := last.refresh(t, "browser", tokens["refresh_token"]); status != http.StatusOK {
-		t.Errorf("the login has ended: %d %v", status, answer)
+	if status, body := last.refresh(t, "browser", tokens["refresh_token"]); status != http.StatusOK {
+		t.Errorf("the login has ended: %d %v", status, body)
 	}
 }
 
-// Before secrets could be replaced, the place of the signing keys was made with the secret.
-func TestSigningKeysOfOlderVersionsStay(t *testing.T) {
+// Older releases derived the record key of the signing keys from the secret.
+func TestLegacySigningKeysArePreserved(t *testing.T) {
 	const secret, kind = "the secret, of 128 random bits", "opstorage/keys"
 	for name, age := range map[string]time.Duration{"young": time.Hour, "replaced": 100 * 24 * time.Hour} {
 		t.Run(name, func(t *testing.T) {
@@ -362,14 +363,14 @@ func TestSigningKeysOfOlderVersionsStay(t *testing.T) {
 			}
 
 			if name == "replaced" {
-				// Nobody can know yet that this secret is wrong.
-				if _, err := startWith(t, endpoint, "a wrong one, of 128 random bits").storage.KeySet(t.Context()); err != nil {
+				// The storage can't detect yet that this secret is wrong.
+				if _, err := startWithSecrets(t, endpoint, "a wrong one, of 128 random bits").storage.KeySet(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
 			var published []string
 			for range 2 {
-				keys, err := startWith(t, endpoint, secret).storage.KeySet(t.Context())
+				keys, err := startWithSecrets(t, endpoint, secret).storage.KeySet(t.Context())
 				if err != nil || keys[0].ID() != "old" {
 					t.Fatalf("the key was lost: %v %v", keys, err)
 				}
@@ -385,7 +386,7 @@ func TestSigningKeysOfOlderVersionsStay(t *testing.T) {
 
 			const fresh = "the new one, of 128 random bits"
 			for _, secrets := range [][]string{{fresh, secret}, {fresh}} {
-				keys, err := startWith(t, endpoint, secrets...).storage.KeySet(t.Context())
+				keys, err := startWithSecrets(t, endpoint, secrets...).storage.KeySet(t.Context())
 				if err != nil || keys[0].ID() != "old" {
 					t.Errorf("the key was lost with the secret: %v %v", keys, err)
 				}
@@ -394,15 +395,15 @@ func TestSigningKeysOfOlderVersionsStay(t *testing.T) {
 	}
 }
 
-func TestAnAccessTokenThatOutlastsTheTenantsIsRevoked(t *testing.T) {
+func TestAccessTokenBeyondTenantTTLCanBeRevoked(t *testing.T) {
 	endpoint := jetontest.Dev(t)
-	it := startAs(t, endpoint, opstorage.Options{Secret: make([]byte, 16), AccessLifetime: 48 * time.Hour})
-	_, tokens := it.exchange(t, "web", it.authorize(t, "web", "anna"))
+	server := startWithOptions(t, endpoint, opstorage.Options{Secret: make([]byte, 16), AccessLifetime: 48 * time.Hour})
+	_, tokens := server.exchange(t, "web", server.authorize(t, "web", "anna"))
 	token := tokens["access_token"].(string)
-	if status, answer, _ := it.call(t, "/revoke", "web", url.Values{"token": {token}}); status != http.StatusOK {
-		t.Errorf("%d: %v", status, answer)
+	if status, body, _ := server.call(t, "/revoke", "web", url.Values{"token": {token}}); status != http.StatusOK {
+		t.Errorf("%d: %v", status, body)
 	}
-	if status, _, _ := it.call(t, "/userinfo", "web", url.Values{"bearer": {token}}); status != http.StatusForbidden {
+	if status, _, _ := server.call(t, "/userinfo", "web", url.Values{"bearer": {token}}); status != http.StatusForbidden {
 		t.Errorf("it is still accepted: %d", status)
 	}
 	if !isDenied(t, endpoint, token) {
@@ -412,18 +413,18 @@ func TestAnAccessTokenThatOutlastsTheTenantsIsRevoked(t *testing.T) {
 
 func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 	endpoint := jetontest.Dev(t)
-	it := start(t, endpoint)
+	server := start(t, endpoint)
 	logIn := func() (string, map[string]any) {
-		code := it.authorizeFor(t, "web", "anna", "openid")
-		_, tokens := it.exchange(t, "web", code)
+		code := server.authorizeFor(t, "web", "anna", "openid")
+		_, tokens := server.exchange(t, "web", code)
 		return code, tokens
 	}
 	code, replayed := logIn()
 	_, ended := logIn()
 	_, revoked := logIn()
 	_, kept := logIn()
-	time.Sleep(5500 * time.Millisecond) // The grace of a code.
-	if status, _ := it.exchange(t, "web", code); status != http.StatusBadRequest {
+	time.Sleep(5500 * time.Millisecond) // Wait until replayGrace has passed.
+	if status, _ := server.exchange(t, "web", code); status != http.StatusBadRequest {
 		t.Errorf("the replay got %d", status)
 	}
 
@@ -431,9 +432,9 @@ func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 	if _, err := tenant.Suspend(t.Context(), jeton.Subject("anna"), ""); err != nil {
 		t.Fatal(err)
 	}
-	it.call(t, "/end_session", "web", url.Values{"id_token_hint": {ended["id_token"].(string)}})
-	it.call(t, "/revoke", "web", url.Values{"token": {revoked["access_token"].(string)}})
-	if status, _, _ := it.call(t, "/revoke", "api", url.Values{"token": {kept["access_token"].(string)}}); status == http.StatusOK {
+	server.call(t, "/end_session", "web", url.Values{"id_token_hint": {ended["id_token"].(string)}})
+	server.call(t, "/revoke", "web", url.Values{"token": {revoked["access_token"].(string)}})
+	if status, _, _ := server.call(t, "/revoke", "api", url.Values{"token": {kept["access_token"].(string)}}); status == http.StatusOK {
 		t.Error("another client has revoked a suspended token")
 	}
 	if _, err := tenant.Resume(t.Context(), jeton.Subject("anna")); err != nil {
@@ -441,7 +442,7 @@ func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 	}
 	for name, tokens := range map[string]map[string]any{"replayed": replayed, "ended": ended, "revoked": revoked, "kept": kept} {
 		if isDenied(t, endpoint, tokens["access_token"]) != (name != "kept") {
-			t.Errorf("the token that was %s is judged wrongly", name)
+			t.Errorf("the token that was %s has the wrong status", name)
 		}
 	}
 }
@@ -460,9 +461,9 @@ func tenantAt(t *testing.T, endpoint string) *jeton.Tenant {
 func isDenied(t *testing.T, endpoint string, token any) bool {
 	t.Helper()
 	claims := claimsOf(t, token)
-	shown := jeton.Claims{ID: claims["jti"].(string), Subject: claims["sub"].(string), Client: claims["client_id"].(string)}
-	shown.Session, _ = claims["sid"].(string)
-	denied, err := tenantAt(t, endpoint).CheckAccess(t.Context(), []jeton.Claims{shown})
+	presented := jeton.Claims{ID: claims["jti"].(string), Subject: claims["sub"].(string), Client: claims["client_id"].(string)}
+	presented.Session, _ = claims["sid"].(string)
+	denied, err := tenantAt(t, endpoint).CheckAccess(t.Context(), []jeton.Claims{presented})
 	if err != nil {
 		t.Fatal(err)
 	}

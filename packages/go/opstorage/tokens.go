@@ -18,8 +18,8 @@ import (
 
 const accessKind = "opstorage/access"
 
-// granted is the payload of a family: what the user has agreed to, and how they logged in.
-type granted struct {
+// familyPayload is the payload of a family: the consented scopes and audience, and the details of the authentication.
+type familyPayload struct {
 	Scopes   []string  `json:"scopes"`
 	Audience []string  `json:"aud"`
 	Methods  []string  `json:"amr,omitempty"`
@@ -29,7 +29,7 @@ type granted struct {
 // refreshRequest is a refresh token that is being exchanged. It implements [op.RefreshTokenRequest].
 type refreshRequest struct {
 	family jeton.Family
-	granted
+	familyPayload
 }
 
 func (r *refreshRequest) GetAMR() []string                 { return r.Methods }
@@ -40,25 +40,25 @@ func (r *refreshRequest) GetScopes() []string              { return r.Scopes }
 func (r *refreshRequest) GetSubject() string               { return r.family.Subject }
 func (r *refreshRequest) SetCurrentScopes(scopes []string) { r.Scopes = scopes }
 
-// access is an access token as it is stored.
-type access struct {
+// storedAccessToken is an access token as it is stored.
+type storedAccessToken struct {
 	Client, Subject  string
 	Scopes, Audience []string
 	ExpiresAt        time.Time
 }
 
-// TokenRequestByRefreshToken implements [op.Storage]. It also accepts an old token: the exchange finds out whether that was
-// stolen.
+// TokenRequestByRefreshToken implements [op.Storage]. It also accepts a spent token, because the rotation that follows
+// detects reuse.
 func (s *Storage) TokenRequestByRefreshToken(ctx context.Context, token string) (op.RefreshTokenRequest, error) {
 	family, err := s.tenant.FamilyOf(ctx, jeton.Token(token))
 	if err != nil {
-		return nil, failed(ctx, err)
+		return nil, toOAuthError(ctx, err)
 	}
 	if family.Dead != nil {
-		return nil, failed(ctx, family.Dead)
+		return nil, toOAuthError(ctx, family.Dead)
 	}
 	request := &refreshRequest{family: family}
-	return request, json.Unmarshal(family.Payload, &request.granted)
+	return request, json.Unmarshal(family.Payload, &request.familyPayload)
 }
 
 // CreateAccessAndRefreshTokens implements [op.Storage].
@@ -72,24 +72,25 @@ func (s *Storage) CreateAccessAndRefreshTokens(
 		issued, err = s.createFamily(ctx, request)
 	}
 	if err != nil {
-		return "", "", time.Time{}, failed(ctx, err)
+		return "", "", time.Time{}, toOAuthError(ctx, err)
 	}
-	exchangeOf(ctx).issued = issued
+	stateFromContext(ctx).issued = issued
 	id, record, token := s.newAccess(request)
 	record.Roots.Family = issued.Family
 	return id, string(issued.Token), token.ExpiresAt, s.put(ctx, record, token)
 }
 
 func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (jeton.IssuedToken, error) {
-	about := granted{Scopes: request.GetScopes(), Audience: request.GetAudience(), At: time.Now()}
-	if it, ok := request.(op.IDTokenRequest); ok {
-		about.Methods, about.At = it.GetAMR(), it.GetAuthTime()
+	details := familyPayload{Scopes: request.GetScopes(), Audience: request.GetAudience(), At: time.Now()}
+	if value, ok := request.(op.IDTokenRequest); ok {
+		details.Methods = value.GetAMR()
+		details.At = value.GetAuthTime()
 	}
-	payload, err := json.Marshal(about)
+	payload, err := json.Marshal(details)
 	if err != nil {
 		return jeton.IssuedToken{}, err
 	}
-	source, err := sourceOf(ctx, request)
+	source, err := sourceRecord(ctx, request)
 	if err != nil {
 		return jeton.IssuedToken{}, err
 	}
@@ -98,7 +99,7 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 		s.options.Family(ctx, &family)
 	}
 	if family.Lifetime > lifetimeMax {
-		family.Lifetime = 0 // The tenant's longest.
+		family.Lifetime = 0 // Use the tenant's maximum.
 	}
 	family.Idle = min(family.Idle, lifetimeMax)
 	return s.tenant.CreateFamily(ctx, family)
@@ -107,17 +108,17 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 // CreateAccessToken implements [op.Storage].
 func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest) (string, time.Time, error) {
 	id, record, token := s.newAccess(request)
-	source, err := sourceOf(ctx, request)
+	source, err := sourceRecord(ctx, request)
 	if err != nil {
 		return "", time.Time{}, err
 	}
-	// The same command consumes the login and stores the token.
+	// Consume the login and store the token atomically.
 	var tx jeton.Transaction
 	if source != nil {
 		tx.Then.Consume(*source)
 		record.MadeFrom = &jeton.RecordKey{Kind: source.Kind, Key: source.Key}
 	}
-	if record, err = s.sealed(record, token); err != nil {
+	if record, err = s.sealRecord(record, token); err != nil {
 		return "", time.Time{}, err
 	}
 	tx.Then.PutRecord(record)
@@ -125,13 +126,13 @@ func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest
 	if source != nil && source.RevokeOnReplay && errors.Is(err, jeton.ErrAlready) {
 		err = cmp.Or(s.endLogin(ctx, grantOf(ctx, request), "its code was replayed"), err)
 	}
-	exchangeOf(ctx).issued.Position = done.Position
-	return id, token.ExpiresAt, failed(ctx, err)
+	stateFromContext(ctx).issued.Position = done.Position
+	return id, token.ExpiresAt, toOAuthError(ctx, err)
 }
 
-func (s *Storage) newAccess(request op.TokenRequest) (id string, record jeton.NewRecord, token access) {
+func (s *Storage) newAccess(request op.TokenRequest) (id string, record jeton.NewRecord, token storedAccessToken) {
 	id = rand.Text()
-	token = access{
+	token = storedAccessToken{
 		Client: clientOf(request), Subject: request.GetSubject(), Scopes: request.GetScopes(), Audience: request.GetAudience(),
 		ExpiresAt: time.Now().Add(s.options.AccessLifetime),
 	}
@@ -141,13 +142,14 @@ func (s *Storage) newAccess(request op.TokenRequest) (id string, record jeton.Ne
 	}, token
 }
 
-// sourceOf returns the record that tokens are made from, once. Nil: there is none, as for a service's own tokens.
-func sourceOf(ctx context.Context, request op.TokenRequest) (*jeton.Consumption, error) {
-	switch it := request.(type) {
+// sourceRecord returns the single-use record to consume when issuing tokens. It returns nil for grants without such a
+// record, like a service's own tokens.
+func sourceRecord(ctx context.Context, request op.TokenRequest) (*jeton.Consumption, error) {
+	switch typed := request.(type) {
 	case *Request:
-		return &jeton.Consumption{Kind: loginKind, Key: jeton.Key(it.ID), RevokeOnReplay: it.isReplayed, KeepValue: true}, nil
+		return &jeton.Consumption{Kind: loginKind, Key: jeton.Key(typed.ID), RevokeOnReplay: typed.isReplayed, KeepValue: true}, nil
 	case *op.DeviceAuthorizationState:
-		device := exchangeOf(ctx).device
+		device := stateFromContext(ctx).device
 		if device == (jeton.Digest{}) {
 			return nil, errors.New("devices need a provider that was made by opstorage.NewProvider")
 		}
@@ -157,24 +159,24 @@ func sourceOf(ctx context.Context, request op.TokenRequest) (*jeton.Consumption,
 }
 
 func clientOf(request op.TokenRequest) string {
-	switch it := request.(type) {
+	switch typed := request.(type) {
 	case interface{ GetClientID() string }:
-		return it.GetClientID()
+		return typed.GetClientID()
 	case *oidc.JWTTokenRequest:
-		return it.Subject // A service that acts for itself.
+		return typed.Subject // A service that acts for itself.
 	}
 	return ""
 }
 
-// access returns an access token that is neither revoked nor expired.
-func (s *Storage) access(ctx context.Context, id string) (token access, err error) {
+// loadAccessToken returns an access token that is neither revoked nor expired.
+func (s *Storage) loadAccessToken(ctx context.Context, id string) (token storedAccessToken, err error) {
 	_, err = s.get(ctx, accessKind, jeton.Key(id), &token)
-	return token, failed(ctx, err)
+	return token, toOAuthError(ctx, err)
 }
 
 // SetUserinfoFromToken implements [op.Storage].
 func (s *Storage) SetUserinfoFromToken(ctx context.Context, info *oidc.UserInfo, id, _, _ string) error {
-	token, err := s.access(ctx, id)
+	token, err := s.loadAccessToken(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -183,8 +185,8 @@ func (s *Storage) SetUserinfoFromToken(ctx context.Context, info *oidc.UserInfo,
 }
 
 // SetIntrospectionFromToken implements [op.Storage].
-func (s *Storage) SetIntrospectionFromToken(ctx context.Context, to *oidc.IntrospectionResponse, id, _, client string) error {
-	token, err := s.access(ctx, id)
+func (s *Storage) SetIntrospectionFromToken(ctx context.Context, response *oidc.IntrospectionResponse, id, _, client string) error {
+	token, err := s.loadAccessToken(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -195,18 +197,21 @@ func (s *Storage) SetIntrospectionFromToken(ctx context.Context, to *oidc.Intros
 	if err := s.directory.SetUserinfo(ctx, info, token.Subject, token.Scopes); err != nil {
 		return err
 	}
-	to.SetUserInfo(info)
-	to.Scope, to.ClientID, to.Audience = token.Scopes, token.Client, token.Audience
-	to.Expiration, to.TokenType = oidc.FromTime(token.ExpiresAt), oidc.BearerToken
+	response.SetUserInfo(info)
+	response.Scope = token.Scopes
+	response.ClientID = token.Client
+	response.Audience = token.Audience
+	response.Expiration = oidc.FromTime(token.ExpiresAt)
+	response.TokenType = oidc.BearerToken
 	return nil
 }
 
-// SetUserinfoFromScopes implements [op.Storage]. [Storage.SetUserinfoFromRequest] does the work.
+// SetUserinfoFromScopes implements [op.Storage]. It does nothing; see [Storage.SetUserinfoFromRequest].
 func (s *Storage) SetUserinfoFromScopes(context.Context, *oidc.UserInfo, string, string, []string) error {
 	return nil
 }
 
-// SetUserinfoFromRequest implements [op.CanSetUserinfoFromRequest]: it makes the claims of ID tokens.
+// SetUserinfoFromRequest implements [op.CanSetUserinfoFromRequest]. It sets the claims of ID tokens.
 func (s *Storage) SetUserinfoFromRequest(
 	ctx context.Context, info *oidc.UserInfo, request op.IDTokenRequest, scopes []string,
 ) error {
@@ -217,18 +222,18 @@ func (s *Storage) SetUserinfoFromRequest(
 	return s.directory.SetUserinfo(ctx, info, info.Subject, scopes)
 }
 
-// grantOf returns the name of the login that a request belongs to, if any.
+// grantOf returns the grant name of the login that a request belongs to, or "".
 func grantOf(ctx context.Context, request any) string {
-	switch it := request.(type) {
+	switch typed := request.(type) {
 	case *Request:
-		return it.Grant
+		return typed.Grant
 	case *refreshRequest:
-		return it.family.Grant
+		return typed.family.Grant
 	}
-	return exchangeOf(ctx).grant
+	return stateFromContext(ctx).grant
 }
 
-// GetPrivateClaimsFromScopes implements [op.Storage]. [Storage.GetPrivateClaimsFromRequest] does the work.
+// GetPrivateClaimsFromScopes implements [op.Storage]. It returns no claims; see [Storage.GetPrivateClaimsFromRequest].
 func (s *Storage) GetPrivateClaimsFromScopes(context.Context, string, string, []string) (map[string]any, error) {
 	return nil, nil
 }
@@ -236,7 +241,7 @@ func (s *Storage) GetPrivateClaimsFromScopes(context.Context, string, string, []
 // GetPrivateClaimsFromRequest implements [op.CanGetPrivateClaimsFromRequest]. With these claims, resource servers can check
 // access tokens in memory: see [jeton.View].
 func (s *Storage) GetPrivateClaimsFromRequest(ctx context.Context, request op.TokenRequest, _ []string) (map[string]any, error) {
-	issued := exchangeOf(ctx).issued
+	issued := stateFromContext(ctx).issued
 	claims := map[string]any{"jpos": strconv.FormatUint(issued.Position, 10)}
 	if issued.Family != (jeton.FamilyID{}) {
 		claims["jeton_family"] = issued.Family.String()
@@ -254,7 +259,8 @@ func (s *Storage) GetRefreshTokenInfo(_ context.Context, _, token string) (subje
 	return "", token, nil
 }
 
-// RevokeToken implements [op.Storage]. A refresh token ends its whole login, an access token only itself.
+// RevokeToken implements [op.Storage]. Revoking a refresh token ends the whole login. Revoking an access token affects
+// only that token.
 func (s *Storage) RevokeToken(ctx context.Context, token, subject, client string) *oidc.Error {
 	var err error
 	if _, ok := jeton.Token(token).Family(); ok {
@@ -268,26 +274,27 @@ func (s *Storage) RevokeToken(ctx context.Context, token, subject, client string
 	case errors.Is(err, jeton.ErrClientMismatch):
 		return oidc.ErrInvalidClient().WithParent(err).WithDescription("the token was issued to another client")
 	}
-	return oidc.DefaultToServerError(failed(ctx, err), "the token could not be revoked")
+	return oidc.DefaultToServerError(toOAuthError(ctx, err), "the token could not be revoked")
 }
 
-// revokeAccess ends an access token, also for those that check it in memory.
+// revokeAccess deletes an access token's record, and revokes its `jti` for resource servers that use a view.
 func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) error {
-	var token access
+	var token storedAccessToken
 	record, err := s.tenant.IncludingSuspended().GetRecord(ctx, accessKind, jeton.Key(id))
 	if err == nil {
 		err = s.open(record, &token)
 	}
-	// The provider names a subject if it could read the token. Nodes before release 0.4.0 hide its record during a suspension.
+	// The provider passes a subject only if it could decode the token. Revoke such a token even without a record, which
+	// nodes before release 0.4.0 hide during a suspension.
 	if errors.Is(err, jeton.ErrNotFound) && subject != "" && len(id) == len(rand.Text()) {
-		token = access{}
+		token = storedAccessToken{}
 	} else if err != nil {
 		return err
 	} else if token.Client != client {
 		return jeton.ErrClientMismatch
 	}
 	_, err = s.tenant.RevokeAccessToken(ctx, id, client, token.ExpiresAt)
-	if errors.Is(err, jeton.ErrInvalidRequest) { // It outlasts the tenant's access_ttl_max, so it is denied for that long.
+	if errors.Is(err, jeton.ErrInvalidRequest) { // The expiry exceeds access_ttl_max, so revoke for that maximum.
 		_, err = s.tenant.RevokeAccessToken(ctx, id, client, time.Time{})
 	}
 	if err == nil {
@@ -296,11 +303,12 @@ func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) 
 	return err
 }
 
-// endLogin ends all that was made from a grant. Views know no grants, so a token without a family names it as its session.
-func (s *Storage) endLogin(ctx context.Context, grant, why string) error {
-	_, err := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(grant), jeton.Because(why))
+// endLogin revokes everything derived from a grant. Views don't track grants, so tokens without a family carry the
+// grant as their `sid`, which is revoked too.
+func (s *Storage) endLogin(ctx context.Context, grant, reason string) error {
+	_, err := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(grant), jeton.Because(reason))
 	if err == nil {
-		_, err = s.tenant.RevokeWhere(ctx, jeton.WhereSession(grant), jeton.Because(why))
+		_, err = s.tenant.RevokeWhere(ctx, jeton.WhereSession(grant), jeton.Because(reason))
 	}
 	return err
 }
@@ -308,16 +316,16 @@ func (s *Storage) endLogin(ctx context.Context, grant, why string) error {
 // TerminateSession implements [op.Storage]: it ends all logins of a user at a client.
 func (s *Storage) TerminateSession(ctx context.Context, subject, client string) error {
 	_, err := s.tenant.RevokeWhere(ctx, jeton.WhereSubject(subject), jeton.WhereClient(client), jeton.Because("logout"))
-	return failed(ctx, err)
+	return toOAuthError(ctx, err)
 }
 
 // TerminateSessionFromRequest implements [op.CanTerminateSessionFromRequest]: it ends the login that the ID token belongs to.
 func (s *Storage) TerminateSessionFromRequest(ctx context.Context, request *op.EndSessionRequest) (string, error) {
 	if claims := request.IDTokenHintClaims; claims != nil && claims.SessionID != "" {
-		return request.RedirectURI, failed(ctx, s.endLogin(ctx, claims.SessionID, "logout"))
+		return request.RedirectURI, toOAuthError(ctx, s.endLogin(ctx, claims.SessionID, "logout"))
 	}
 	if request.UserID == "" || request.ClientID == "" {
-		return request.RedirectURI, nil // It is unknown whose login to end.
+		return request.RedirectURI, nil // The request identifies no login.
 	}
 	return request.RedirectURI, s.TerminateSession(ctx, request.UserID, request.ClientID)
 }

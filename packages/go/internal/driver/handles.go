@@ -13,29 +13,29 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-func ofClients(ctx context.Context, _ *jeton.Tenant, asked question) (response, error) {
-	switch asked.Do {
+func handleClients(ctx context.Context, _ *jeton.Tenant, cmd command) (response, error) {
+	switch cmd.Do {
 	case "connect":
 		client, err := jeton.New(jeton.Config{
-			Endpoints: []string{asked.Endpoints}, OnlyEndpoints: asked.Reach == "configured", Timeout: asked.Timeout.duration(),
+			Endpoints: []string{cmd.Endpoints}, OnlyEndpoints: cmd.Reach == "configured", Timeout: cmd.Timeout.duration(),
 		})
 		if err == nil {
-			handles.Store(asked.As, client)
+			handles.Store(cmd.As, client)
 		}
 		return response{"outcome": "connected"}, err
 	case "close":
-		it, _ := handles.Load(asked.Handle)
-		if it, ok := it.(interface{ Close() }); ok {
-			it.Close()
+		value, _ := handles.Load(cmd.Handle)
+		if result, ok := value.(interface{ Close() }); ok {
+			result.Close()
 		}
 		return response{"outcome": "closed"}, nil
 	case "cancel":
-		if cancel, ok := running.Load(asked.Of); ok {
+		if cancel, ok := cancelFuncs.Load(cmd.Of); ok {
 			cancel.(context.CancelFunc)()
 		}
 		return response{"outcome": "cancelled"}, nil
 	case "wait_for_all":
-		pending, err := asked.client().WaitForAll(ctx, asked.Position, 10*time.Second)
+		pending, err := cmd.client().WaitForAll(ctx, cmd.Position, 10*time.Second)
 		if len(pending) > 0 {
 			return response{"outcome": "lags"}, err
 		}
@@ -44,30 +44,30 @@ func ofClients(ctx context.Context, _ *jeton.Tenant, asked question) (response, 
 	return nil, nil
 }
 
-func ofLocks(ctx context.Context, tenant *jeton.Tenant, asked question) (response, error) {
-	switch asked.Do {
+func handleLocks(ctx context.Context, tenant *jeton.Tenant, cmd command) (response, error) {
+	switch cmd.Do {
 	case "lock":
-		lease, err := tenant.Lock(ctx, asked.Lock, jeton.LockOptions{TTL: asked.TTL.duration(), Wait: asked.Wait.duration()})
+		lease, err := tenant.Lock(ctx, cmd.Lock, jeton.LockOptions{TTL: cmd.TTL.duration(), Wait: cmd.Wait.duration()})
 		if err != nil {
 			return nil, err
 		}
-		handles.Store(asked.As, lease)
+		handles.Store(cmd.As, lease)
 		return response{"outcome": "granted", "fence": lease.Fence}, nil
 	case "get_lock":
-		state, err := tenant.GetLock(ctx, asked.Lock)
+		state, err := tenant.GetLock(ctx, cmd.Lock)
 		return response{"outcome": "found", "held": state.Held}, err
 	case "is_held":
-		return response{"outcome": "found", "held": handle[*jeton.Lease](asked.Handle).Held()}, nil
+		return response{"outcome": "found", "held": lookUpHandle[*jeton.Lease](cmd.Handle).Held()}, nil
 	case "release":
-		return response{"outcome": "released"}, handle[*jeton.Lease](asked.Handle).Release(ctx)
+		return response{"outcome": "released"}, lookUpHandle[*jeton.Lease](cmd.Handle).Release(ctx)
 	case "single_flight":
-		landed, err := tenant.SingleFlight(ctx, asked.Lock, jeton.Flight{Secret: []byte(asked.Secret)}, asked.work)
-		return response{"outcome": "landed", "result": string(landed.Result), "shared": landed.Shared}, err
+		flightResult, err := tenant.SingleFlight(ctx, cmd.Lock, jeton.Flight{Secret: []byte(cmd.Secret)}, cmd.work)
+		return response{"outcome": "landed", "result": string(flightResult.Result), "shared": flightResult.Shared}, err
 	}
 	return nil, nil
 }
 
-func (q question) work(ctx context.Context, _ *jeton.Lease) ([]byte, error) {
+func (q command) work(ctx context.Context, _ *jeton.Lease) ([]byte, error) {
 	select {
 	case <-time.After(q.WorkTime.duration()):
 	case <-ctx.Done():
@@ -82,31 +82,31 @@ func (q question) work(ctx context.Context, _ *jeton.Lease) ([]byte, error) {
 	return []byte(q.Result), nil
 }
 
-func ofViews(ctx context.Context, tenant *jeton.Tenant, asked question) (response, error) {
-	switch asked.Do {
+func handleViews(ctx context.Context, tenant *jeton.Tenant, cmd command) (response, error) {
+	switch cmd.Do {
 	case "view":
-		view := tenant.View(jeton.ViewOptions{AllowStale: asked.AllowStale})
-		if asked.Unloaded {
-			handles.Store(asked.As, view)
+		view := tenant.View(jeton.ViewOptions{AllowStale: cmd.AllowStale})
+		if cmd.Unloaded {
+			handles.Store(cmd.As, view)
 			return response{"outcome": "opened"}, nil
 		}
 		if err := view.Fresh(ctx, 0); err != nil {
 			view.Close()
 			return nil, err
 		}
-		handles.Store(asked.As, view)
+		handles.Store(cmd.As, view)
 		return response{"outcome": "fresh"}, nil
 	case "view_check":
-		return verdict(handle[*jeton.View](asked.Handle).Check(asked.Claims.claims()))
+		return accessResponse(lookUpHandle[*jeton.View](cmd.Handle).Check(cmd.Claims.claims()))
 	case "view_ask":
-		return verdict(handle[*jeton.View](asked.Handle).CheckOrAsk(ctx, asked.Claims.claims()))
+		return accessResponse(lookUpHandle[*jeton.View](cmd.Handle).CheckOrAsk(ctx, cmd.Claims.claims()))
 	case "watch":
 		ctx, cancel := context.WithCancel(context.Background())
 		pull, _ := iter.Pull2(tenant.Watch(ctx, jeton.FromSnapshot))
-		handles.Store(asked.As, watch{pull, cancel})
+		handles.Store(cmd.As, watch{pull, cancel})
 		return response{"outcome": "watching"}, nil
 	case "next":
-		return handle[watch](asked.Handle).next()
+		return lookUpHandle[watch](cmd.Handle).next()
 	}
 	return nil, nil
 }
@@ -118,7 +118,7 @@ type watch struct {
 
 func (w watch) Close() { w.cancel() }
 
-// next returns an event, or all notices of a snapshot as one.
+// next returns the next event. It combines all notices of a snapshot into one response.
 func (w watch) next() (response, error) {
 	for outcome := "event"; ; {
 		notice, err, ok := w.pull()
@@ -134,40 +134,40 @@ func (w watch) next() (response, error) {
 	}
 }
 
-// lastGrants has what a vault has returned last, by its handle and the name.
+// lastGrants maps a vault handle and an entry name to the grant that was last returned.
 var lastGrants sync.Map
 
-func ofVaults(ctx context.Context, tenant *jeton.Tenant, asked question) (response, error) {
-	switch asked.Do {
+func handleVaults(ctx context.Context, tenant *jeton.Tenant, cmd command) (response, error) {
+	switch cmd.Do {
 	case "vault":
-		keys := make([][]byte, max(1, len(asked.Secrets)))
-		for i, secret := range asked.Secrets {
+		keys := make([][]byte, max(1, len(cmd.Secrets)))
+		for i, secret := range cmd.Secrets {
 			keys[i] = []byte(secret)
 		}
 		vault, err := tenant.Vault(keys[0], keys[1:]...)
-		handles.Store(asked.As, vault)
+		handles.Store(cmd.As, vault)
 		return response{"outcome": "opened"}, err
 	case "vault_put":
-		return response{"outcome": "put"}, handle[*jeton.Vault](asked.Handle).Put(ctx, asked.Name, asked.grant(asked.Roots))
+		return response{"outcome": "put"}, lookUpHandle[*jeton.Vault](cmd.Handle).Put(ctx, cmd.Name, cmd.grant(cmd.Roots))
 	case "vault_get":
-		entry := [2]string{asked.Handle, asked.Name}
+		entry := [2]string{cmd.Handle, cmd.Name}
 		var refused *jeton.Grant
-		if last, ok := lastGrants.Load(entry); ok && asked.Refused {
+		if last, ok := lastGrants.Load(entry); ok && cmd.Refused {
 			refused = last.(*jeton.Grant)
 		}
-		grant, err := handle[*jeton.Vault](asked.Handle).GetNewer(ctx, asked.Name, refused, asked.refresh)
+		grant, err := lookUpHandle[*jeton.Vault](cmd.Handle).GetNewer(ctx, cmd.Name, refused, cmd.refresh)
 		if err != nil {
 			return nil, err
 		}
 		lastGrants.Store(entry, grant)
 		return response{"outcome": "token", "access_token": grant.AccessToken}, nil
 	case "vault_delete":
-		return response{"outcome": "deleted"}, handle[*jeton.Vault](asked.Handle).Delete(ctx, asked.Name)
+		return response{"outcome": "deleted"}, lookUpHandle[*jeton.Vault](cmd.Handle).Delete(ctx, cmd.Name)
 	}
 	return nil, nil
 }
 
-func (q question) refresh(ctx context.Context, old *jeton.Grant) (*jeton.Grant, error) {
+func (q command) refresh(ctx context.Context, old *jeton.Grant) (*jeton.Grant, error) {
 	fields := map[string]any{"refresh_token": nil}
 	if old != nil {
 		fields["refresh_token"] = old.RefreshToken
@@ -188,7 +188,7 @@ func (q question) refresh(ctx context.Context, old *jeton.Grant) (*jeton.Grant, 
 	case http.StatusInternalServerError:
 		panic("the refresh has crashed")
 	}
-	var issued tokens
+	var issued upstreamTokens
 	err = json.NewDecoder(got.Body).Decode(&issued)
 	return new(issued.grant(jeton.Roots{})), err
 }

@@ -1,5 +1,5 @@
-// Command driver lets conformance/run of the repository perform its stories with this client. It checks no argument, so that
-// the stories test the client's own checks.
+// Command driver runs the stories of conformance/run against the Go client. It doesn't validate arguments, so that the
+// stories exercise the client's own validation.
 package main
 
 import (
@@ -18,19 +18,19 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-// response has the fields of a response. The verbs return nil for a question that is not theirs.
+// response is the JSON reply to a command. A handler returns nil for commands that it doesn't implement.
 type response map[string]any
 
-type verbs func(context.Context, *jeton.Tenant, question) (response, error)
+type commandHandler func(context.Context, *jeton.Tenant, command) (response, error)
 
 const firstClient = "first"
 
 var (
-	// handles has the clients, leases, views, watches and vaults, by their names.
+	// handles maps names to open clients, leases, views, watches and vaults.
 	handles sync.Map
-	// running has the function that cancels a question, by its id.
-	running sync.Map
-	writing sync.Mutex
+	// cancelFuncs maps the id of each running command to its cancel function.
+	cancelFuncs sync.Map
+	stdoutMu    sync.Mutex
 )
 
 func main() {
@@ -41,7 +41,7 @@ func main() {
 		log.Fatal(err)
 	}
 	handles.Store(firstClient, client)
-	// As the manual tells applications to.
+	// Shut down as the manual recommends, so that running vault refreshes are saved.
 	defer client.Close()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
@@ -49,69 +49,71 @@ func main() {
 		defer stop()
 		lines := bufio.NewScanner(os.Stdin)
 		for lines.Buffer(nil, 1<<24); lines.Scan(); {
-			begin(ctx, lines.Bytes())
+			startCommand(ctx, lines.Bytes())
 		}
 	}()
 	<-ctx.Done()
 }
 
-// begin starts the call that a line asks for.
-func begin(ctx context.Context, line []byte) {
-	var asked question
-	// JSON that doesn't fit the types of the fields is what no Go program can pass.
-	if err := json.Unmarshal(line, &asked); err != nil || asked.Misspelt != nil {
+// startCommand parses one input line, and runs its command in a new goroutine.
+func startCommand(ctx context.Context, line []byte) {
+	var cmd command
+	// Arguments that don't fit the field types could not be passed by any Go program.
+	if err := json.Unmarshal(line, &cmd); err != nil || cmd.Misspelt != nil {
 		var only struct{ ID int }
 		_ = json.Unmarshal(line, &only)
 		respond(only.ID, response{"outcome": "untypable"})
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	running.Store(asked.ID, cancel)
+	cancelFuncs.Store(cmd.ID, cancel)
 	go func() {
-		defer running.Delete(asked.ID)
+		defer cancelFuncs.Delete(cmd.ID)
 		defer cancel()
-		respond(asked.ID, responseTo(ctx, asked))
+		respond(cmd.ID, runCommand(ctx, cmd))
 	}()
 }
 
-func respond(id int, it response) {
-	it["id"] = id
-	writing.Lock()
-	defer writing.Unlock()
-	_ = json.NewEncoder(os.Stdout).Encode(it)
+func respond(id int, value response) {
+	value["id"] = id
+	stdoutMu.Lock()
+	defer stdoutMu.Unlock()
+	_ = json.NewEncoder(os.Stdout).Encode(value)
 }
 
-func responseTo(ctx context.Context, asked question) response {
-	if asked.Timeout != 0 {
+func runCommand(ctx context.Context, cmd command) response {
+	if cmd.Timeout != 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, asked.Timeout.duration())
+		ctx, cancel = context.WithTimeout(ctx, cmd.Timeout.duration())
 		defer cancel()
 	}
-	tenant := asked.client().Tenant(asked.Tenant)
-	if asked.Strict {
+	tenant := cmd.client().Tenant(cmd.Tenant)
+	if cmd.Strict {
 		tenant = tenant.Strict()
 	}
-	for _, group := range []verbs{ofTokens, ofSessions, ofRecords, ofRevocations, ofLocks, ofViews, ofVaults, ofClients} {
-		it, err := group(ctx, tenant, asked)
+	for _, group := range []commandHandler{handleTokens, handleSessions, handleRecords, handleRevocations, handleLocks, handleViews, handleVaults, handleClients} {
+		value, err := group(ctx, tenant, cmd)
 		if refusal, ok := errors.AsType[*jeton.Refusal](err); ok {
 			return response{"outcome": refusal.Code}
 		}
-		if failed, ok := errors.AsType[*jeton.Error](err); ok {
-			return response{"outcome": "error", "reason": failed.Code, "outcome_known": failed.OutcomeKnown, "why": err.Error()}
+		if callErr, ok := errors.AsType[*jeton.Error](err); ok {
+			return response{"outcome": "error", "reason": callErr.Code, "outcome_known": callErr.OutcomeKnown, "why": err.Error()}
 		}
 		if err != nil {
 			return response{"outcome": "error", "why": err.Error()}
 		}
-		if it != nil {
-			return it
+		if value != nil {
+			return value
 		}
 	}
 	return response{"outcome": "unsupported"}
 }
 
-func handle[T any](name string) T {
-	it, _ := handles.Load(name)
-	return it.(T)
+func lookUpHandle[T any](name string) T {
+	value, _ := handles.Load(name)
+	return value.(T)
 }
 
-func (q question) client() *jeton.Client { return handle[*jeton.Client](cmp.Or(q.Via, firstClient)) }
+func (q command) client() *jeton.Client {
+	return lookUpHandle[*jeton.Client](cmp.Or(q.Via, firstClient))
+}

@@ -1,4 +1,5 @@
-// Command protogen writes the Go code of the public .proto files, as protoc with protoc-gen-go does. It needs neither.
+// Command protogen generates Go code from the public .proto files, without requiring protoc or protoc-gen-go to be
+// installed.
 //
 //	go run . PROTO_FOLDER TARGET_FOLDER
 package main
@@ -23,7 +24,7 @@ import (
 
 const goPackage = "github.com/jeton-store/jeton/packages/go/internal/pb"
 
-// The pipeline's messages contain all others but these.
+// roots lists the files that, with their imports, define every message that the client uses.
 var roots = []string{"jeton/v1/pipeline.proto", "jeton/v1/watch.proto"}
 
 func main() {
@@ -52,7 +53,7 @@ func generate(source, target string) error {
 		if slices.Contains(request.FileToGenerate, file.Path()) {
 			return
 		}
-		// A file comes after those that it imports.
+		// The generator requires each file to follow its imports.
 		for i := range file.Imports().Len() {
 			add(file.Imports().Get(i).FileDescriptor)
 		}
@@ -75,9 +76,9 @@ func generate(source, target string) error {
 	if err := os.MkdirAll(target, 0o755); err != nil {
 		return err
 	}
-	for _, made := range plugin.Response().File {
-		name := filepath.Join(target, path.Base(made.GetName()))
-		if err := os.WriteFile(name, []byte(made.GetContent()), 0o644); err != nil {
+	for _, generated := range plugin.Response().File {
+		name := filepath.Join(target, path.Base(generated.GetName()))
+		if err := os.WriteFile(name, []byte(generated.GetContent()), 0o644); err != nil {
 			return err
 		}
 	}

@@ -16,7 +16,7 @@ const (
 	recordPurpose = "jeton/record/1"
 	wrapSize      = NonceSize + chacha20poly1305.KeySize + chacha20poly1305.Overhead
 
-	// OpenersMax is how many secrets can open one value: for a record's own key and its index keys.
+	// OpenersMax is the maximum number of secrets per value: one for the record's key, and one for each index key.
 	OpenersMax = 9
 )
 
@@ -25,27 +25,28 @@ func RecordSize(openers int) int {
 	return chacha20poly1305.KeySize + (openers+1)*NonceSize
 }
 
-// Record seals the value of the record with this kind and digest. Random bytes are the data key, then the nonces in the
-// order of their use.
+// Record seals the value of the record with this kind and digest. The argument random supplies the data key, followed
+// by the nonces in order of use.
 func Record(tenant, kind string, digest, value []byte, openers [][]byte, random []byte) []byte {
 	context := recordContext(tenant, kind, digest)
 	take := bytes.NewBuffer(random).Next
 	dataKey := take(chacha20poly1305.KeySize)
 	sealed := []byte{recordVersion, byte(len(openers))}
 	for _, opener := range openers {
-		sealed = encrypt(sealed, derive(opener, context, recordPurpose), take(NonceSize), context, dataKey)
+		sealed = encrypt(sealed, deriveKey(opener, context, recordPurpose), take(NonceSize), context, dataKey)
 	}
 	return encrypt(sealed, dataKey, take(NonceSize), context, value)
 }
 
-// OpenRecord returns what [Record] sealed. It returns false if this secret doesn't open it in this place.
+// OpenRecord decrypts a value sealed by [Record]. It returns false if the opener, tenant, kind or digest doesn't match.
 func OpenRecord(tenant, kind string, digest, sealed, opener []byte) ([]byte, bool) {
 	if len(sealed) < 2 || sealed[0] != recordVersion || len(sealed) < 2+int(sealed[1])*wrapSize {
 		return nil, false
 	}
 	context := recordContext(tenant, kind, digest)
-	key := derive(opener, context, recordPurpose)
-	wraps, value := sealed[2:2+int(sealed[1])*wrapSize], sealed[2+int(sealed[1])*wrapSize:]
+	key := deriveKey(opener, context, recordPurpose)
+	wraps := sealed[2 : 2+int(sealed[1])*wrapSize]
+	value := sealed[2+int(sealed[1])*wrapSize:]
 	for ; len(wraps) > 0; wraps = wraps[wrapSize:] {
 		if dataKey, ok := decrypt(key, context, wraps[:wrapSize]); ok {
 			return decrypt(dataKey, context, value)
@@ -55,5 +56,5 @@ func OpenRecord(tenant, kind string, digest, sealed, opener []byte) ([]byte, boo
 }
 
 func recordContext(tenant, kind string, digest []byte) []byte {
-	return append(text(text(nil, tenant), kind), digest...)
+	return append(appendString(appendString(nil, tenant), kind), digest...)
 }

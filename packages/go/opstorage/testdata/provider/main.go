@@ -1,4 +1,5 @@
-// Command provider is the server of conformance/adapters/providers for zitadel/oidc. Its README names the variables.
+// Command provider is the zitadel/oidc server for conformance/adapters/providers, whose README lists the environment
+// variables.
 package main
 
 import (
@@ -16,7 +17,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/opstorage"
 )
 
-// directory knows every client and every user.
+// directory accepts every client id and every user.
 type directory struct{}
 
 func (directory) Client(_ context.Context, id string) (op.Client, error) {

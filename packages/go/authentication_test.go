@@ -14,8 +14,8 @@ import (
 	"github.com/jeton-store/jeton/packages/go/jetontest"
 )
 
-// TestCallersProveWhoTheyAre uses a node that speaks only TLS, and answers only known callers.
-func TestCallersProveWhoTheyAre(t *testing.T) {
+// TestClientAuthenticatesWithCertificateOrAPIKey uses a node that requires TLS and authentication.
+func TestClientAuthenticatesWithCertificateOrAPIKey(t *testing.T) {
 	if testing.Short() || os.Getenv("JETON") == "" {
 		t.Skip("it needs a node of its own: set JETON, without -short")
 	}
@@ -24,7 +24,8 @@ func TestCallersProveWhoTheyAre(t *testing.T) {
 	run := func(arguments ...string) {
 		t.Helper()
 		command := exec.Command(os.Getenv("JETON"), arguments...)
-		command.Dir, command.Env = home, append(os.Environ(), environment...)
+		command.Dir = home
+		command.Env = append(os.Environ(), environment...)
 		if output, err := command.CombinedOutput(); err != nil {
 			t.Fatalf("jeton %v: %s", arguments, output)
 		}
@@ -46,8 +47,8 @@ access_operators = ["admin.example.com"]
 	}
 	address := jetontest.Secured(t, file("jeton.toml"))
 	environment = []string{"JETON_ENDPOINTS=" + address}
-	for name, it := range map[string]string{"CA": "ca", "CERT": "cert", "KEY": "key"} {
-		environment = append(environment, "JETON_TLS_"+name+"="+file("admin", it+".pem"))
+	for name, text := range map[string]string{"CA": "ca", "CERT": "cert", "KEY": "key"} {
+		environment = append(environment, "JETON_TLS_"+name+"="+file("admin", text+".pem"))
 	}
 	jetontest.Until(t, "the tenant is created", func() bool {
 		command := exec.Command(os.Getenv("JETON"), "tenant", "create", "acme")
@@ -59,7 +60,8 @@ access_operators = ["admin.example.com"]
 	run("access", "key", "add", "app", "--to", file("app.key"))
 
 	use := func(config jeton.Config) error {
-		config.Endpoints, config.Timeout = []string{address}, 20*time.Second
+		config.Endpoints = []string{address}
+		config.Timeout = 20 * time.Second
 		client := must[*jeton.Client](t)(jeton.New(config))
 		defer client.Close()
 		tenant := client.Tenant("acme")
@@ -87,12 +89,12 @@ access_operators = ["admin.example.com"]
 	}
 	err := use(jeton.Config{TLS: jeton.TLSFiles(ca, "", "")})
 	if !errors.Is(err, jeton.ErrUnauthenticated) || !strings.Contains(err.Error(), "key") {
-		t.Errorf("a stranger: %v", err)
+		t.Errorf("without credentials: %v", err)
 	}
 	unknown := jeton.Config{Endpoints: []string{address}, TLS: jeton.TLSFiles(ca, "", ""), APIKey: "unknown", Timeout: 20 * time.Second}
-	stranger := must[*jeton.Client](t)(jeton.New(unknown))
-	defer stranger.Close()
-	view := stranger.Tenant("acme").View(jeton.ViewOptions{})
+	unauthenticated := must[*jeton.Client](t)(jeton.New(unknown))
+	defer unauthenticated.Close()
+	view := unauthenticated.Tenant("acme").View(jeton.ViewOptions{})
 	if err := view.Fresh(t.Context(), 0); !errors.Is(err, jeton.ErrUnauthenticated) {
 		t.Errorf("a view with an unknown key: %v", err)
 	}

@@ -7,15 +7,16 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-// question has the fields of all questions. A null becomes the zero value, as in a careless program.
-type question struct {
+// command is the union of the fields of all commands. A JSON null becomes the zero value, as in a careless
+// application.
+type command struct {
 	ID, Of                      int
 	Do, Tenant, Via, As, Handle string
 	Strict                      bool
 	Timeout                     milliseconds `json:"timeout_ms"`
 	Misspelt                    map[string]any
 
-	Subject, Client, Device, Session named
+	Subject, Client, Device, Session optionalString
 	Token                            jeton.Token
 	Family                           jeton.FamilyID
 	Grace                            *milliseconds `json:"grace_ms"`
@@ -50,7 +51,7 @@ type question struct {
 	Wait                       milliseconds `json:"wait_ms"`
 	WorkTime                   milliseconds `json:"work_ms"`
 
-	tokens
+	upstreamTokens
 	Secrets        []string
 	Name, Upstream string
 	Refused        bool
@@ -60,14 +61,14 @@ type milliseconds int64
 
 func (m milliseconds) duration() time.Duration { return time.Duration(m) * time.Millisecond }
 
-// named is a text that knows whether the question has it, even as null.
-type named struct {
-	text    string
-	isNamed bool
+// optionalString is a string that records whether its field was present in the JSON, even as null.
+type optionalString struct {
+	text      string
+	isPresent bool
 }
 
-func (n *named) UnmarshalJSON(text []byte) error {
-	n.isNamed = true
+func (n *optionalString) UnmarshalJSON(text []byte) error {
+	n.isPresent = true
 	return json.Unmarshal(text, &n.text)
 }
 
@@ -81,24 +82,24 @@ type claims struct {
 }
 
 func (c claims) claims() jeton.Claims {
-	it := jeton.Claims{
+	value := jeton.Claims{
 		ID: c.JTI, Subject: c.Subject, Client: c.Client, Device: c.Device, Session: c.Session, Family: c.Family,
 		Position: c.Position,
 	}
 	if c.IssuedAt != nil {
-		it.IssuedAt = time.UnixMilli(*c.IssuedAt)
+		value.IssuedAt = time.UnixMilli(*c.IssuedAt)
 	}
-	return it
+	return value
 }
 
-// tokens are those of another server.
-type tokens struct {
+// upstreamTokens is the token response of an upstream server.
+type upstreamTokens struct {
 	AccessToken  string `json:"access_token"`
 	RefreshToken string `json:"refresh_token"`
 	ExpiresIn    *int64 `json:"expires_in"`
 }
 
-func (t tokens) grant(roots jeton.Roots) jeton.Grant {
+func (t upstreamTokens) grant(roots jeton.Roots) jeton.Grant {
 	grant := jeton.Grant{AccessToken: t.AccessToken, RefreshToken: t.RefreshToken, Roots: roots}
 	if t.ExpiresIn != nil {
 		grant.ExpiresAt = time.Now().Add(time.Duration(*t.ExpiresIn) * time.Second)

@@ -1,0 +1,128 @@
+package jeton
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+)
+
+const (
+	// rebalanceInterval is how often the client reconsiders its node. It refreshes the member list at least every
+	// discoveryInterval.
+	rebalanceInterval = time.Second
+	discoveryInterval = 10 * time.Second
+	// An endpoint's latency is measured every measureInterval, or after measureRetryInterval if the endpoint has
+	// failed.
+	measureInterval      = time.Minute
+	measureRetryInterval = 2 * time.Second
+	// latencyTolerance is how much an endpoint's round-trip time may exceed the lowest one for the endpoint to count as near.
+	latencyTolerance = 5 * time.Millisecond
+)
+
+// latency is the state of an endpoint's round-trip measurement.
+type latency struct {
+	// roundTrip is 0 if the endpoint has failed or has not been measured.
+	roundTrip   time.Duration
+	dueAt       time.Time
+	isMeasuring bool
+}
+
+// rebalanceLoop periodically discovers members and moves the client to the best node. It runs in the background until the
+// client is closed.
+func (r *router) rebalanceLoop() {
+	always := r.config.PreferLeader == Always
+	needsLeader := always || r.config.PreferLeader == Auto && len(r.config.Endpoints) > 1
+	var learnAt time.Time
+	for pause := time.Duration(0); sleep(r.ctx, pause); pause = rebalanceInterval {
+		from := r.currentNode()
+		target := ""
+		if from == nil {
+			continue
+		}
+		if !always && !slices.Equal(r.config.Endpoints, []string{from.origin}) {
+			r.startMeasurements()
+		}
+		if needsLeader || !r.config.OnlyEndpoints && time.Now().After(learnAt) {
+			if target = r.discoverMembers(from); target != "" {
+				learnAt = time.Now().Add(discoveryInterval)
+			}
+		}
+		if !always {
+			target = r.chooseEndpoint(from.origin, target)
+		}
+		if target = r.redirectTarget(target, from); target == "" {
+			continue
+		}
+		if connection := r.connectTo(r.ctx, target); connection != nil {
+			r.swapCurrent(from, connection) // No effect if a failover has happened meanwhile.
+		}
+	}
+}
+
+// chooseEndpoint returns the leader if that is near, else the current node if that is near, else the nearest endpoint.
+func (r *router) chooseEndpoint(current, leader string) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	roundTrip := func(origin string) time.Duration { return r.latencies[origin].roundTrip }
+	measured := slices.DeleteFunc(slices.Clone(r.config.Endpoints), func(origin string) bool { return roundTrip(origin) == 0 })
+	if len(measured) == 0 || roundTrip(current) == 0 && r.latencies[current].isMeasuring {
+		return current
+	}
+	nearest := slices.MinFunc(measured, func(a, b string) int { return cmp.Compare(roundTrip(a), roundTrip(b)) })
+	isNear := func(origin string) bool {
+		return roundTrip(origin) > 0 && roundTrip(origin) <= roundTrip(nearest)+latencyTolerance
+	}
+	switch {
+	case isNear(leader) && r.config.PreferLeader != Never:
+		return leader
+	case isNear(current):
+		return current
+	}
+	return nearest
+}
+
+// startMeasurements begins all measurements that are due.
+func (r *router) startMeasurements() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, origin := range r.config.Endpoints {
+		before := r.latencies[origin]
+		if before.isMeasuring || time.Now().Before(before.dueAt) {
+			continue
+		}
+		before.isMeasuring = true
+		r.latencies[origin] = before
+		go func() {
+			measured := r.measure(origin)
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			if r.latencies[origin] == before { // Otherwise the client has left the node meanwhile.
+				r.latencies[origin] = measured
+			}
+		}()
+	}
+}
+
+// measure returns the lowest round-trip time of three status requests on a separate connection. The first request
+// includes the handshake.
+func (r *router) measure(origin string) latency {
+	ctx, cancel := context.WithTimeout(r.ctx, r.config.ConnectTimeout+r.config.AttemptTimeout)
+	defer cancel()
+	n, err := r.newNode(ctx, origin)
+	if err != nil {
+		return unknownLatency()
+	}
+	var times [3]time.Duration
+	for i := range times {
+		start := time.Now()
+		if nodeStatus, err := n.status(ctx); err != nil || !nodeStatus.Ready {
+			return unknownLatency()
+		}
+		times[i] = time.Since(start)
+	}
+	// A coarse clock may measure 0.
+	return latency{roundTrip: max(1, slices.Min(times[:])), dueAt: time.Now().Add(measureInterval)}
+}
+
+func unknownLatency() latency { return latency{dueAt: time.Now().Add(measureRetryInterval)} }
