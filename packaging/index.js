@@ -8,9 +8,9 @@ const BINARY = fileURLToPath(new URL("jeton", import.meta.url));
 
 /** See index.d.ts. */
 export async function startJeton({ binary = BINARY, args = [] } = {}) {
-  // Settings in the environment are for other nodes. It ends when nobody holds its standard input any more.
-  const own = Object.entries(process.env).filter(([name]) => !name.startsWith("JETON"));
-  const env = { ...Object.fromEntries(own), JETON_ENDS_WITH_STDIN: "1" };
+  // The tests' JETON variables must not configure the node. The node exits when its standard input is closed.
+  const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("JETON"));
+  const env = { ...Object.fromEntries(inherited), JETON_ENDS_WITH_STDIN: "1" };
   const stdio = ["pipe", "ignore", "pipe"];
   const node = spawn(binary, ["dev", "--listen", "127.0.0.1:0", ...args], {
     env,
@@ -24,12 +24,13 @@ export async function startJeton({ binary = BINARY, args = [] } = {}) {
     node.kill("SIGTERM");
     await ended;
   };
+  // Read the address from the startup message, because binaries before 0.4 print no JSON.
   const lines = [];
   for await (const line of createInterface(node.stderr)) {
     const [address] = /127\.0\.0\.1:\d+/u.exec(line) ?? [];
     if (address !== undefined) {
       node.stderr.resume();
-      // A test that has finished doesn't wait for it.
+      // The node must not keep a finished test process alive.
       for (const handle of [node, node.stdin, node.stderr]) {
         handle.unref();
       }

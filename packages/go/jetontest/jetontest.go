@@ -1,5 +1,7 @@
-// Package jetontest starts real nodes for tests, from the binary that the environment variable JETON names. Without it, the
-// tests are skipped. Nodes and their data go with the test.
+// Package jetontest starts Jeton nodes for tests, from the binary that the environment variable JETON names. If JETON is not
+// set, a test that starts a node is skipped. When a test ends, its nodes are stopped and their data is deleted.
+//
+// The package works with every released binary, so it does not use "jeton dev --control".
 package jetontest
 
 import (
@@ -19,13 +21,13 @@ import (
 	"time"
 )
 
-// patience is for a cluster on a busy machine.
-const patience = 2 * time.Minute
+// waitTimeout limits Until. It is long enough for a cluster to start on a busy machine.
+const waitTimeout = 2 * time.Minute
 
-// Dev starts a node for development, whose tenant is called default. It returns the address.
+// Dev starts one node with the tenant "default", and returns its address. It fails the test if the node does not become ready.
 func Dev(t testing.TB) string {
 	t.Helper()
-	_, output := start(t, "dev", "--listen", "127.0.0.1:0")
+	_, output := startProcess(t, "dev", "--listen", "127.0.0.1:0")
 	address := regexp.MustCompile(`serves at (127\.0\.0\.1:\d+)`)
 	var found []string
 	Until(t, "the node serves", func() bool {
@@ -35,52 +37,54 @@ func Dev(t testing.TB) string {
 	return found[1]
 }
 
-// Cluster is a cluster of several nodes.
+// Cluster is a group of running nodes. Create one with [Start].
 type Cluster struct {
 	// Endpoints are the client addresses of all nodes.
 	Endpoints []string
 	nodes     []*exec.Cmd
 }
 
-// Start starts so many nodes, creates a tenant, and waits until all serve.
+// Start starts count nodes, waits until all are ready, and creates the tenant. It fails the test if a step times out.
 func Start(t testing.TB, count int, tenant string) *Cluster {
 	t.Helper()
-	ports := freePorts(t, 2*count)
-	cluster, peers := &Cluster{Endpoints: ports[:count]}, ports[count:]
+	addresses := freeAddresses(t, 2*count)
+	cluster := &Cluster{Endpoints: addresses[:count]}
+	peers := addresses[count:]
 	for i := range count {
-		cluster.nodes = append(cluster.nodes, serve(t, ports[i], peers[i], peers))
+		cluster.nodes = append(cluster.nodes, startServer(t, addresses[i], peers[i], peers))
 	}
 	for _, endpoint := range cluster.Endpoints {
 		Until(t, endpoint+" serves", func() bool {
 			var status struct{ Ready bool }
-			return ask(endpoint, "ClusterService/GetStatus", struct{}{}, &status) == nil && status.Ready
+			return callAdmin(endpoint, "ClusterService/GetStatus", struct{}{}, &status) == nil && status.Ready
 		})
 	}
 	Until(t, "the tenant is created", func() bool {
 		request := map[string]any{
 			"tenant": tenant, "requestId": make([]byte, 16), "settings": map[string]any{"rotationBurst": 1_000_000},
 		}
-		return ask(cluster.Endpoints[0], "TenantService/CreateTenant", request, &struct{}{}) == nil
+		return callAdmin(cluster.Endpoints[0], "TenantService/CreateTenant", request, &struct{}{}) == nil
 	})
 	return cluster
 }
 
-// Secured starts one node with a configuration file, for example with TLS, and returns its address. It doesn't wait for it.
+// Secured starts one node with the configuration file at the path config, for example to enable TLS. It returns the node's
+// address without waiting until the node is ready.
 func Secured(t testing.TB, config string) string {
 	t.Helper()
-	ports := freePorts(t, 2)
-	serve(t, ports[0], ports[1], ports[1:], "--config", config)
-	return ports[0]
+	addresses := freeAddresses(t, 2)
+	startServer(t, addresses[0], addresses[1], addresses[1:], "--config", config)
+	return addresses[0]
 }
 
-// KillLeader kills the leading node with SIGKILL, and returns its address.
+// KillLeader kills the leader with SIGKILL, and returns its address. It fails the test if no leader is elected.
 func (c *Cluster) KillLeader(t testing.TB) string {
 	t.Helper()
 	killed := ""
 	Until(t, "the cluster has a leader", func() bool {
 		for i, endpoint := range c.Endpoints {
 			var status struct{ NodeID, LeaderID string }
-			if ask(endpoint, "ClusterService/GetStatus", struct{}{}, &status) == nil && status.NodeID == status.LeaderID {
+			if callAdmin(endpoint, "ClusterService/GetStatus", struct{}{}, &status) == nil && status.NodeID == status.LeaderID {
 				_ = c.nodes[i].Process.Kill()
 				killed = endpoint
 				return true
@@ -91,43 +95,44 @@ func (c *Cluster) KillLeader(t testing.TB) string {
 	return killed
 }
 
-// Until waits for an event. It fails the test if that doesn't happen.
+// Until polls happened until it returns true. After two minutes, it fails the test with a message that names the event.
 func Until(t testing.TB, event string, happened func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !happened(); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(waitTimeout); !happened(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("this did not happen within %v: %s", patience, event)
+			t.Fatalf("this did not happen within %v: %s", waitTimeout, event)
 		}
 	}
 }
 
-// serve starts one member of a cluster.
-func serve(t testing.TB, client, peer string, peers []string, more ...string) *exec.Cmd {
+// startServer starts one member of a cluster.
+func startServer(t testing.TB, client, peer string, peers []string, flags ...string) *exec.Cmd {
 	t.Helper()
-	command, _ := start(t, append([]string{
+	command, _ := startProcess(t, append([]string{
 		"server", "--data-dir", filepath.Join(t.TempDir(), "data"), "--client-listen", client, "--peer-listen", peer,
 		"--bootstrap-expect", fmt.Sprint(len(peers)), "--join", strings.Join(peers, ","),
-	}, more...)...)
+	}, flags...)...)
 	return command
 }
 
-// start starts a process that ends with the test, however that ends. If the test fails, it shows what the process has printed.
-func start(t testing.TB, arguments ...string) (command *exec.Cmd, output func() string) {
+// startProcess runs the binary until the test ends or the test process dies. If the test fails, it logs the binary's output.
+func startProcess(t testing.TB, arguments ...string) (command *exec.Cmd, output func() string) {
 	t.Helper()
 	binary := os.Getenv("JETON")
 	if binary == "" {
 		t.Skip("set JETON to the jeton binary")
 	}
 	command = exec.Command(binary, arguments...)
-	// What configures the test must not configure the node.
-	command.Env = slices.DeleteFunc(os.Environ(), func(it string) bool { return strings.HasPrefix(it, "JETON") })
-	command.Env = append(command.Env, "JETON_ENDS_WITH_STDIN=1")
+	// Remove the test's JETON variables, which would configure the node.
+	command.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "JETON") })
+	command.Env = append(command.Env, "JETON_ENDS_WITH_STDIN=1", "TMPDIR="+t.TempDir())
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = log.Close() }()
-	command.Stdout, command.Stderr = log, log
+	command.Stdout = log
+	command.Stderr = log
 	output = func() string {
 		text, _ := os.ReadFile(log.Name())
 		return string(text)
@@ -149,8 +154,8 @@ func start(t testing.TB, arguments ...string) (command *exec.Cmd, output func() 
 	return command, output
 }
 
-// freePorts returns loopback addresses below the ports of outgoing connections, which could take them meanwhile.
-func freePorts(t testing.TB, count int) (addresses []string) {
+// freeAddresses returns free loopback addresses below the ephemeral ports, where no outgoing connection can take them.
+func freeAddresses(t testing.TB, count int) (addresses []string) {
 	for port := 15_000 + rand.IntN(15_000); len(addresses) < count; port++ {
 		if port >= 32_000 {
 			t.Fatal("no ports are free")
@@ -164,8 +169,8 @@ func freePorts(t testing.TB, count int) (addresses []string) {
 	return addresses
 }
 
-func ask(endpoint, method string, question, answer any) error {
-	body, err := json.Marshal(question)
+func callAdmin(endpoint, method string, request, result any) error {
+	body, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
@@ -178,20 +183,21 @@ func ask(endpoint, method string, question, answer any) error {
 	if response.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s: %s", method, response.Status)
 	}
-	return json.NewDecoder(response.Body).Decode(answer)
+	return json.NewDecoder(response.Body).Decode(result)
 }
 
-// Command runs the command line against a node, and returns the JSON object that it prints.
-func Command(t testing.TB, endpoint string, arguments ...string) (answer map[string]any) {
+// Command runs the jeton command line against a node, and returns the JSON object that it prints. The arguments must include
+// "-o json". Command fails the test if the command fails or prints anything else.
+func Command(t testing.TB, endpoint string, arguments ...string) (result map[string]any) {
 	t.Helper()
 	command := exec.Command(os.Getenv("JETON"), arguments...)
 	command.Env = append(os.Environ(), "JETON_ENDPOINTS="+endpoint)
 	output, err := command.Output()
 	if err == nil {
-		err = json.Unmarshal(output, &answer)
+		err = json.Unmarshal(output, &result)
 	}
 	if err != nil {
 		t.Fatalf("jeton %s: %v: %s", arguments[0], err, output)
 	}
-	return answer
+	return result
 }

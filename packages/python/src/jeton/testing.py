@@ -1,11 +1,11 @@
-"""Nodes for the tests of your own programs.
+"""Starts Jeton nodes for your application's tests.
 
-These are fixtures of pytest, which finds them by itself:
+pytest discovers these fixtures automatically:
 
-| fixture | is |
+| Fixture | Value |
 |---|---|
-| `jeton_endpoint` | the address of a node that runs as long as the tests |
-| `jeton_tenant` | the name of a new tenant there, for one test |
+| `jeton_endpoint` | the address of a node that runs for the whole test session |
+| `jeton_tenant` | the name of a new tenant on that node, for one test |
 
 ```python
 def test_refresh(jeton_endpoint: str, jeton_tenant: str) -> None:
@@ -13,7 +13,7 @@ def test_refresh(jeton_endpoint: str, jeton_tenant: str) -> None:
         acme = client.tenant(jeton_tenant).strict()
 ```
 
-In other places use `with start_jeton() as endpoint:`. Its tenant is called `default`.
+Without fixtures, use `with start_jeton() as endpoint:`. That node has the tenant `default`.
 """
 
 from __future__ import annotations
@@ -32,13 +32,16 @@ from time import monotonic, sleep
 
 import pytest
 
-_numbers = count(1)
-_START = 60.0
-"""How long a node may take to start."""
+_tenant_numbers = count(1)
+_NODE_START_TIMEOUT_S = 60.0
 
 
 def binary() -> str:
-    """The program: of the variable `JETON`, this environment's scripts, or the search path."""
+    """Returns the path of the `jeton` binary.
+
+    Tries the variable `JETON`, then this Python environment's scripts, then `PATH`. Raises
+    `FileNotFoundError` if none of them has the binary.
+    """
     scripts = sysconfig.get_path("scripts")
     found = os.environ.get("JETON") or shutil.which("jeton", path=scripts) or shutil.which("jeton")
     if found is None:
@@ -48,42 +51,46 @@ def binary() -> str:
 
 @contextmanager
 def start_jeton() -> Iterator[str]:
-    """Runs a node with temporary data, and gives its address."""
+    """Runs a node with temporary data and the tenant `default`, and yields its address.
+
+    Raises `FileNotFoundError` if the binary is missing, and `RuntimeError` if the node exits or
+    is not ready within 60 seconds.
+    """
     command = [binary(), "dev", "--listen", "127.0.0.1:0"]
-    # A file takes the whole log, however long the tests run.
+    # Log to a file, because a full pipe would block the node.
     with tempfile.NamedTemporaryFile() as log:
         node = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=log)
         try:
-            yield _address(node, Path(log.name))
+            yield _wait_for_address(node, Path(log.name))
         finally:
             node.terminate()
             node.wait()
 
 
-def _address(node: subprocess.Popen[bytes], log: Path) -> str:
-    """Where a node serves, once its tenant is there, too."""
-    deadline = monotonic() + _START
+def _wait_for_address(node: subprocess.Popen[bytes], log: Path) -> str:
+    """Reads the address from the startup message, because binaries before 0.4 print no JSON."""
+    deadline = monotonic() + _NODE_START_TIMEOUT_S
     while True:
         has_ended = node.poll() is not None
         text = log.read_text()
         if found := re.search(r"serves at (\S+);", text):
             return found[1]
         if has_ended or monotonic() > deadline:
-            raise RuntimeError(f"the node doesn't start: {text[-2000:]}")
+            raise RuntimeError(f"the node did not start: {text[-2000:]}")
         sleep(0.01)
 
 
 @pytest.fixture(scope="session")
 def jeton_endpoint() -> Iterator[str]:
-    """The address of a node of Jeton that runs as long as the tests."""
+    """Yields the address of a node that runs for the whole test session."""
     with start_jeton() as endpoint:
         yield endpoint
 
 
 @pytest.fixture
 def jeton_tenant(jeton_endpoint: str) -> str:
-    """The name of a new tenant, for one test."""
-    name = f"test-{next(_numbers)}"
+    """Creates a tenant for one test, and returns its name."""
+    name = f"test-{next(_tenant_numbers)}"
     command = [binary(), "tenant", "create", name, "--endpoint", jeton_endpoint]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     return name
