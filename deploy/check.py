@@ -1,4 +1,4 @@
-"""What `deploy/check` does once it has helm: see there."""
+"""Checks the chart and the dashboard. `deploy/check` installs the tools and runs this file."""
 
 import json
 import os
@@ -18,7 +18,7 @@ HELM, PROMTOOL, SCHEMAS = sys.argv[1:]
 JETON = os.environ["JETON"]
 CHART = "deploy/chart"
 NAMESPACE = "auth"
-# The oldest that the chart is for, and the newest whose schemas are there.
+# The oldest supported Kubernetes version, and the newest version with available schemas.
 KUBERNETES = ("1.30", "1.37")
 TLS = {
     "settings.client_tls": "require",
@@ -28,8 +28,8 @@ TLS = {
 }
 MANUAL = Path("deploy/README.md").read_text()
 [AUDIT_LOG] = re.findall("audit_log: (.+)", MANUAL)
-# What other people's clusters ask for, beside a secret with the nodes' certificates.
-FITTED = {
+# Typical site-specific values, used in addition to the TLS secret.
+SITE_VALUES = {
     "user": None,
     "labels": {"team": "login"},
     "annotations": {"example.com/owner": "login"},
@@ -73,7 +73,7 @@ FITTED = {
 
 
 def run(*words: str | Path, **options: object) -> str:
-    """What a command prints; if it fails, all that it has said is in the exception."""
+    """Returns a command's output. On failure, raises an exception that includes the output."""
     done = subprocess.run(words, capture_output=True, text=True, check=False, **options)
     if done.returncode:
         raise RuntimeError(f"{' '.join(map(str, words))}:\n{done.stdout}{done.stderr}")
@@ -81,7 +81,7 @@ def run(*words: str | Path, **options: object) -> str:
 
 
 def render(values: dict[str, str], file: dict | None = None) -> list[dict]:
-    """The objects that an installation with these values makes, and with those of a file."""
+    """Renders the chart with `values` and an optional values file, and returns the objects."""
     flags = [f"--set={name}={value}" for name, value in ({"image": "jeton:1"} | values).items()]
     words = ("template", "jeton", CHART, "--namespace", NAMESPACE, "--values", "-")
     text = run(HELM, *words, *flags, input=json.dumps(file or {}))
@@ -94,12 +94,12 @@ def only(kind: str, objects: list[dict]) -> dict:
 
 
 def lint() -> None:
-    """Also without any value."""
+    """Checks that the chart passes `helm lint`, even without values."""
     run(HELM, "lint", "--strict", CHART)
 
 
 def wrong_values() -> None:
-    """They are refused, with their names."""
+    """Checks that invalid values are rejected with an error that names them."""
     for values, named in [
         ({"image": ""}, "set image"),
         ({"replica": "3"}, "replica"),
@@ -118,10 +118,10 @@ def wrong_values() -> None:
 
 
 def schemas() -> None:
-    """Kubernetes knows each field of each object."""
+    """Validates the rendered objects against the Kubernetes schemas."""
     objects = render({}) + render(TLS | {"anti_affinity": "require", "storage.class": "fast"})
-    # The schema of a ServiceMonitor is that of Prometheus' operator.
-    objects += [it for it in render(TLS, FITTED) if it["kind"] != "ServiceMonitor"]
+    # Skip the ServiceMonitor, whose schema belongs to the Prometheus Operator.
+    objects += [it for it in render(TLS, SITE_VALUES) if it["kind"] != "ServiceMonitor"]
     for version in KUBERNETES:
         folder = f"kubernetes_validate/kubernetes-json-schema/v{version}.0-local-strict"
         with zipfile.ZipFile(SCHEMAS) as packed:
@@ -135,8 +135,8 @@ def schemas() -> None:
 
 
 def fitted() -> None:
-    """What the values name is where Kubernetes looks for it."""
-    objects = {(it["kind"], it["metadata"]["name"]): it for it in render(TLS, FITTED)}
+    """Checks that site-specific values reach the correct fields of the rendered objects."""
+    objects = {(it["kind"], it["metadata"]["name"]): it for it in render(TLS, SITE_VALUES)}
     for it in objects.values():
         assert it["metadata"]["labels"]["team"] == "login", it
         assert it["metadata"]["annotations"]["example.com/owner"] == "login", it
@@ -145,17 +145,17 @@ def fitted() -> None:
     assert service["metadata"]["annotations"]["example.com/inside"] == "true"
     nodes = objects["StatefulSet", "jeton"]["spec"]
     pod = nodes["template"]
-    assert pod["metadata"]["labels"].items() >= FITTED["pod_labels"].items()
-    assert pod["metadata"]["annotations"] == FITTED["pod_annotations"]
+    assert pod["metadata"]["labels"].items() >= SITE_VALUES["pod_labels"].items()
+    assert pod["metadata"]["annotations"] == SITE_VALUES["pod_annotations"]
     assert pod["spec"]["serviceAccountName"] == "backups"
     assert objects["ServiceAccount", "backups"]["metadata"]["annotations"]["example.com/role"]
-    assert pod["spec"]["initContainers"] == FITTED["pod"]["initContainers"]
+    assert pod["spec"]["initContainers"] == SITE_VALUES["pod"]["initContainers"]
     assert not {"runAsUser", "runAsGroup", "fsGroup"} & pod["spec"]["securityContext"].keys()
     [spread] = pod["spec"]["topologySpreadConstraints"]
     assert spread["labelSelector"] == nodes["selector"]
     [container] = pod["spec"]["containers"]
     for field in ("envFrom", "imagePullPolicy"):
-        assert container[field] == FITTED["container"][field]
+        assert container[field] == SITE_VALUES["container"][field]
     [data] = [it["mountPath"] for it in container["volumeMounts"] if it["name"] == "data"]
     assert AUDIT_LOG.startswith(f"{data}/"), "nodes can't write elsewhere"
     monitor = objects["ServiceMonitor", "jeton"]
@@ -165,15 +165,15 @@ def fitted() -> None:
     selector = monitor["spec"]["selector"]["matchLabels"]
     assert selector.items() <= service["metadata"]["labels"].items()
     assert endpoint["scheme"] == "https"
-    assert endpoint["authorization"] == {"credentials": FITTED["monitor"]["api_key"]}
+    assert endpoint["authorization"] == {"credentials": SITE_VALUES["monitor"]["api_key"]}
 
 
 def dashboard() -> None:
-    """Prometheus understands all that Grafana asks, and times are shown as such."""
+    """Checks that the dashboard's queries are valid PromQL, and that times have time units."""
     rows = json.loads(Path("deploy/monitoring/dashboard.json").read_text())["panels"]
     panels = [panel for row in rows for panel in (row.get("panels") or [row])]
     asked = [target["expr"] for panel in panels for target in panel["targets"]]
-    # Grafana puts a duration in the place of this variable.
+    # Grafana replaces this variable with a duration.
     asked = [expr.replace("$__rate_interval", "5m") for expr in asked]
     rules = [{"record": f"question:{place}", "expr": expr} for place, expr in enumerate(asked)]
     with tempfile.NamedTemporaryFile() as file:
@@ -186,7 +186,7 @@ def dashboard() -> None:
 
 def settings() -> None:
     """Jeton accepts the variables, and a key's command keeps its commas and quotes."""
-    pod = only("StatefulSet", render(TLS, FITTED))["spec"]["template"]
+    pod = only("StatefulSet", render(TLS, SITE_VALUES))["spec"]["template"]
     found = {"POD_NAME": "jeton-0", "JETON_BOOTSTRAP_EXPECT": "3"}
     for it in pod["spec"]["containers"][0]["env"]:
         if "value" in it:
@@ -197,7 +197,7 @@ def settings() -> None:
 
 
 def scaling() -> None:
-    """Only all pods together form a cluster, and their number is not in the pods' template."""
+    """Checks that bootstrapping needs all pods, and that scaling keeps the pod template."""
     templates = []
     for values, expect in [
         ({"replicas": "1"}, "1"),
@@ -211,7 +211,7 @@ def scaling() -> None:
 
 
 def first_example() -> None:
-    """It has all protections, and its callers don't reach the peer port."""
+    """Checks that the first example enables all protections and closes the peer port to clients."""
     values = yaml.safe_load(re.findall("(?s)```yaml\n(.*?)```", MANUAL)[0])
     protections = {"client_tls": "require", "peer_tls": "require", "access_control": True}
     assert protections.items() <= values["settings"].items()
@@ -226,7 +226,7 @@ def first_example() -> None:
 
 
 def dependency() -> None:
-    """An app can have the chart twice. The release's name stays free for the app's own objects."""
+    """Checks that an app can include the chart twice, and keep the release name for itself."""
     jeton = {"name": "jeton", "version": ">=0.0.0-0"}
     needs = [jeton, jeton | {"alias": "more"}]
     chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": needs}
@@ -241,7 +241,7 @@ def dependency() -> None:
 
 
 def main() -> int:
-    """Says what works; 1 if something doesn't."""
+    """Runs the checks and prints their results. Returns 1 if any check fails."""
     tries = {
         "lint": lint,
         "wrong values are refused": wrong_values,

@@ -1,8 +1,11 @@
-/** A node that runs until it is stopped, or the process ends that has started it. */
+/** A test node, which runs until it is stopped or its parent process exits. */
 export interface RunningJeton {
-  /** Where clients connect to: `connect({ endpoints })` of `jeton-client`. It has a tenant called `default`. */
+  /**
+   * The addresses for `connect({ endpoints })` of `jeton-client`. The node has a tenant named
+   * `default`.
+   */
   readonly endpoints: readonly string[];
-  /** Ends the node. Its data goes with it. */
+  /** Stops the node and deletes its data. */
   stop(): Promise<void>;
   [Symbol.asyncDispose](): Promise<void>;
 }
@@ -10,11 +13,11 @@ export interface RunningJeton {
 /**
  * Starts a node for tests, on a free port of this machine.
  *
- * @throws Error with what it has printed, if it doesn't start.
+ * @throws Error with the node's output, if the node fails to start.
  */
 export function startJeton(options?: {
-  /** Another binary than this package's. */
+  /** The binary to run. Defaults to the binary in this package. */
   readonly binary?: string;
-  /** More flags of `jeton dev`. */
+  /** Extra arguments for `jeton dev`. */
   readonly args?: readonly string[];
 }): Promise<RunningJeton>;

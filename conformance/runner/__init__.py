@@ -1,1 +1,1 @@
-"""What conformance/run needs to perform the stories."""
+"""The modules of conformance/run."""

@@ -1,4 +1,4 @@
-"""Performs one story, in a tenant of its own and behind proxies of its own."""
+"""Runs one story, with its own tenant and proxies."""
 
 import asyncio
 import base64
@@ -19,9 +19,9 @@ from .proxy import Proxy
 from .stories import DEFAULTS, Json, Story, filled, matches
 from .upstream import Upstream
 
-PATIENCE_S = 60
-# The fields of a step that no driver sees.
-OF_RUNNER = ("expect", "until", "while", "later", "times", "process")
+STEP_TIMEOUT_S = 60
+# Step fields that the runner handles and doesn't send to drivers.
+RUNNER_FIELDS = ("expect", "until", "while", "later", "times", "process")
 _tenants = itertools.count(1)
 
 
@@ -64,7 +64,7 @@ class Performance:
             await self._clean_up()
 
     def _later_responses(self) -> list[str]:
-        """A step often fails because an earlier one has failed in the background."""
+        """Returns the responses of background steps, which often explain a later failure."""
         done = {name: it for name, it in self._later.items() if it.done() and not it.cancelled()}
         return [f"`{name}` got {json.dumps(it.result())}" for name, it in done.items()]
 
@@ -72,7 +72,7 @@ class Performance:
         self._upstream.stop()
         for driver in self._processes.values():
             await driver.stop()
-        # A view that is left open would keep looking for its proxies.
+        # An open view would keep reconnecting to its proxies.
         for step in self._story.steps:
             if (
                 step["do"] in ("view", "watch", "connect")
@@ -85,14 +85,14 @@ class Performance:
         await self._nodes.aclose()
 
     async def _step(self, step: Json) -> None:
-        """Performs a step, checks its response, and keeps that under the step's name."""
+        """Runs a step, checks its response, and saves the response under the step's name."""
         if step.get("later"):
             number, self._later[step["as"]] = self._ask(await self._driver(step), step)
             self._known[step["as"]] = {"id": number}
             return
         expected = step.get("expect", {"outcome": {"not": "error"}, "is_refusal": False})
         expected = {"outcome": expected} if isinstance(expected, str) else expected
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + STEP_TIMEOUT_S
         while not matches(expected, response := await self._attempt(step)):
             may_wait = step.get("until") and time.monotonic() < deadline
             if not may_wait or not matches(
@@ -106,9 +106,9 @@ class Performance:
         begun = time.monotonic()
         try:
             waiting = self._together(step) if "times" in step else self._perform(step)
-            response = await asyncio.wait_for(waiting, PATIENCE_S + step.get("ms", 0) / 1000)
+            response = await asyncio.wait_for(waiting, STEP_TIMEOUT_S + step.get("ms", 0) / 1000)
         except TimeoutError:
-            raise Failed(f"there was no response within {PATIENCE_S} s") from None
+            raise Failed(f"there was no response within {STEP_TIMEOUT_S} s") from None
         if (outcome := response["outcome"]) == "unsupported":
             raise Failed("the driver doesn't support that, and unsupported.json doesn't list it")
         if outcome == "exited":
@@ -117,7 +117,7 @@ class Performance:
         return {**response, **times, "is_refusal": outcome.isupper()}
 
     async def _together(self, step: Json) -> Json:
-        """Asks several times at once, through the clients in `via` by turns."""
+        """Sends concurrent requests, round-robin across the clients in `via`."""
         clients = itertools.cycle(step.get("via", [None]))
         steps = [{**step, "via": next(clients)} for _ in range(step["times"])]
         responses = await asyncio.gather(*map(self._perform, steps))
@@ -180,7 +180,7 @@ class Performance:
             proxy.node = node.address
 
     def _ask(self, driver: Driver, step: Json) -> tuple[int, asyncio.Future[Json]]:
-        question = {name: it for name, it in step.items() if name not in OF_RUNNER}
+        question = {name: it for name, it in step.items() if name not in RUNNER_FIELDS}
         # Stories share a process, so the names of their handles must differ.
         for name in ("as", "via", "handle"):
             if handle := question.pop(name, None):

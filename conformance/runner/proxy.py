@@ -1,4 +1,4 @@
-"""A proxy before a node. It passes bytes, so it suits every protocol."""
+"""A TCP proxy in front of a node. It forwards raw bytes, so it works with every protocol."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Reads the stories, and gives their values and expectations a meaning."""
+"""Loads the stories, and evaluates their values and expectations."""
 
 import json
 import time

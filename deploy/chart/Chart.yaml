@@ -4,5 +4,5 @@ description: A Raft-replicated store for refresh tokens, sessions and revocation
 type: application
 version: 0.4.0-dev
 appVersion: 0.4.0-dev
-# The kubelet itself waits before a stop (see `preStop`).
+# The `preStop` hook needs the kubelet's built-in sleep action.
 kubeVersion: ">=1.30.0-0"

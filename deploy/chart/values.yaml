@@ -1,14 +1,14 @@
-# The container image, with `jeton` in its PATH: packaging/Containerfile makes one. Must be set.
+# Required. The container image, with `jeton` in its PATH. See packaging/Containerfile.
 image: ""
 
 # The name of the objects. "" is the release's name, followed by "-jeton" if this chart is a
 # dependency. It can't be changed later.
 fullnameOverride: ""
 
-# How many nodes. Three bear the loss of one, five of two. At most 9.
+# The number of nodes, at most 9. Three nodes tolerate one failure, and five tolerate two.
 replicas: 3
 
-# What a node may take. Its state takes half of the memory limit.
+# Each node's resources. The state may use half of the memory limit.
 resources:
   requests:
     cpu: 500m
@@ -16,32 +16,33 @@ resources:
   limits:
     memory: 1Gi
 
-# The disk of each node: four times the state. `class` "" is the cluster's default class. Neither
-# can be changed later.
+# Each node's volume. Allow four times the size of the state. An empty `class` selects the default
+# storage class. Neither value can be changed later.
 storage:
   size: 10Gi
   class: ""
 
-# Whether two nodes may share a machine if there is no other: "prefer" that they don't, or "require"
-# it. "require" leaves a node waiting that finds no machine of its own.
+# Whether to "prefer" or "require" a separate machine for each node. With "require", a pod stays
+# pending until such a machine is available.
 anti_affinity: prefer
 
-# What the Kubernetes cluster's own names end in.
+# The DNS domain of the Kubernetes cluster.
 cluster_domain: cluster.local
 
 # Secrets with tls.crt, tls.key and ca.crt, for `client_tls` and `peer_tls` below. May be the same.
 client_tls_secret: ""
 peer_tls_secret: ""
 
-# Settings of Jeton by the names that they have in docs/reference/jeton.toml; any of them may stand
-# here, also lists such as `limits`. Names, addresses, directories and `join` are set by the chart,
-# and so is `bootstrap_expect`: as many as `replicas`, unless you set 0 for a restore.
+# Any Jeton setting from docs/reference/jeton.toml, including lists such as `limits`. The chart sets
+# names, addresses, directories and `join`. It also sets `bootstrap_expect` to `replicas`, unless
+# you set it to 0 for a restore.
 settings:
   client_tls: "off"
   peer_tls: "off"
   drain_ms: 5000
 
-# The user that runs the nodes and owns their data. null: Kubernetes chooses, as OpenShift has to.
+# The user ID that runs the nodes and owns their data. Set it to null to let Kubernetes choose, as
+# OpenShift requires.
 user: 7401
 
 # Labels and annotations of all objects, and of the pods.
@@ -50,11 +51,11 @@ annotations: {}
 pod_labels: {}
 pod_annotations: {}
 
-# More of the pods' spec: imagePullSecrets, initContainers, nodeSelector, tolerations, priorityClassName,
+# Extra pod fields: imagePullSecrets, initContainers, nodeSelector, tolerations, priorityClassName,
 # serviceAccountName, topologySpreadConstraints (for these pods, without a labelSelector), volumes.
 pod: {}
 
-# More of the container: env, envFrom, imagePullPolicy, volumeMounts.
+# Extra container fields: env, envFrom, imagePullPolicy, volumeMounts.
 container: {}
 
 # The service that clients call: ClusterIP, NodePort or LoadBalancer, and its annotations.
@@ -74,12 +75,12 @@ network_policy:
   enabled: false
   callers: []
 
-# Checks that `helm upgrade` leaves out: "pods" (the cluster can spare the pods that stop), and
+# Checks that `helm upgrade` skips: "pods" (the cluster can spare the pods that stop), and
 # "settings" (the new image accepts the new settings).
 skip_checks: []
 
-# A ServiceMonitor, for clusters with Prometheus' operator. `labels` are those by which Prometheus
-# finds it. With access control, `api_key` names a secret with an API key: {name: …, key: …}.
+# A ServiceMonitor for the Prometheus Operator, which selects it by `labels`. With access control,
+# `api_key` names a secret with an API key: {name: …, key: …}.
 monitor:
   enabled: false
   interval: 30s

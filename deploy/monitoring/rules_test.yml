@@ -1,10 +1,10 @@
-# What the alerts do: `promtool test rules rules_test.yml`, which `deploy/check` runs.
+# Tests for the alerts. `deploy/check` runs them with `promtool test rules rules_test.yml`.
 rule_files:
   - rules.yml
 evaluation_interval: 1m
 
 tests:
-  # All nodes of production are gone, and staging is well.
+  # All production nodes are down, and staging is healthy.
   - interval: 1m
     input_series:
       - series: 'jeton_ready{job="production", instance="a"}'
@@ -21,7 +21,7 @@ tests:
             exp_annotations:
               summary: "no node of production answers Prometheus: all are down, or cut off"
 
-  # Nobody leads in production, while staging has a leader.
+  # Production has no leader, and staging has one.
   - interval: 1m
     input_series:
       - series: 'jeton_raft_is_leader{job="production", instance="a"}'
@@ -38,7 +38,8 @@ tests:
             exp_annotations:
               summary: "no node of production leads: nothing can be written"
 
-  # Production took its last backup when this began, staging takes one all the time, and a third cluster never did.
+  # Production's last backup is at the start of the test. Staging takes regular backups, and a third
+  # cluster has never taken one.
   - interval: 5m
     input_series:
       - series: 'jeton_backup_time_seconds{job="production", instance="a"}'

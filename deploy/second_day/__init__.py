@@ -1,1 +1,1 @@
-"""What `deploy/try-second-day` runs in its namespaces, in a directory of its own."""
+"""The tests that `deploy/try-second-day` runs in isolated namespaces and a private directory."""

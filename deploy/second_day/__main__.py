@@ -1,4 +1,4 @@
-"""Starts Kubernetes, and runs the stories. As process 1, it takes all processes with it."""
+"""Starts Kubernetes and runs the stories. It is PID 1, so its exit kills all other processes."""
 
 import os
 import sys

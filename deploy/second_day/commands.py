@@ -22,13 +22,13 @@ def run(*words: str | Path, stdin: bytes = b"") -> bytes:
 
 
 def spawn(name: str, *words: str | Path) -> subprocess.Popen[bytes]:
-    """Starts a command, which appends to the log of this name."""
+    """Starts a command, and appends its output to the log `name`."""
     with Path(f"logs/{name}.log").open("ab") as log:
         return subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    """A condition that fails counts as false."""
+    """Polls until the condition holds. A failure of the condition counts as false."""
     deadline, failure = time.monotonic() + DEADLINE_S, None
     while time.monotonic() < deadline:
         try:

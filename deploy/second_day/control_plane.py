@@ -22,7 +22,7 @@ def api(method: str, path: str, body: Json | None = None, group: str = "api/v1")
 
 
 def endpoint_slices(service: str) -> list[Json]:
-    """Returns where a service leads. As in a real cluster, this may be a second old."""
+    """Returns a service's endpoint slices. As in a real cluster, they may be a second old."""
     label = "kubernetes.io/service-name"
     return [it for it in SLICES.copy() if it["metadata"]["labels"][label] == service]
 

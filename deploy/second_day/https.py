@@ -1,4 +1,4 @@
-"""Calls the servers of the test. As in a kubelet's probes, any certificate will do."""
+"""Calls the test's servers. Like kubelet probes, it skips certificate verification."""
 
 import http.client
 import json

@@ -20,13 +20,13 @@ RESTART_AFTER_S = 3
 
 class Kubelet:
     def __init__(self) -> None:
-        # These pods crash when they are deleted, and their successors find no machine.
+        # These pods crash when they are deleted, and their replacements stay unscheduled.
         self.down: set[str] = set()
         self.pods: dict[str, Json] = {}
         threading.Thread(target=self._watch, daemon=True).start()
 
     def execute(self, name: str, *words: str, stdin: bytes = b"") -> bytes:
-        """Does what `kubectl exec` does."""
+        """Runs a command in a pod, like `kubectl exec`."""
         pod = api("GET", f"pods/{name}")
         return run(*container.command(pod, pod["status"]["podIP"], list(words)), stdin=stdin)
 

@@ -1,4 +1,4 @@
-"""A caller that logs users in and out through a service, and remembers what was acknowledged."""
+"""Generates logins and logouts through a service, and records the acknowledged writes."""
 
 import contextlib
 import itertools
@@ -16,7 +16,7 @@ PAUSE_S = 0.5
 
 class Load(threading.Thread):
     def __init__(self, service: str, key: str = "") -> None:
-        """With an API key, it uses TLS."""
+        """Creates the load generator, which uses TLS if an API key is given."""
         super().__init__(daemon=True)
         self.service, self.key = service, key
         # For each token, whether it must be active.
@@ -54,7 +54,10 @@ class Load(threading.Thread):
         return self.post(f"v1/{operation}", {"tenant": "default", "client": "web"} | fields)
 
     def write(self, subject: str, logs_out: bool) -> None:
-        """A token whose logout gets no response may be in either state, so it is not kept."""
+        """Logs a user in, and optionally out.
+
+        A token whose logout gets no response may be in either state, so it is not tracked.
+        """
         response = self.operate("TokenService/CreateFamily", subject=subject, mint=True)
         assert "token" in response, response
         token = response["token"]
@@ -64,7 +67,7 @@ class Load(threading.Thread):
         self.tokens[token] = not logs_out
 
     def verify(self, step: str) -> None:
-        """Writes succeed, all earlier writes hold, and the service has led to only one cluster."""
+        """Checks that writes succeed, earlier writes persist, and only one cluster has served."""
         before = len(self.tokens)
         wait_until("writes succeed", lambda: len(self.tokens) > before + 4)
         tokens = self.tokens.copy()

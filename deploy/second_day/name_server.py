@@ -26,7 +26,7 @@ def records(service: str) -> Iterator[RR]:
 
 @functools.lru_cache
 def respond(query: bytes, _second: int) -> bytes:
-    """Both messages are without their id, so that a response serves all pods for a second."""
+    """Resolves a query. Messages omit the ID, so that a response can be cached for a second."""
     request = DNSRecord.parse(bytes(ID_BYTES) + query)
     service = str(request.q.qname).removesuffix(f".{DOMAIN}.").rpartition(".")[2]
     named = [it for it in records(service) if it.rname == request.q.qname]

@@ -1,4 +1,4 @@
-"""What an operator does with one Helm release, as deploy/README.md describes it."""
+"""Operator actions on one Helm release, as described in deploy/README.md."""
 
 import json
 from dataclasses import dataclass
@@ -27,7 +27,7 @@ class Release:
         run("helm", "upgrade", self.name, self.chart, reuse, *(f"--set={it}" for it in values))
 
     def refuses(self, value: str, reason: str) -> None:
-        """The upgrade fails, and leaves the StatefulSet as it is."""
+        """Checks that an upgrade fails and leaves the StatefulSet unchanged."""
         before = self.stateful_set()["spec"]
         try:
             self.upgrade(value)
@@ -85,7 +85,7 @@ class Release:
         self.change_members(f"remove {ids[f'{self.host(number)}:7402']}", at)
 
     def change_members(self, words: str, at: int) -> None:
-        """The leader refuses a change while a node is slow, so the operator repeats it."""
+        """Changes the membership, with retries because the leader refuses while a node lags."""
         wait_until(f"{words} succeeds", lambda: self.jeton(f"cluster {words} --timeout 1m", at))
 
     def delete_pods(self, *numbers: int) -> None:
@@ -95,7 +95,7 @@ class Release:
         recreate(f"persistentvolumeclaims/data-{self.pod(number)}", f"pods/{self.pod(number)}")
 
     def crash(self, *numbers: int) -> None:
-        """The pods stay down, and out of DNS, while `kubelet.down` names them."""
+        """Crashes pods. They stay down, and out of DNS, while `kubelet.down` lists them."""
         self.kubelet.down.update(map(self.pod, numbers))
         self.delete_pods(*numbers)
 

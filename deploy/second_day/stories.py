@@ -1,4 +1,4 @@
-"""What happens to a cluster after its installation. The load verifies its writes after each step."""
+"""Day-2 scenarios for an installed cluster. The load's writes are verified after each step."""
 
 import json
 import re
@@ -44,7 +44,7 @@ def protected(kubelet: Kubelet) -> None:
 
 
 def released(kubelet: Kubelet) -> None:
-    """An open cluster that grew with the first chart, by the advice of its manual."""
+    """Tests an unprotected cluster that was scaled up with the first chart, as its manual said."""
     release = Release(kubelet, FIRST_CHART)
     release.install({"image": "jeton:1", "replicas": 1})
     load = start_open_load(release)
@@ -125,7 +125,7 @@ def scale(release: Release, load: Load) -> None:
 
 
 def lose_volume(release: Release, load: Load) -> None:
-    """All pods crash. The first returns with an empty volume, and DNS names no other."""
+    """Crashes all pods. The first restarts with an empty volume, and is the only pod in DNS."""
     release.crash(0, 1, 2)
     release.delete_volume(0)
     release.kubelet.down.remove("jeton-0")
@@ -172,7 +172,10 @@ def upgrade_while_down(release: Release, load: Load) -> None:
 
 
 def restore(release: Release, load: Load, values: Json) -> None:
-    """The tenant and the API key return, but no login, also none that ended after the backup."""
+    """Checks that a restore recovers the tenant and the API key, but no logins.
+
+    In particular, logins that ended after the backup must not become active again.
+    """
     release.jeton("access grant nodes backup --certificate jeton.default.svc")
     backup = release.jeton("backup create --to -")
     load.stop()

@@ -142,7 +142,8 @@ func TestProvider(t *testing.T) {
 	}
 	current := printed[0]
 
-	// 64 refreshes of one token, through two processes. The leader is killed at the first answer, and half of them begin then.
+	// Refresh one token 64 times, through two processes. After the first response, kill the leader and
+	// start the second half of the requests.
 	var all sync.WaitGroup
 	var answered sync.Once
 	isAnswered, isKilled := make(chan struct{}), make(chan struct{})
@@ -183,7 +184,7 @@ func TestProvider(t *testing.T) {
 	}
 	t.Logf("64 refreshes succeeded on one chain, while the leader %s was killed", killed)
 
-	// A thief has the first token. Its grace is over.
+	// An attacker presents the first token after its grace period.
 	change := jeton.FamilyChange{Version: family.Version, Grace: new(time.Duration(0))}
 	if _, err := tenant.UpdateFamily(t.Context(), family.ID, change); err != nil {
 		t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/opstorage"
 )
 
-// clients are those of the provider. Yours may be in a database.
+// clients lists the registered OAuth clients. A real provider may load them from a database.
 var clients = map[string]op.Client{
 	"web": opstorage.NewClient(opstorage.ClientConfig{
 		ID: "web", LoginPage: "/login", Public: true, Native: true,
@@ -25,7 +25,7 @@ var clients = map[string]op.Client{
 	}),
 }
 
-// people may log in. Yours are in a database, with their passwords hashed like these.
+// people maps user names to password hashes. A real provider stores them in a database.
 var people = map[string]struct{ salt, hash string }{
 	"anna": {"OTURAIkixdxm5f7hvmcnAg", "esbQNy5WLpNAdn6UhLv_mYXLLVrme67Ulq83p7V8yYs"}, // apple
 	"ben":  {"OyWvA872EFCahZgTuB6YTQ", "Oj7Wiyb5NzcMO5Pa9RLlfqgwioyFPgMwJKRv8-2Xu74"}, // banana
@@ -50,7 +50,7 @@ func (directory) SetUserinfo(_ context.Context, info *oidc.UserInfo, subject str
 	return nil
 }
 
-// authenticate returns whether this is the user's password. For an unknown name, it takes as long.
+// authenticate reports whether the password is correct. An unknown user takes the same time.
 func authenticate(name, password string) bool {
 	person := people[name]
 	hash, err := scrypt.Key([]byte(password), []byte(person.salt), 1<<14, 8, 5, 32)

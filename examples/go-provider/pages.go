@@ -13,10 +13,10 @@ import (
 	"github.com/jeton-store/jeton/packages/go/opstorage"
 )
 
-// pages ask people who they are, and whether they agree.
+// pages serves the login and consent pages.
 type pages struct {
 	storage *opstorage.Storage
-	// callback returns where the browser goes after the login.
+	// callback returns the URL to redirect to after the login.
 	callback func(ctx context.Context, request string) string
 }
 
@@ -54,7 +54,7 @@ func show(w http.ResponseWriter, status int, it content) {
 	}
 }
 
-// showOutage responds, and returns true, if an error is the server's own trouble.
+// showOutage writes an error response and returns true if err is a server-side failure.
 func showOutage(w http.ResponseWriter, err error) bool {
 	_, isOutage := errors.AsType[*jeton.Error](err)
 	if isOutage {
@@ -65,7 +65,7 @@ func showOutage(w http.ResponseWriter, err error) bool {
 }
 
 func (p pages) login(w http.ResponseWriter, r *http.Request) {
-	// Before the password is checked: then a logout that happens meanwhile applies to this login, too.
+	// Load the request before checking the password, so that a concurrent logout also ends this login.
 	request, err := p.storage.Request(r.Context(), r.FormValue("request"))
 	if showOutage(w, err) {
 		return

@@ -19,7 +19,8 @@ import (
 	"github.com/jeton-store/jeton/packages/go/jetontest"
 )
 
-// refreshAfter is the age at which oauth2-proxy refreshes a session: longer than the requests take that wait for it.
+// refreshAfter is the age at which oauth2-proxy refreshes a session. It must exceed the duration of
+// the requests that wait for the refresh.
 const refreshAfter = 5 * time.Second
 
 // proxy is a running instance of oauth2-proxy.
@@ -114,7 +115,7 @@ func TestOAuth2Proxy(t *testing.T) {
 		t.Fatal(err)
 	}
 	browser := &http.Client{Jar: jar}
-	// get returns where the browser ends, and what it shows.
+	// get follows redirects, and returns the final status, URL and body.
 	get := func(browser *http.Client, address string) (status int, at *url.URL, text string) {
 		response, err := browser.Get(address)
 		if err != nil {

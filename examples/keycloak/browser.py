@@ -1,4 +1,7 @@
-"""What a user's browser and an application do at a Keycloak: log in, refresh, log out. Only Python's own library."""
+"""Simulates a browser and an application that log in, refresh and log out at Keycloak.
+
+Uses only the standard library.
+"""
 
 import html
 import json
@@ -13,7 +16,7 @@ CLIENT = {"client_id": "web", "client_secret": "secret"}
 
 
 class StayHere(urllib.request.HTTPRedirectHandler):
-    """Nobody serves the callback: where a redirect leads is enough."""
+    """Disables redirects: the callback has no server, and only its URL is needed."""
 
     def redirect_request(self, *_):
         return None
@@ -23,13 +26,13 @@ OPENER = urllib.request.build_opener(StayHere())
 
 
 class Browser:
-    """A browser with its cookies. All Keycloaks are one site to it, as behind a proxy."""
+    """A browser that shares its cookies among all Keycloak servers, as behind a proxy."""
 
     def __init__(self):
         self.cookies = {}
 
     def open(self, url, form=None, attempts=12):
-        """The status, headers and text of an answer. Status 503 means: try again."""
+        """Returns the response's status, headers and body. Retries on status 503."""
         data = None if form is None else urllib.parse.urlencode(form).encode()
         cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
         request = urllib.request.Request(url, data, {"Cookie": cookies})
@@ -50,7 +53,7 @@ class Browser:
             return answer.status, answer.headers, answer.read().decode()
 
     def code(self, realm, scope="openid", username="alice", password="wonderland"):
-        """A code for the application. Asks for the password only if nobody is logged in."""
+        """Returns an authorization code. Submits the password only if there is no session."""
         query = {
             "client_id": CLIENT["client_id"],
             "redirect_uri": CALLBACK,
@@ -67,7 +70,7 @@ class Browser:
 
 
 def call(realm, endpoint, form):
-    """The application's part. The status, and the answer as JSON."""
+    """Posts a form as the application, and returns the status and the parsed JSON body."""
     url = f"{realm}/protocol/openid-connect/{endpoint}"
     status, _, text = Browser().open(url, {**CLIENT, **form})
     return status, json.loads(text) if text else {}

@@ -21,7 +21,7 @@ class Relay:
         await asyncio.gather(self.forward(reader, site_writer), self.forward(site_reader, writer))
 
     async def forward(self, reader, writer):
-        """Delays all data equally, as a long cable does, instead of waiting between two reads."""
+        """Forwards data with a constant latency, without limiting the throughput."""
         later = asyncio.get_running_loop().call_later
         try:
             while data := await reader.read(65536):

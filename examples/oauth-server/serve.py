@@ -1,4 +1,4 @@
-"""Runs the whole system until Ctrl-C, and says how to try it: `python serve.py PORT`."""
+"""Runs the whole system until Ctrl-C, and prints example commands: `python serve.py PORT`."""
 
 import signal
 import sys
@@ -26,7 +26,7 @@ def main(port: int) -> None:
     """Starts everything, prints the first steps, waits, and ends everything."""
     if not is_free(port):
         sys.exit(f"Port {port} is taken. Name another one: run {port + 1}")
-    # Both end it as Ctrl-C does, also where a script has started it in the background.
+    # Treat both signals like Ctrl-C, even if a script started this process in the background.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     print("Starting three nodes, three instances and a balancer.", flush=True)

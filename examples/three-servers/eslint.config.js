@@ -1,6 +1,6 @@
 import client from "../../packages/typescript/eslint.config.js";
 
-/** The client's rules, for the files here. */
+/** Applies the client library's lint rules to this example. */
 export default [
   ...client,
   {

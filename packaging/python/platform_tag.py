@@ -1,4 +1,4 @@
-"""Names the systems that the binary in a wheel runs on, by what it needs of their C library."""
+"""Derives a wheel's platform tags from the C library that its binary requires."""
 
 from pathlib import Path
 from typing import Any

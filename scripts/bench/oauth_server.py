@@ -1,7 +1,7 @@
 """An authorization server on Authlib and Flask that keeps its refresh tokens in Jeton.
 
 For scripts/bench/oauth: one client, refresh tokens only, access tokens signed with RS256. A refresh
-costs two calls: the rotation, and a look at whose family it is.
+costs two calls: the rotation, and a lookup of the family's owner.
 """
 
 import base64
@@ -28,7 +28,7 @@ NODES = urllib3.PoolManager(maxsize=64)
 
 
 def ask(operation: str, **fields: object) -> dict[str, Any]:
-    """Calls an operation of the store, and returns its answer."""
+    """Calls a Jeton operation and returns its response."""
     url = f"http://{os.environ['JETON_ENDPOINT']}/v1/{operation}"
     body = {"tenant": "bench"} | fields
     answer = NODES.request("POST", url, json=body, timeout=10.0, retries=False)
@@ -39,17 +39,17 @@ def ask(operation: str, **fields: object) -> dict[str, Any]:
 
 
 def digest(token: str) -> str:
-    """All that the store is shown of a token."""
+    """Returns the token's digest, which is all that Jeton receives."""
     return base64.b64encode(hashlib.sha256(token.encode()).digest()[:16]).decode()
 
 
 def name() -> dict[str, str]:
-    """The name of one request, under which it could be asked again."""
+    """Returns a new request ID, which makes retries idempotent."""
     return {"id": base64.b64encode(secrets.token_bytes(16)).decode()}
 
 
 class Client(ClientMixin):
-    """The only one."""
+    """The benchmark's only OAuth client."""
 
     def get_client_id(self) -> str:
         return CLIENT
@@ -82,7 +82,7 @@ class Credential(TokenMixin):
 
 
 class RefreshToken(grants.RefreshTokenGrant):
-    """Exchanges it first: a second caller with a spent token gets no further."""
+    """A grant that rotates the token first, so that a spent token is rejected early."""
 
     INCLUDE_NEW_REFRESH_TOKEN = True
 
@@ -111,7 +111,7 @@ class RefreshToken(grants.RefreshTokenGrant):
         return refresh_token.subject
 
     def revoke_old_credential(self, refresh_token: TokenMixin) -> None:
-        """It is spent since its rotation."""
+        """Does nothing, because the rotation has already spent the token."""
 
 
 def access_token(*, client: ClientMixin, grant_type: str, user: str, scope: str) -> str:
@@ -149,5 +149,5 @@ server.register_token_generator(
 
 @app.post("/token")
 def issue() -> Response:
-    """RFC 6749, section 6."""
+    """Serves the token endpoint (RFC 6749, section 6)."""
     return cast(Response, server.create_token_response())

@@ -11,7 +11,7 @@ TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 def used_by(roots: Iterable[int]) -> float:
-    """Seconds that these processes, and all that they started, have used so far."""
+    """Returns the CPU seconds used by these processes and their descendants."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}
     for entry in Path("/proc").iterdir():
@@ -22,7 +22,7 @@ def used_by(roots: Iterable[int]) -> float:
         except (FileNotFoundError, ProcessLookupError):
             continue
         parents[int(entry.name)] = int(fields[1])
-        # Its own, and that of those that it has seen end; user and system each.
+        # User and system time of the process and of its reaped children.
         ticks[int(entry.name)] = sum(map(int, fields[11:15]))
     members = set(roots)
     while more := {pid for pid, parent in parents.items() if parent in members} - members:
@@ -32,7 +32,7 @@ def used_by(roots: Iterable[int]) -> float:
 
 @dataclass(frozen=True)
 class Usage:
-    """Of the whole machine, and of this program with all that it started and saw end."""
+    """CPU usage of the whole machine, and of this process with its reaped children."""
 
     at: float
     all_s: float
@@ -40,7 +40,8 @@ class Usage:
 
     @classmethod
     def now(cls) -> "Usage":
-        # user, nice, system, idle, iowait, irq, softirq, steal: what the host took was not ours.
+        # user, nice, system, idle, iowait, irq, softirq, steal. Steal time counts as background
+        # load.
         ticks = [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
         busy = sum(ticks) - ticks[3] - ticks[4]
         ours = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
@@ -48,6 +49,6 @@ class Usage:
         return cls(time.monotonic(), busy / TICKS_PER_S, ours_s)
 
     def others_since(self, before: "Usage") -> float:
-        """Cores that others kept busy, the kernel's own threads among them."""
+        """Returns the number of cores used by other processes, including kernel threads."""
         others = (self.all_s - before.all_s) - (self.ours_s - before.ours_s)
         return max(0.0, others / (self.at - before.at))

@@ -1,8 +1,8 @@
-"""Ends what a measurement started and removes its directory, whatever ends the measurement.
+"""Kills a measurement's processes and removes its directory, however the measurement ends.
 
-A process of its own that reads from a pipe which processes were started. When the pipe closes,
-because all is done or because its holder was killed, it kills them, and nothing else: a process
-that has their id by now, but began later, is left alone. Run by sandbox.py.
+sandbox.py runs this module as a separate process, which reads process IDs from a pipe. When the
+pipe closes, because the measurement finished or was killed, the guard kills those processes. It
+compares start times, so it never kills a process that has reused an ID.
 """
 
 import os
@@ -13,15 +13,15 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-# PostgreSQL frees its shared memory within this time of SIGQUIT; the others need none.
+# The time for PostgreSQL to free its shared memory after SIGQUIT. Other stores exit immediately.
 GRACE_S = 10.0
 
 
 class Started(NamedTuple):
-    """The first process of a session of its own."""
+    """A process that leads its own session."""
 
     pid: int
-    # Empty if it was over before that could be read; what it started may still run.
+    # The start time, or empty if the process had already exited. Its children may still run.
     began: str
     ends_by: int
 
@@ -30,7 +30,7 @@ class Started(NamedTuple):
         return began == self.began and state not in ("", "Z")
 
     def end(self, signal_number: int) -> None:
-        """Signals it and what it started. Its id is not given again while one of them lives."""
+        """Signals the process group, whose ID is not reused while any member is running."""
         if state_of(self.pid)[1] in (self.began, ""):
             try:
                 os.killpg(self.pid, signal_number)
@@ -39,7 +39,7 @@ class Started(NamedTuple):
 
 
 def state_of(pid: int) -> tuple[str, str]:
-    """A process' state, and when it began in the kernel's ticks; empty if there is none."""
+    """Returns a process's state and start time in ticks, or empty strings if it doesn't exist."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
@@ -48,14 +48,14 @@ def state_of(pid: int) -> tuple[str, str]:
 
 
 def main(directory: Path) -> None:
-    # The terminal's signals are for those who are guarded.
+    # Ignore the terminal's signals, so that the guard outlives the processes it cleans up.
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(ignored, signal.SIG_IGN)
     started: list[Started] = []
     for line in sys.stdin:
         pid, ends_by = map(int, line.split())
         started.append(Started(pid, state_of(pid)[1], ends_by))
-    # Clients before servers.
+    # Stop clients before servers.
     for process in reversed(started):
         process.end(process.ends_by)
     deadline = time.monotonic() + GRACE_S
@@ -63,7 +63,7 @@ def main(directory: Path) -> None:
         time.sleep(0.01)
     for process in started:
         process.end(signal.SIGKILL)
-    # What is dying may still write.
+    # Retry, because exiting processes may still write files.
     while directory.exists() and time.monotonic() < deadline + GRACE_S:
         shutil.rmtree(directory, ignore_errors=True)
 

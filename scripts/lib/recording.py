@@ -34,7 +34,7 @@ text { white-space: pre; } .gone { opacity: 0; }
 
 @dataclass
 class Line:
-    """A text, and when it stood in its row. The lines of the last screen have no end."""
+    """A line of text and the time span in which it is visible. The last screen's lines stay."""
 
     row: int
     text: str

@@ -1,4 +1,4 @@
-"""A directory and processes that are gone when a measurement ends, whatever ends it."""
+"""A temporary directory and processes that are cleaned up however a measurement ends."""
 
 import os
 import pwd
@@ -14,16 +14,16 @@ from typing import Self
 
 from . import guard
 
-# Sends its id to the guard before it becomes the program, so that there is no moment between.
-BECOME = 'echo "$$ $0" >&0 && exec "$@" </dev/null'
+# Reports the process ID to the guard before exec, so that the program never runs unguarded.
+EXEC_WRAPPER = 'echo "$$ $0" >&0 && exec "$@" </dev/null'
 
 
 class Failed(Exception):
-    """Something that a measurement needs did not do its part."""
+    """A program or step that the measurement depends on has failed."""
 
 
 class Process:
-    """A program in a session of its own, and what it wrote."""
+    """A process in its own session, and its captured output."""
 
     def __init__(self, command: str, popen: subprocess.Popen[bytes], output: Path) -> None:
         self._command = command
@@ -38,27 +38,27 @@ class Process:
         return self._popen.poll() is None
 
     def exit_code(self) -> int:
-        """Waits for its end."""
+        """Waits for the process to exit, and returns its exit code."""
         return self._popen.wait()
 
     def succeeded(self) -> str:
-        """Waits for its end and returns its standard output."""
+        """Waits for a successful exit, and returns the standard output."""
         if self.exit_code() != 0:
             raise self.failure()
         return self._output.read_text()
 
     def failure(self) -> Failed:
-        """What to raise when it did not do what it should."""
+        """Returns an exception that describes the failure of the process."""
         wrote = self._output.read_text() + self._output.with_suffix(".err").read_text()
         state = "runs" if self.is_running() else f"ended with {self.exit_code()}"
         return Failed(f"{self._command}\n{state}; it wrote:\n{wrote[-3000:]}")
 
 
 class Sandbox:
-    """Use it in a `with`: at its end, or at that of this program, all of it goes."""
+    """A context manager that cleans up when its block ends or this program exits."""
 
     def __init__(self, parent: Path, user: str | None = None) -> None:
-        """The directory, and whatever is started, belong to that user, if one is given."""
+        """Creates the sandbox. If `user` is given, it owns the directory and the processes."""
         self.path = parent / f"jeton-bench-{secrets.token_hex(6)}"
         self._user = user
         self._started: list[subprocess.Popen[bytes]] = []
@@ -89,13 +89,13 @@ class Sandbox:
         env: Mapping[str, str] | None = None,
         ends_by: signal.Signals = signal.SIGKILL,
     ) -> Process:
-        """Starts a program with nothing in its environment but what is given and a path."""
+        """Starts a program with only PATH and the given variables in its environment."""
         output = self.path / f"{len(self._started)}.out"
         arguments = [str(argument) for argument in command]
         base = {"PATH": os.environ["PATH"], "HOME": str(self.path), "LC_ALL": "C.UTF-8"}
         with output.open("wb") as out, output.with_suffix(".err").open("wb") as err:
             popen = subprocess.Popen(
-                ["sh", "-c", BECOME, str(int(ends_by)), *arguments],
+                ["sh", "-c", EXEC_WRAPPER, str(int(ends_by)), *arguments],
                 stdin=self._guard.stdin,
                 stdout=out,
                 stderr=err,

@@ -10,14 +10,14 @@ NO_ANSWER = (OSError, http.client.HTTPException)
 
 
 class Caller:
-    """Calls a node over one connection, which is made anew when it was lost."""
+    """Calls a node over one connection, and reconnects if the connection is lost."""
 
     def __init__(self, address: str) -> None:
         self.address = address
         self.http: http.client.HTTPConnection | None = None
 
     def call(self, method: str, body: dict[str, object], timeout: float = 5.0) -> Response:
-        """The answer's status and body."""
+        """Sends a request, and returns the response's status and body."""
         if self.http is None:
             self.http = http.client.HTTPConnection(self.address, timeout=timeout)
         deadline = str(int(timeout * 1_000))
@@ -31,7 +31,7 @@ class Caller:
             raise
 
     def put(self, number: int, timeout: float = 5.0) -> bool:
-        """Writes a record; whether that was acknowledged."""
+        """Writes a record, and returns whether the write was acknowledged."""
         asked = record(number) | {"value": "AAAA", "lifetimeMs": "86400000"}
         try:
             return self.call("/v1/RecordService/PutRecord", asked, timeout)[0] == 200
@@ -39,13 +39,13 @@ class Caller:
             return False
 
     def close(self) -> None:
-        """Ends the connection."""
+        """Closes the connection."""
         if self.http is not None:
             self.http.close()
         self.http = None
 
 
 def record(number: int) -> dict[str, object]:
-    """Names a record."""
+    """Returns the request fields that identify a record."""
     key = base64.b64encode(number.to_bytes(16, "big")).decode()
     return {"tenant": TENANT, "kind": "soak", "key": key}

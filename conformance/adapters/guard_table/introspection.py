@@ -1,4 +1,4 @@
-"""The node's endpoint for introspection, as one more guard of the table."""
+"""Tests the node's introspection endpoint as one of the table's guards."""
 
 import asyncio
 import base64
@@ -27,7 +27,7 @@ def node_flag(issuer: Issuer, folder: Path) -> str:
 
 
 class Introspection(Guard):
-    """Asks the node, as a resource server with the audience `api`."""
+    """Introspects tokens at the node, as a resource server with the audience `api`."""
 
     def __init__(self, port: int, secret: str) -> None:
         super().__init__(NAME, "asking", port)
@@ -40,7 +40,11 @@ class Introspection(Guard):
         return cls(int(node.address.rpartition(":")[2]), (folder / "secret").read_text().strip())
 
     def takes_part(self, scene: Json, row: Json) -> bool:
-        """The node has its keys in a file, is the cluster itself, and leaves scopes to its caller."""
+        """Returns whether the row applies to introspection.
+
+        The node reads its keys from a file, can't be cut off from the cluster, and leaves scope
+        checks to its caller.
+        """
         return scene.keys() == {"rows"} and "path" not in row and super().takes_part(scene, row)
 
     async def status(self, path: str, token: str | None) -> int:

@@ -1,4 +1,4 @@
-"""An authorization server, as far as guards see one: it signs tokens and publishes its keys."""
+"""A mock authorization server that signs tokens and publishes its keys."""
 
 import asyncio
 import contextlib
@@ -13,7 +13,7 @@ from runner.stories import Json
 
 
 class Issuer:
-    """See the field `issuer` in guards.md for the modes."""
+    """The mock issuer. The field `issuer` in guards.md describes its modes."""
 
     def __init__(self) -> None:
         self.keys_url = ""
@@ -47,7 +47,7 @@ class Issuer:
         self._server.close()
 
     def sign(self, header: Json, claims: Json, key: str) -> str:
-        """Signs whatever it is given, which `jwt.encode` would refuse."""
+        """Signs any header and claims, including values that `jwt.encode` rejects."""
         signed = b".".join(base64url_encode(json.dumps(it).encode()) for it in (header, claims))
         signature = jwt.get_algorithm_by_name(header["alg"]).sign(signed, self._keys[key])
         return (signed + b"." + base64url_encode(signature)).decode()
@@ -64,7 +64,7 @@ class Issuer:
                 "fails": (500, {}),
                 "sends_nonsense": (200, {"error": "busy"}),
             }[self.mode]
-            # So do the firewalls before some real issuers.
+            # Reject urllib's default user agent, as the firewalls of some real issuers do.
             if b"Python-urllib" in request:
                 status, content = 403, {}
             body = json.dumps(content)

@@ -1,4 +1,4 @@
-"""Performs one scene of the table: its rows meet the same issuer and the same cluster."""
+"""Runs one scene of the table. Its rows share an issuer and a cluster."""
 
 import asyncio
 import json
@@ -15,7 +15,7 @@ from .issuer import Issuer
 from .server import Guard
 
 # How long a revocation may take to arrive, and a guard to recover, on a busy machine.
-PATIENCE_S = 15
+CONVERGENCE_TIMEOUT_S = 15
 HEADER = {"alg": "ES256", "kid": "p256", "typ": "JWT"}
 LOG_IN = (
     "session create $session --subject $subject",
@@ -50,10 +50,11 @@ class Scene:
         rows = await asyncio.gather(*preparing)
         self._node.proxy.switch(mode := self._scene.get("proxy", "pass"))
         if mode != "pass":
-            # So long, a view may decide by itself.
+            # Wait out the staleness bound, within which a view may still decide locally.
             await asyncio.sleep(DEFAULTS["view_staleness_ms"] / 1000 + 0.2)
         failures = await self._check(rows, "status")
-        # A token has only survived its command if the guards know of a later one.
+        # To prove that a token survived its command, the guards must have received a later
+        # revocation.
         spared = [it for it in rows if it.fields.get("then") == 200]
         others = [it for it in rows if it not in spared]
         for part in (spared, others):
@@ -78,11 +79,11 @@ class Scene:
         return Row(name, fields, fields.get("token", token), command)
 
     async def _check(self, rows: list[Row], field: str) -> list[str]:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + CONVERGENCE_TIMEOUT_S
 
         async def present(row: Row, guard: Guard) -> str | None:
             expected, path = row.fields[field], row.fields.get("path", "/")
-            # A busy guard may ask for patience. A revocation takes a moment to reach a view.
+            # A busy guard may return 503, and a revocation takes a moment to reach a view.
             meanwhile = (200, 503) if (field, expected) == ("then", 401) else (503,)
             while (status := await guard.status(path, row.token)) != expected:
                 if status not in meanwhile or time.monotonic() > deadline:

@@ -18,31 +18,32 @@ NAMES: dict[str, list[str | Path]] = {
     "fastapi": [sys.executable, "-B", FOLDER / "python/server.py"],
     "spring": [FOLDER / "spring/run"],
 }
-# Each server has a guard for each of these. A view that may be only 1 ms old is nearly always stale.
+# Each server runs one guard per setup. With a staleness bound of 1 ms, a view is almost always
+# stale.
 SETUPS = {
     "view": {"tenant": "default", "staleness_ms": 3000},
     "asking": {"tenant": "default", "staleness_ms": 1},
     "misspelt": {"tenant": "defualt", "staleness_ms": 3000},
 }
-PATIENCE_S = 300
+SERVER_TIMEOUT_S = 300
 
 
 class Guard:
-    """One port of a server."""
+    """A guard, served on its own port of a test server."""
 
     def __init__(self, framework: str, setup: str, port: int) -> None:
         self.framework, self.setup, self.port = framework, setup, port
         self._turn = asyncio.Semaphore(4)
 
     def takes_part(self, scene: Json, row: Json) -> bool:
-        """Whether this guard gets the token of a row."""
+        """Returns whether the row applies to this guard."""
         is_in_scene = self.setup in scene.get("guards", ("view", "asking"))
         return is_in_scene and self.framework not in row.get("except", ())
 
     async def status(self, path: str, token: str | None) -> int:
         """Returns the status of a GET request. A 401 must name the scheme, or it counts as 0."""
         field = "" if token is None else f"authorization: Bearer {token}\r\n"
-        async with self._turn, asyncio.timeout(PATIENCE_S):
+        async with self._turn, asyncio.timeout(SERVER_TIMEOUT_S):
             reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
             head = f"GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n{field}\r\n"
             writer.write(head.encode())
@@ -81,7 +82,7 @@ class Server:
 
     async def wait_until_ready(self) -> None:
         assert self._process
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + SERVER_TIMEOUT_S
         for guard in self._guards:
             while True:
                 try:

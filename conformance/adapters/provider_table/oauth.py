@@ -31,7 +31,7 @@ class Response:
 
     @property
     def outcome(self) -> str:
-        """In the words of README.md."""
+        """The outcome's name, as defined in README.md."""
         if self.status >= 500:
             return "server_error"
         if self.status == 200:

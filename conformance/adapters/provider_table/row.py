@@ -1,4 +1,4 @@
-"""Performs one row of the table with one provider."""
+"""Runs one row of the table with one provider."""
 
 import asyncio
 import itertools
@@ -37,10 +37,10 @@ def _local_answers(node: str) -> float:
 
 
 class Row:
-    """The state of a row while it runs.
+    """The state of a running row.
 
-    The rows of a provider take turns, and give up their turn only while they wait. So no row delays
-    another one's steps beyond a grace, or takes the cluster away from it.
+    A provider's rows run one at a time, and yield only while they wait. A row therefore never
+    delays another row beyond a grace period, or disconnects the cluster during its steps.
     """
 
     def __init__(self, deployment: Deployment, clients: dict[str, str], turn: asyncio.Lock) -> None:
@@ -83,7 +83,7 @@ class Row:
 
     async def _locally(self, step: Json) -> None:
         before = await asyncio.to_thread(_local_answers, self._deployment.node)
-        # A busy node may take a round now and then.
+        # Retry, because a busy node occasionally needs a quorum round trip.
         for _ in range(LOCAL_TRIES):
             await self._step(step)
             if await asyncio.to_thread(_local_answers, self._deployment.node) > before:
@@ -136,7 +136,7 @@ class Row:
         return oauth.post(replica + path, form)
 
     def _problem(self, step: Json, responses: list[Response]) -> str | None:
-        """What is wrong with the responses to a step."""
+        """Describes how a step's responses differ from the expectation, or returns None."""
         expected, last = step.get("expect", USUAL[step["do"]]), responses[-1]
         outcomes = dict(Counter(it.outcome for it in responses))
         is_refused = expected == "refused" and 400 <= last.status < 500

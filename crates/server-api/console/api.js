@@ -2,8 +2,8 @@
 // Calls this node's own JSON API with the caller's key. The key stays in this browser tab.
 
 const KEY = "jeton-key";
-/** A frozen node never answers. */
-const PATIENCE_MS = 15_000;
+/** Without a timeout, a request to a hung node would never finish. */
+const REQUEST_TIMEOUT_MS = 15_000;
 
 /** @typedef {Record<string, any>} Message */
 
@@ -11,7 +11,7 @@ const PATIENCE_MS = 15_000;
 export class CallError extends Error {
   /**
    * @param {string} message
-   * @param {number} status That of HTTP, or 0 without an answer.
+   * @param {number} status The HTTP status, or 0 if there was no response.
    */
   constructor(message, status) {
     super(message.charAt(0).toUpperCase() + message.slice(1));
@@ -48,7 +48,7 @@ export async function call(method, message = {}) {
         ...(key && { Authorization: `Bearer ${key}` }),
       },
       body: JSON.stringify(message),
-      signal: AbortSignal.timeout(PATIENCE_MS),
+      signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
     });
     answer = await response.json();
   } catch {
@@ -62,7 +62,7 @@ export async function call(method, message = {}) {
 }
 
 /**
- * @param {string} method One of BrowseService.
+ * @param {string} method A method of BrowseService.
  * @param {Message} message
  */
 export function browse(method, message = {}) {

@@ -1,5 +1,5 @@
 // @ts-check
-// The parts of logins and events that several pages show.
+// Table cells for logins and events, shared by several pages.
 
 import { address, badge, h } from "./dom.js";
 import { copier, exact, name } from "./text.js";
@@ -41,7 +41,7 @@ export const personLink = (tenant, subject) =>
   subject && h("a", { href: address("person", tenant, subject) }, name(subject));
 
 /**
- * The beginning of an id, and a button that copies all of it.
+ * Renders an abbreviated ID, with a button that copies the full ID.
  * @param {string} id
  * @param {string} [href]
  */

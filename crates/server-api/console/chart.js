@@ -1,5 +1,5 @@
 // @ts-check
-// A chart of the last hour. Only its lines are a picture, so its labels keep their size.
+// A chart of the last hour. Only the lines are SVG, so that the labels don't scale.
 
 import { fill, h, svg } from "./dom.js";
 import { exact, rounded } from "./text.js";
@@ -8,14 +8,14 @@ import { exact, rounded } from "./text.js";
 /** @typedef {{ label: string, tone: string, value: (sample: Message) => number }} Series NaN: none. */
 
 export const SAMPLE_MS = 10_000;
-/** A young cluster gets a shorter axis, of which each quarter is whole minutes. */
+/** A new cluster gets a shorter time axis, with ticks at whole minutes. */
 const SPANS_MS = [4, 20].map((minutes) => minutes * 60_000);
 const HOUR_MS = 3_600_000;
 const QUARTERS = [0, 0.25, 0.5, 0.75, 1];
 const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
 /**
- * The end of an axis whose quarters are round.
+ * Returns an axis maximum that divides into four round steps.
  * @param {number} most
  */
 function axisEnd(most) {
@@ -24,7 +24,7 @@ function axisEnd(most) {
 }
 
 /**
- * The runs of samples that have a value, between the gaps.
+ * Splits the samples into contiguous runs, at the samples that have no value.
  * @param {Message[]} samples
  * @param {Series} series
  */

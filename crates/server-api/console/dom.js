@@ -1,11 +1,11 @@
 // @ts-check
-// Creates elements. Texts stay texts: nothing here reads HTML.
+// Creates DOM elements. Strings become text nodes, and are never parsed as HTML.
 
 /** @typedef {Node | string | number | null | undefined | false} Leaf */
 /** @typedef {Leaf | (Leaf | Leaf[])[]} Child */
 
 /**
- * An element with its classes, for example "div.card", and its children.
+ * Creates an HTML element from a tag with classes, for example "div.card".
  * @param {string} name
  * @param {Record<string, unknown>} attributes Those that begin with "on" are listeners.
  * @param {Child[]} children
@@ -15,7 +15,7 @@ export function h(name, attributes = {}, ...children) {
 }
 
 /**
- * The same for a part of a picture.
+ * Creates an SVG element from a tag with classes.
  * @param {string} name
  * @param {Record<string, unknown>} attributes
  * @param {Child[]} children
@@ -46,7 +46,7 @@ function create(namespace, name, attributes, children) {
 }
 
 /**
- * Replaces what an element contains.
+ * Replaces an element's children.
  * @param {Element} element
  * @param {Child[]} children
  */
@@ -56,19 +56,19 @@ export function fill(element, ...children) {
 }
 
 /**
- * The address of a page.
+ * Returns the URL fragment of a page.
  * @param {string[]} parts
  */
 export const address = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
 
 /**
  * Loads the current page again.
- * @param {string} news What it should report first.
+ * @param {string} news A message to show at the top of the page.
  */
 export const reload = (news = "") => dispatchEvent(new CustomEvent("reload", { detail: news }));
 
 /**
- * The title of a page, a sentence below it, and buttons beside it.
+ * Renders a page's title, subtitle and buttons.
  * @param {Child} title
  * @param {Child} words
  * @param {Child} buttons
@@ -94,7 +94,7 @@ export function banner(tone, title, ...lines) {
 export const badge = (tone, words) => h(`span.badge.${tone}`, {}, words);
 
 /**
- * Labelled values, without those that are unknown.
+ * Renders labelled values, and omits missing values.
  * @param {[Child, Child][]} pairs
  */
 export function facts(pairs) {
@@ -107,7 +107,7 @@ export function facts(pairs) {
 }
 
 /**
- * An input with its label.
+ * Renders an input with its label.
  * @param {Child} label
  * @param {Record<string, unknown>} attributes
  */
@@ -117,7 +117,7 @@ export function field(label, attributes) {
 }
 
 /**
- * What a form contains: only fields that are filled in. Blanks stay, since they belong to a name.
+ * Returns a form's non-empty fields. Values are not trimmed, because names may contain spaces.
  * @param {Event} submitted
  * @returns {Record<string, string>}
  */

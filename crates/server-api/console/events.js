@@ -1,5 +1,5 @@
 // @ts-check
-// What has happened in a tenant: thefts, revocations and suspensions.
+// A tenant's event pages: thefts, revocations and suspensions.
 
 import { happened, loginLink, personLink, place } from "./cells.js";
 import { h, heading } from "./dom.js";

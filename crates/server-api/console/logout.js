@@ -1,5 +1,5 @@
 // @ts-check
-// Asks before a logout. Enter in a field never confirms it.
+// The confirmation dialog for logouts. Pressing Enter in a field never confirms it.
 
 import { call, CallError } from "./api.js";
 import { facts, field, fill, h, reload } from "./dom.js";
@@ -23,12 +23,12 @@ function inWords({ families, sessions, records, redisKeys, exact, othersExact })
 }
 
 /**
- * Whether the views and bounded reads of all nodes have a revocation, too.
+ * Reports whether a revocation has reached the views and bounded reads of all nodes.
  * @param {string} position
  */
 async function spread(position) {
   const asked = call("v1/RevocationService/WaitForAll", { position, waitMs: "3000" });
-  // It is revoked, whatever becomes of this question.
+  // The revocation is committed even if this request fails.
   const pending = (await asked.catch(() => undefined))?.pending;
   const lacking = pending?.map((/** @type {Message} */ it) => it.node).join(", ");
   return !pending
@@ -39,7 +39,7 @@ async function spread(position) {
 }
 
 /**
- * Shows what a call would end, and makes it if the user agrees.
+ * Previews the effect of a logout request, and sends the request if the user confirms.
  * @param {string} title It is also the text of the button.
  * @param {[Child, Child][]} criteria
  * @param {string} method

@@ -1,5 +1,5 @@
 // @ts-check
-// Signs in, and shows the page that the address names: #/PAGE/TENANT/…
+// Handles sign-in, and routes by the URL fragment: #/PAGE/TENANT/…
 
 import { browse, CallError, hasKey, useKey } from "./api.js";
 import { address, banner, field, fill, filled, h } from "./dom.js";
@@ -168,13 +168,13 @@ async function open(viewer) {
   );
 }
 
-/** How many pages were begun: a slow one must not replace a newer one. */
+/** Counts page loads, so that a slow load can't replace a newer page. */
 let begun = 0;
 
 async function show(news = "") {
   const [turn, main] = [++begun, part("main")];
   main.ariaBusy = "true";
-  // Only this call decides about the key. Any other may lack a permission.
+  // Only this call determines whether the key is valid. Other calls may just lack a permission.
   const content = await browse("GetViewer").then(
     (viewer) => (turn === begun ? open(/** @type {Viewer} */ (viewer)).catch(failure) : null),
     (error) => (error.status === 401 ? signIn(hasKey() && trouble(error)) : failure(error)),

@@ -75,7 +75,7 @@ function charts({ samples, atUnixMs }) {
 }
 
 /**
- * Sets off the commands, which a node's advice has in brackets or at its end.
+ * Formats the commands in a node's advice as code. They are in brackets or at the end.
  * @param {string} advice
  */
 const withCommands = (advice) =>
@@ -139,7 +139,7 @@ async function look() {
   ];
 }
 
-/** Keeps itself up to date while it is shown. */
+/** Renders the overview, which refreshes itself while it is displayed. */
 export async function overview() {
   const page = h("div", {}, await look());
   const refresh = async () => {

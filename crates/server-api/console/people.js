@@ -1,5 +1,5 @@
 // @ts-check
-// Finds a person, and lists the newest logins of all.
+// User search, and the list of the tenant's most recent logins.
 
 import { browse } from "./api.js";
 import { loginLink, personLink, place, stateBadge } from "./cells.js";
@@ -7,8 +7,8 @@ import { address, field, fill, h, heading } from "./dom.js";
 import { pagedTable } from "./table.js";
 import { moment, name, trouble } from "./text.js";
 
-/** How long the user must pause before a search begins. */
-const TYPING_MS = 150;
+/** The debounce delay for the search field. */
+const SEARCH_DEBOUNCE_MS = 150;
 
 /**
  * @param {string} tenant
@@ -36,7 +36,7 @@ function search(tenant) {
     try {
       const { subjects, more } = await browse("FindSubjects", { tenant, prefix });
       if (prefix !== typed()) return;
-      // The history may know a person who has no login any more.
+      // A user without logins may still appear in the history.
       if (isSubmitted && (subjects.length === 0 || subjects.includes(prefix))) {
         location.hash = address("person", tenant, prefix);
       }
@@ -63,7 +63,7 @@ function search(tenant) {
     event.preventDefault();
     clearTimeout(timer);
     if (event.type === "submit") void find(true);
-    else timer = setTimeout(find, TYPING_MS);
+    else timer = setTimeout(find, SEARCH_DEBOUNCE_MS);
   };
   const form = h(
     "form.inline",

@@ -1,5 +1,5 @@
 // @ts-check
-// One person, and one of that person's logins.
+// The detail pages for a user and for a login.
 
 import { browse } from "./api.js";
 import { happened, loginLink, personLink, place, shortId, state } from "./cells.js";
@@ -94,7 +94,7 @@ function sessionEnders({ tenant, mayEnd }, it) {
 }
 
 /**
- * The lists of what keeps a person logged in: each with its title, its kind and its columns.
+ * Returns the title, kind and columns of each list on a user's page.
  * @param {Tenant} of
  * @returns {[string, string, import("./table.js").Columns][]}
  */

@@ -1,5 +1,5 @@
 // @ts-check
-// Logs out everybody who matches some criteria, or all users.
+// Logs out all users, or the users who match the given criteria.
 
 import { field, fill, filled, h, heading } from "./dom.js";
 import { confirmLogout, WHERE } from "./logout.js";

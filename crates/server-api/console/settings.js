@@ -1,5 +1,5 @@
 // @ts-check
-// What operators have set up: tenants, receivers of events, OAuth clients.
+// Shows the configured tenants, event receivers and OAuth clients.
 
 import { call } from "./api.js";
 import { badge, h, heading } from "./dom.js";

@@ -1,5 +1,5 @@
 // @ts-check
-// Tables, also of lists that the node returns page by page. On a phone, each row becomes a card.
+// Plain and paginated tables. On a phone, each row becomes a card.
 
 import { browse } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -9,7 +9,7 @@ import { trouble } from "./text.js";
 /** @typedef {Record<string, (item: Message) => import("./dom.js").Child>} Columns */
 
 /**
- * @param {Columns} columns By their headings. A column without any value is left out.
+ * @param {Columns} columns Keyed by heading. A column without any value is left out.
  * @param {Message[]} items
  * @param {import("./dom.js").Child} none What to show without items.
  */

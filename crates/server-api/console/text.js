@@ -4,7 +4,7 @@
 import { h } from "./dom.js";
 
 /**
- * Spells out the characters that are invisible, or that turn other text around.
+ * Escapes invisible characters and bidirectional control characters.
  * @param {string} text
  */
 export function visible(text) {
@@ -16,7 +16,7 @@ export function visible(text) {
 }
 
 /**
- * A text that others have chosen. It can't change how the text around it looks.
+ * Renders untrusted text, isolated so that it can't reorder the surrounding text.
  * @param {string | undefined} text
  */
 export const name = (text) => text && h("bdi", {}, visible(text));
@@ -28,7 +28,7 @@ export const trouble = (error) => name(error instanceof Error ? error.message : 
 export const number = (value) => (value === undefined ? "–" : Number(value).toLocaleString("en"));
 
 /**
- * A number of things, for example "1 login".
+ * Formats a count with its noun, for example "1 login".
  * @param {string | number} value
  * @param {string} thing
  */
@@ -39,7 +39,7 @@ export const rounded = (value) =>
   value.toLocaleString("en", { maximumFractionDigits: value < 1 ? 2 : value < 10 ? 1 : 0 });
 
 /**
- * A duration in its largest unit.
+ * Formats a duration in its largest unit.
  * @param {string | number} ms
  */
 export function span(ms) {
@@ -53,17 +53,17 @@ export function span(ms) {
   return count(Math.round(Number(ms) / 1000), "second");
 }
 
-/** Swedish writes dates as ISO 8601 does. */
+/** The Swedish locale formats dates like ISO 8601. */
 const EXACT = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
 
-/** The zone of all times. */
+/** The time zone in which all times are displayed. */
 export const ZONE = EXACT.resolvedOptions().timeZone;
 
 /** @param {string | number} unixMs */
 export const exact = (unixMs) => (Number(unixMs) < 8e15 ? EXACT.format(Number(unixMs)) : "never");
 
 /**
- * A date and time, and its distance from now.
+ * Renders a timestamp as both an absolute and a relative time.
  * @param {string | number | undefined} unixMs
  */
 export function moment(unixMs) {

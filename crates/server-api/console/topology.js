@@ -1,5 +1,5 @@
 // @ts-check
-// A picture of the nodes, their round trips, and the replication from the leader.
+// A diagram of the nodes, their round-trip times, and the replication from the leader.
 
 import { h, svg } from "./dom.js";
 import { rounded } from "./text.js";
@@ -41,7 +41,7 @@ export function topology(members) {
     });
   });
   placed.sort((a, b) => b.leader - a.leader);
-  // Among more nodes, all links together would hide each other.
+  // With more than three nodes, draw only the first node's links, to avoid clutter.
   const starts = placed.slice(0, members.length > 3 ? 1 : undefined);
   const links = starts.flatMap((from, nth) => placed.slice(nth + 1).map((to) => link(from, to)));
   const nodes = placed.map(({ x, y, tone, nodeId, role }) =>

@@ -1,4 +1,4 @@
-# Machines are emptied one node at a time, and only while the others are ready.
+# Drain one node at a time, and only while the other nodes are ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

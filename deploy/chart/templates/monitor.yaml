@@ -1,5 +1,5 @@
 {{- if .Values.monitor.enabled }}
-# Prometheus asks each node, whether it is ready or not.
+# Prometheus scrapes every node, including nodes that are not ready.
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -29,7 +29,7 @@ spec:
       {{- if ne .Values.settings.client_tls "off" }}
       scheme: https
       tlsConfig:
-        # Prometheus calls the pods by address. All have certificates with their names.
+        # Prometheus scrapes pods by IP address, but the certificates contain their DNS names.
         serverName: {{ include "jeton.name" . }}-0.{{ include "jeton.peers" . }}
         ca:
           secret:
@@ -37,7 +37,7 @@ spec:
             key: ca.crt
       {{- end }}
       relabelings:
-        # The alerts take all nodes with one `job` for one cluster.
+        # The alerts treat all nodes with the same `job` label as one cluster.
         - targetLabel: job
           replacement: {{ .Release.Namespace }}/{{ include "jeton.name" . }}
 {{- end }}

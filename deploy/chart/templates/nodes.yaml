@@ -18,8 +18,8 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "jeton.name" . }}-peers
-  # A node is ready when the cluster serves, which takes a majority: none can wait for another.
-  # Upgrades still go one by one.
+  # Readiness requires a majority, so pods must start in parallel. Upgrades still replace one pod at
+  # a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:

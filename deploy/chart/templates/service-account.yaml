@@ -1,5 +1,5 @@
 {{- if (.Values.service_account).create }}
-# For roles in a cloud. The nodes never call Kubernetes.
+# Used only for cloud IAM roles. The nodes never call the Kubernetes API.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,4 +1,4 @@
-# Where clients begin. Whoever answers tells them the addresses of all nodes.
+# The entry point for clients. The node that responds returns the addresses of all nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -18,8 +18,8 @@ spec:
       port: 7401
       targetPort: client
 ---
-# Names for the nodes, and the SRV records by which they find each other. That has to work before
-# there is a cluster, so also while no node is ready.
+# Provides the nodes' DNS names and the SRV records for discovery. Discovery happens before the
+# cluster forms, so the records include nodes that are not ready.
 apiVersion: v1
 kind: Service
 metadata:

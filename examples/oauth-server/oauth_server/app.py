@@ -1,4 +1,4 @@
-"""The application: its routes, and what it says when something fails."""
+"""The application's routes and error handlers."""
 
 import logging
 
@@ -21,24 +21,24 @@ app.include_router(people.router)
 
 @app.get("/health")
 def health() -> str:
-    """Says that this instance runs. The cluster is not asked: all instances share it."""
+    """Reports that this instance is running. Skips the cluster, which all instances share."""
     return "ok"
 
 
 @app.get("/metrics")
 def measured() -> Response:
-    """What this instance has counted."""
+    """Returns this instance's Prometheus metrics."""
     return Response(generate_latest(), media_type=CONTENT_TYPE_LATEST)
 
 
 @app.exception_handler(OAuth2Error)
 def refuse(request: Request, error: OAuth2Error) -> Response:
-    """An authorization request is wrong. The client receives the error, if it is known."""
+    """Rejects an invalid authorization request. A known client receives the error."""
     return server.handle_error_response(None, error)
 
 
 @app.exception_handler(jeton.Error)
 def fail(request: Request, error: jeton.Error) -> Response:
-    """The cluster has not answered, although its client has asked every node for seconds."""
+    """Handles a cluster request that failed after retries on every node."""
     log.error("no answer from the cluster", extra={"fields": {"reason": error.reason}})
     return JSONResponse({"error": "temporarily_unavailable"}, 503, {"Retry-After": "1"})

@@ -1,7 +1,7 @@
-"""What this server grants, and to whom.
+"""The supported grants and their access rules.
 
-Two grants of RFC 6749 are left out, as RFC 9700 says. *Implicit* puts access tokens into addresses,
-where histories and logs keep them. *Password* has users type their passwords into clients.
+Two grants of RFC 6749 are omitted, following RFC 9700. *Implicit* puts access tokens into URLs,
+which end up in browser histories and logs. *Password* exposes users' passwords to clients.
 """
 
 import logging
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 
 class Server(AuthorizationServer):
-    """Counts and logs what is granted and refused, but no token."""
+    """An authorization server that counts and logs grants and errors. It never logs tokens."""
 
     def save_token(self, token: dict[str, Any], request: OAuth2Request) -> None:
         """Stores a new token."""
@@ -46,7 +46,7 @@ class Server(AuthorizationServer):
         log.info("token issued", extra={"fields": fields})
 
     def handle_error_response(self, request: OAuth2Request | None, error: OAuth2Error) -> Response:
-        """Says no."""
+        """Records an OAuth error and returns its response."""
         metrics.REFUSALS.labels(error.error).inc()
         log.info("refused", extra={"fields": {"error": error.error}})
         return super().handle_error_response(request, error)
@@ -58,25 +58,25 @@ class RequiredCodeChallenge(CodeChallenge):
     SUPPORTED_CODE_CHALLENGE_METHOD = ["S256"]
 
     def validate_code_challenge(self, grant: Any, redirect_uri: str) -> None:
-        """Refuses a request without."""
+        """Rejects a request that has no code challenge."""
         if grant.request.payload.data.get("code_challenge_method") != "S256":
             raise InvalidRequestError("PKCE is required, with code_challenge_method=S256")
         super().validate_code_challenge(grant, redirect_uri)
 
 
 class DeviceAuthorization(DeviceAuthorizationEndpoint):
-    """Where devices ask for a code to show."""
+    """The endpoint that issues device codes and user codes."""
 
     def get_verification_uri(self) -> str:
-        """Where their users type it."""
+        """Returns the URL of the page where users enter their code."""
         return f"{ISSUER}/device"
 
 
 class Introspection(IntrospectionEndpoint):
-    """Where resource servers ask what a token is good for."""
+    """The token introspection endpoint for resource servers."""
 
     def check_permission(self, token: Token, client: Client, request: OAuth2Request) -> bool:
-        """They may ask about access tokens, and other clients about their own tokens."""
+        """Lets resource servers introspect access tokens, and other clients their own tokens."""
         if client.is_resource_server:
             return not token.is_refresh
         return super().check_permission(token, client, request)

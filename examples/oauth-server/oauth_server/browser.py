@@ -1,7 +1,7 @@
-"""Who uses a browser, and whether a form that it posts is one of ours.
+"""Browser sessions and CSRF protection.
 
-The cookie holds a secret, and the cluster a session under the secret's digest. So every instance
-knows who has logged in, and a backup of the cluster logs nobody in.
+The cookie holds a secret, and the cluster stores the session under the secret's digest. Every
+instance can therefore identify the user, and a backup of the cluster can't be used to log in.
 """
 
 import hmac
@@ -23,19 +23,19 @@ SESSION_LIFETIME_S = 12 * 3600
 
 @dataclass(frozen=True)
 class Browser:
-    """A browser, and who has logged in with it."""
+    """A browser and its logged-in user, if any."""
 
     secret: str = field(repr=False)
     user: User | None
 
     @property
     def csrf_token(self) -> str:
-        """Is in every form, and no other site can know it."""
+        """The token that every form includes, and that other sites can't guess."""
         return hmac.digest(KEY, b"csrf" + self.secret.encode(), "sha256").hex()
 
 
 def current(request: Request) -> Browser:
-    """The browser that asks."""
+    """Returns the browser that sent the request."""
     secret = request.cookies.get(COOKIE)
     if secret is None:
         return Browser(secrets.token_urlsafe(), None)
@@ -46,14 +46,14 @@ def current(request: Request) -> Browser:
 
 
 def remember(browser: Browser, response: Response) -> Response:
-    """Gives the browser its cookie. No script reads it, and no other site's form brings it."""
+    """Sets the session cookie, which scripts can't read and cross-site forms don't send."""
     is_secure = ISSUER.startswith("https:")
     response.set_cookie(COOKIE, browser.secret, secure=is_secure, httponly=True, samesite="lax")
     return response
 
 
 def log_in(user: User, authenticated_at: int) -> Browser:
-    """Starts a session, under a new secret: an attacker may have planted the old one."""
+    """Starts a session with a new secret, to prevent session fixation."""
     secret = secrets.token_urlsafe()
     session = tenant.create_session(
         _session(secret),
@@ -73,7 +73,7 @@ def log_out_everywhere(user: User) -> None:
 def own_form(
     browser: Annotated[Browser, Depends(current)], csrf_token: Annotated[str, Form()]
 ) -> None:
-    """Refuses a form that another site has made."""
+    """Rejects a form that lacks a valid CSRF token."""
     if not hmac.compare_digest(csrf_token.encode(), browser.csrf_token.encode()):
         raise HTTPException(403, "This form is not from here, or too old. Load the page again.")
 

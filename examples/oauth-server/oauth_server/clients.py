@@ -16,7 +16,7 @@ SCOPES = {
 
 @dataclass(frozen=True)
 class Client(ClientMixin):
-    """A client, as Authlib asks for it."""
+    """A registered client, which implements Authlib's client interface."""
 
     id: str
     name: str
@@ -29,36 +29,36 @@ class Client(ClientMixin):
     """Whether it may introspect the access tokens that it is shown."""
 
     def get_client_id(self) -> str:
-        """What it calls itself."""
+        """Returns the client ID."""
         return self.id
 
     def get_default_redirect_uri(self) -> str:
-        """Where the answer goes if the request doesn't say."""
+        """Returns the redirect URI for requests that don't specify one."""
         return self.redirect_uri
 
     def check_redirect_uri(self, redirect_uri: str) -> bool:
-        """Compared as a whole: a prefix or a pattern would let codes out (RFC 9700 section 2.1)."""
+        """Requires an exact match: prefixes and patterns can leak codes (RFC 9700 section 2.1)."""
         return redirect_uri == self.redirect_uri
 
     def get_allowed_scope(self, scope: object) -> str:
-        """Of what is asked for, that which it may have."""
+        """Returns the requested scopes that this client is allowed to use."""
         return " ".join(it for it in str(scope or "").split() if it in self.scopes)
 
     def check_client_secret(self, client_secret: str) -> bool:
-        """Whether this is its secret."""
+        """Returns whether the client secret is correct."""
         shown = sha256(client_secret.encode()).hexdigest()
         return hmac.compare_digest(shown, self.secret_digest)
 
     def check_endpoint_auth_method(self, method: str, endpoint: str) -> bool:
-        """Who has a secret shows it."""
+        """Requires a client that has a secret to authenticate with it."""
         return (method == "none") == (not self.secret_digest)
 
     def check_response_type(self, response_type: str) -> bool:
-        """There is one."""
+        """Accepts only the response type `code`."""
         return response_type == "code"
 
     def check_grant_type(self, grant_type: str) -> bool:
-        """Whether it is registered for this grant."""
+        """Returns whether the client is registered for the grant type."""
         return grant_type in self.grant_types
 
 

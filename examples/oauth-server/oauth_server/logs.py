@@ -1,7 +1,7 @@
-"""Logs: a JSON object a line, and never a token.
+"""Structured logging: one JSON object per line, without tokens.
 
-So no line has an address with its query, a body, or the words of an exception, which may quote
-either. Libraries are logged from INFO on: at DEBUG, Authlib prints the tokens that it issues.
+Logs omit query strings, bodies and exception messages, which may contain tokens. Libraries log at
+INFO and above, because at DEBUG Authlib prints the tokens that it issues.
 """
 
 import json
@@ -13,10 +13,10 @@ from oauth_server.settings import INSTANCE
 
 
 class JsonFormatter(logging.Formatter):
-    """Prints what a record says, and the `fields` that it was given."""
+    """Formats a log record's message and its `fields` as JSON."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
+        """Returns the record as one line of JSON."""
         line = {
             "time": datetime.fromtimestamp(record.created, timezone.utc).isoformat(),
             "level": record.levelname,

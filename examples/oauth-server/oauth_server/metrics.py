@@ -1,4 +1,4 @@
-"""What Prometheus asks each instance for. Numbers are no state: it adds them up."""
+"""Per-instance metrics. Prometheus aggregates them, so instances need not share them."""
 
 from prometheus_client import Counter, Histogram
 

@@ -12,13 +12,13 @@ log = logging.getLogger(__name__)
 
 
 class Observer:
-    """Middleware that changes nothing."""
+    """Middleware that records metrics and logs without modifying requests or responses."""
 
     def __init__(self, app: ASGIApp) -> None:
         self.app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Passes everything on, and looks at the status."""
+        """Forwards the request, and records the response status."""
         if scope["type"] != "http":
             return await self.app(scope, receive, send)
         began, status = perf_counter(), 500

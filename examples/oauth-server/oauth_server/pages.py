@@ -1,4 +1,4 @@
-"""The pages: plain HTML, in which Jinja escapes whatever is filled in."""
+"""Renders HTML pages. Jinja escapes all interpolated values."""
 
 from base64 import b64encode
 from hashlib import sha256
@@ -16,7 +16,7 @@ PAGES = Path(__file__).parent / "pages"
 STYLE = Markup((PAGES / "style.css").read_text())
 DIGEST = b64encode(sha256(STYLE.encode()).digest()).decode()
 HEADERS = {
-    # No site may frame a page, and have people click on what they don't see.
+    # Forbid framing, to prevent clickjacking.
     "Content-Security-Policy": (
         f"default-src 'none'; style-src 'sha256-{DIGEST}'; frame-ancestors 'none'"
     ),
@@ -28,6 +28,6 @@ _pages.globals["style"] = STYLE
 
 
 def show(name: str, browser: Browser, **values: object) -> Response:
-    """A page for this browser, whose forms it can post."""
+    """Renders a page whose forms carry the browser's CSRF token."""
     html = _pages.get_template(f"{name}.html").render(browser=browser, scopes=SCOPES, **values)
     return remember(browser, HTMLResponse(html, headers=HEADERS))

@@ -1,4 +1,4 @@
-"""The pages on which people log in and decide."""
+"""The login and consent pages."""
 
 from typing import Annotated
 from urllib.parse import urlencode
@@ -24,7 +24,7 @@ Text = Annotated[str, Form()]
 
 @router.get("/authorize")
 def ask(visitor: Visitor, request: Request, asked: Asked) -> Response:
-    """Asks whether a client may have what it wants."""
+    """Shows the consent page for a client's authorization request."""
     grant = server.get_consent_grant(asked, visitor.user)
     if visitor.user is None:
         return log_in_first(request)
@@ -33,7 +33,7 @@ def ask(visitor: Visitor, request: Request, asked: Asked) -> Response:
 
 @router.post("/authorize", dependencies=[Depends(own_form)])
 def decide(visitor: Visitor, request: Request, asked: Asked, decision: Text) -> Response:
-    """Sends the browser back to the client, with a code or without."""
+    """Redirects to the client, with an authorization code if the user consented."""
     if visitor.user is None:
         return log_in_first(request)
     grant = server.get_consent_grant(asked, visitor.user)
@@ -43,7 +43,7 @@ def decide(visitor: Visitor, request: Request, asked: Asked, decision: Text) -> 
 
 @router.get("/device")
 def ask_for_device(visitor: Visitor, request: Request, user_code: str = "") -> Response:
-    """Asks for the code that a device shows, and then whether it may have what it wants."""
+    """Prompts for a device's user code, and then for consent."""
     if visitor.user is None:
         return log_in_first(request)
     asked = store.device_request(user_code) if user_code else None
@@ -58,7 +58,7 @@ def ask_for_device(visitor: Visitor, request: Request, user_code: str = "") -> R
 def decide_for_device(
     visitor: Visitor, request: Request, user_code: str, decision: Text
 ) -> Response:
-    """Lets a device in, or not. It learns of the decision when it polls."""
+    """Approves or denies a device, which receives the decision on its next poll."""
     if visitor.user is None:
         return log_in_first(request)
     is_allowed = decision == "allow"
@@ -69,38 +69,39 @@ def decide_for_device(
 
 @router.get("/")
 def home(visitor: Visitor, request: Request) -> Response:
-    """Says who has logged in."""
+    """Shows the logged-in user."""
     return log_in_first(request) if visitor.user is None else show("home", visitor)
 
 
 @router.get("/login")
 def login(visitor: Visitor) -> Response:
-    """Asks for name and password."""
+    """Shows the login form."""
     return show("login", visitor)
 
 
 @router.post("/login", dependencies=[Depends(own_form)])
 def log_in(visitor: Visitor, name: Text, password: Text, then: str = "/") -> Response:
-    """Goes on to where the user wanted to go."""
-    # Before the password is checked: a logout meanwhile ends this login, too.
+    """Logs the user in, and redirects to the page originally requested."""
+    # Read the position before checking the password, so that a concurrent logout also ends this
+    # login.
     before = tenant.position()
     user = authenticate(name, password)
     if user is None:
         return show("login", visitor, wrong_name=name)
-    # With our own address before it, it leads nowhere else.
+    # Prefixing the issuer's URL prevents an open redirect.
     response = RedirectResponse(f"{ISSUER}/{then.removeprefix('/')}", 303)
     return browser.remember(browser.log_in(user, before), response)
 
 
 @router.post("/logout", dependencies=[Depends(own_form)])
 def log_out(visitor: Visitor) -> Response:
-    """Ends all that the user has, on all devices and at all clients."""
+    """Logs the user out of all devices and clients."""
     if visitor.user is not None:
         browser.log_out_everywhere(visitor.user)
     return RedirectResponse("/", 303)
 
 
 def log_in_first(request: Request) -> Response:
-    """Comes back after that."""
+    """Redirects to the login page, which returns to the current URL afterwards."""
     here = f"{request.url.path}?{request.url.query}"
     return RedirectResponse("/login?" + urlencode({"then": here}), 303)

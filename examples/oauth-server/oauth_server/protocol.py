@@ -1,4 +1,4 @@
-"""What clients and resource servers call."""
+"""The OAuth endpoints for clients and resource servers."""
 
 from typing import Annotated, Any
 
@@ -22,25 +22,25 @@ def token(request: Posted) -> Response:
 
 @router.post("/device_authorization")
 def device_authorization(request: Posted) -> Response:
-    """Gives a device its codes (RFC 8628)."""
+    """Issues a device code and a user code (RFC 8628)."""
     return server.create_endpoint_response("device_authorization", request)
 
 
 @router.post("/revoke")
 def revoke(request: Posted) -> Response:
-    """Ends a token: at all instances, once this answers (RFC 7009)."""
+    """Revokes a token on all instances before responding (RFC 7009)."""
     return server.create_endpoint_response("revocation", request)
 
 
 @router.post("/introspect")
 def introspect(request: Posted) -> Response:
-    """Says what a token is good for (RFC 7662)."""
+    """Returns a token's state and scope (RFC 7662)."""
     return server.create_endpoint_response("introspection", request)
 
 
 @router.get("/.well-known/oauth-authorization-server")
 def metadata() -> dict[str, Any]:
-    """What this server can do (RFC 8414)."""
+    """Returns the authorization server's metadata (RFC 8414)."""
     return {
         "issuer": ISSUER,
         "authorization_endpoint": f"{ISSUER}/authorize",

@@ -1,4 +1,4 @@
-"""The settings of an instance. Only its name differs from that of the others."""
+"""Instance settings. All instances use the same values, except for their names."""
 
 import os
 

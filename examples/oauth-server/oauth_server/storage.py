@@ -1,4 +1,4 @@
-"""All that the server keeps is in the cluster: whatever one instance writes, each of them reads."""
+"""The connection to the cluster, which stores all state that the instances share."""
 
 from jeton.authlib import Store
 from jeton.sync import Client

@@ -1,4 +1,4 @@
-"""Who can log in. Yours come from a database or a directory."""
+"""Example users. A real server loads them from a database or a directory."""
 
 import hmac
 from dataclasses import dataclass, field
@@ -15,14 +15,14 @@ class User:
 
 
 def hash_password(password: str, salt: str) -> str:
-    """Slow on purpose, so that a stolen list is not guessed through."""
+    """Hashes a password with a deliberately slow function, to resist offline guessing."""
     return scrypt(password.encode(), salt=bytes.fromhex(salt), n=2**14, r=8, p=1).hex()
 
 
 def authenticate(name: str, password: str) -> User | None:
-    """The user with this name and password."""
+    """Returns the user, or None if the name or the password is wrong."""
     user = USERS.get(name)
-    # An unknown name takes as long as a wrong password: nobody finds out which names there are.
+    # An unknown name takes as long as a wrong password, which prevents user enumeration.
     known = user or _NOBODY
     is_right = hmac.compare_digest(hash_password(password, known.salt), known.password_hash)
     return user if is_right else None

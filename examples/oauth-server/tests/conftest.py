@@ -28,7 +28,7 @@ def alice(system):
 
 @pytest.fixture(scope="session")
 def log_in(endpoints):
-    """Lets a user log in to Notes, which then has its tokens."""
+    """Returns a function that logs a user in to the Notes client."""
 
     def run(person):
         notes = Notes(endpoints)
@@ -40,7 +40,7 @@ def log_in(endpoints):
 
 @pytest.fixture(scope="session", autouse=True)
 def stolen(log_in, alice):
-    """A user's tokens, and the first of them, which is long spent when the last test shows it."""
+    """Provides a user's tokens, and a spent token that the last test replays."""
     notes = log_in(alice)
     first = notes.token["refresh_token"]
     notes.refresh_token()

@@ -16,7 +16,7 @@ class Person:
         self.browser = requests.Session()
 
     def open(self, address):
-        """The page at an address, once this person has logged in."""
+        """Returns the page at a URL, logging in first if necessary."""
         page = self.browser.get(address)
         if "<h1>Log in</h1>" in page.text:
             page = self.post(page, name=self.name, password=PASSWORDS[self.name])
@@ -32,13 +32,13 @@ class Person:
         return self.browser.post(address, data=form, allow_redirects=follow)
 
     def decide(self, address, decision="allow"):
-        """Where a client's request leads to."""
+        """Submits the consent form, and returns the redirect target."""
         answer = self.post(self.open(address), follow=False, decision=decision)
         assert answer.status_code == 303, answer.text
         return answer.headers["location"], answer.headers["served-by"]
 
     def connect(self, device, decision="allow"):
-        """Lets a device in, or not."""
+        """Approves or denies a device."""
         page = self.open(device["verification_uri_complete"])
         assert device["user_code"] in page.text
         return self.post(page, decision=decision).text

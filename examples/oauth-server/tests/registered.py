@@ -1,4 +1,4 @@
-"""The registered clients, each of which uses Authlib's OAuth2Session as it is."""
+"""The registered clients, built on Authlib's unmodified OAuth2Session."""
 
 import requests
 from authlib.common.security import generate_token
@@ -8,7 +8,7 @@ DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 
 
 class Endpoints:
-    """Found as clients find them: in the server's metadata."""
+    """The endpoint URLs, discovered from the server's metadata."""
 
     def __init__(self, issuer):
         self.metadata = requests.get(f"{issuer}/.well-known/oauth-authorization-server").json()
@@ -51,7 +51,7 @@ class Tv(OAuth2Session):
 
 
 class Worker(OAuth2Session):
-    """A job that acts for itself."""
+    """A background job that uses the client credentials grant."""
 
     def __init__(self, endpoints):
         super().__init__(
@@ -63,7 +63,7 @@ class Worker(OAuth2Session):
 
 
 class Api(OAuth2Session):
-    """Has the notes, and is shown access tokens."""
+    """The resource server for notes, which introspects access tokens."""
 
     def __init__(self, endpoints):
         super().__init__("api", "api-secret")

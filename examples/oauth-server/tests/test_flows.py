@@ -10,7 +10,7 @@ from registered import Notes, Tv, Worker
 
 
 def together(times, call):
-    """What many get who ask at once: an answer, or an error of OAuth."""
+    """Runs a call concurrently, and returns each response or OAuth error."""
 
     def ask(_):
         try:
@@ -36,7 +36,7 @@ def test_a_code_of_one_instance_is_redeemed_at_another(endpoints, alice, api):
     assert claims["scope"] == "notes:read notes:write"
 
 
-def test_one_of_many_gets_a_code(endpoints, alice):
+def test_only_one_concurrent_request_redeems_a_code(endpoints, alice):
     notes = Notes(endpoints)
     answer, _ = alice.decide(notes.address)
 
@@ -50,7 +50,7 @@ def test_one_of_many_gets_a_code(endpoints, alice):
     assert answers.count("invalid_grant") == 31
 
 
-def test_many_who_refresh_at_once_cause_one_rotation(endpoints, alice, log_in):
+def test_concurrent_refreshes_cause_one_rotation(endpoints, alice, log_in):
     old = log_in(alice).token["refresh_token"]
     answers = together(32, lambda: Notes(endpoints).refresh_token(refresh_token=old))
     (new,) = {it["refresh_token"] for it in answers}

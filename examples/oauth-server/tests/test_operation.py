@@ -1,4 +1,4 @@
-"""What the operator of the server sees."""
+"""Tests the server from an operator's point of view."""
 
 import json
 import subprocess
@@ -17,7 +17,7 @@ def test_the_commands_that_are_printed_work(system):
     assert lines[2] == {"error": "authorization_pending"}
 
 
-def test_instances_are_measured_and_clients_can_t_read_it(system, endpoints):
+def test_metrics_are_exported_but_hidden_from_clients(system, endpoints):
     Worker(endpoints).log_in()
     counted = []
     for instance in system.instances:

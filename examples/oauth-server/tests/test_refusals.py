@@ -1,4 +1,4 @@
-"""What the server refuses."""
+"""Tests that the server rejects invalid requests."""
 
 import time
 
@@ -11,7 +11,7 @@ from registered import Notes, Tv
 ASKED = "response_type=code&client_id=notes"
 
 
-def test_a_user_may_say_no(endpoints, alice):
+def test_user_can_deny_consent(endpoints, alice):
     answer, _ = alice.decide(Notes(endpoints).address, "deny")
     assert "error=access_denied" in answer and "code=" not in answer
     tv = Tv(endpoints)
@@ -40,12 +40,12 @@ def test_codes_need_their_verifier(system, endpoints, alice):
         "response_type=code&client_id=nobody",
     ],
 )
-def test_nobody_is_sent_to_an_unknown_place(endpoints, asked):
+def test_unregistered_targets_get_no_redirect(endpoints, asked):
     answer = requests.get(f"{endpoints.authorization}?{asked}", allow_redirects=False)
     assert answer.status_code == 400 and "location" not in answer.headers
 
 
-def test_a_login_leads_nowhere_else(system):
+def test_login_is_not_an_open_redirect(system):
     bob = Person(system.issuer, "bob")
     page = bob.browser.get(f"{system.issuer}/login", params={"then": "//evil.example"})
     answer = bob.post(page, follow=False, name="bob", password="builder")
@@ -60,7 +60,7 @@ def test_forms_of_other_sites_are_refused(system, alice):
     assert "You are alice" in page.text and page.headers["content-security-policy"]
 
 
-def test_what_users_type_is_escaped(system, alice):
+def test_user_input_is_escaped(system, alice):
     typed = "<script>alert(1)</script>"
     device = alice.browser.get(f"{system.issuer}/device", params={"user_code": typed})
     login = alice.post(alice.browser.get(f"{system.issuer}/login"), name=typed, password="x")
@@ -78,7 +78,7 @@ def test_what_users_type_is_escaped(system, alice):
     ],
     ids=["no text", "much text", "no credentials"],
 )
-def test_garbage_is_the_senders_fault(system, path, credentials, sent):
+def test_malformed_requests_are_client_errors(system, path, credentials, sent):
     headers = {
         "Authorization": f"Basic {credentials}",
         "Content-Type": "application/x-www-form-urlencoded",
@@ -100,7 +100,7 @@ def test_logging_out_everywhere_ends_everything(system, endpoints, log_in, api):
     assert "Log in" in other.browser.get(f"{system.issuer}/").text
 
 
-def test_a_refresh_token_that_comes_back_ends_its_family(endpoints, stolen, api):
+def test_refresh_token_reuse_revokes_the_family(endpoints, stolen, api):
     notes, first = stolen
     deadline = time.monotonic() + 30
     while api.asks(notes.token["access_token"])["active"]:

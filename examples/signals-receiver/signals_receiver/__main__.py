@@ -15,7 +15,7 @@ from .web import Server
 
 
 def main() -> None:
-    """Listens to a transmitter, and answers whether tokens may still be used."""
+    """Receives a transmitter's events, and serves token status queries."""
     parser = ArgumentParser("signals_receiver", description=main.__doc__)
     parser.add_argument("issuer", help="the transmitter, as `jeton issuer list` shows it")
     parser.add_argument("--nodes", default="", help="HOST:PORT,…: if the issuer's host is not one")

@@ -1,4 +1,4 @@
-"""Calls to the transmitter, at whichever of its nodes answers."""
+"""Sends requests to the transmitter, with failover between its nodes."""
 
 import json
 import socket
@@ -16,18 +16,18 @@ GONE_AFTER_S = 10
 
 
 class UnavailableError(Exception):
-    """It did not work now, and may work later or elsewhere."""
+    """A transient failure. A retry may succeed, later or on another node."""
 
 
 class RefusedError(Exception):
-    """It will not work in this way, wherever it is asked."""
+    """A permanent failure. Every node would reject the same request."""
 
 
 class Nodes:
-    """Several addresses of one transmitter.
+    """The node addresses of one transmitter.
 
-    Its documents name one host. That name goes into the request, as it would if the name had all of
-    these addresses.
+    The transmitter's metadata names a single host. Every request uses that host name, as if it
+    resolved to all of these addresses.
     """
 
     def __init__(self, addresses: list[str], authorization: str | None) -> None:
@@ -35,7 +35,7 @@ class Nodes:
         self._authorization = authorization
 
     def call(self, method: str, url: str, body: object = None) -> Any:
-        """One request to one node. If that fails, the next call goes to the next node."""
+        """Sends a request to one node. After a failure, the next call uses the next node."""
         address = self._addresses[0] if self._addresses else urlsplit(url).netloc
         headers = {"Accept": "application/json"}
         if self._authorization:
@@ -64,7 +64,7 @@ class Nodes:
 
 
 def connect(url: str, address: str) -> HTTPConnection:
-    """A connection for this URL to a host and port that need not be those in it."""
+    """Returns a connection for `url` that goes to `address` instead of the URL's host."""
     wanted = urlsplit(url)
     host, port = wanted.hostname or "", wanted.port or (443 if wanted.scheme == "https" else 80)
     node = urlsplit(f"//{address}")

@@ -1,9 +1,8 @@
-"""The received events, in a file of SQLite.
+"""Stores the received events in SQLite.
 
-| it dies | what is left |
-|---|---|
-| before a transaction is over | nothing: the transmitter resends all of it |
-| behind that, before it is acknowledged | all of it: when it is resent, it is known by its `jti` |
+If the receiver crashes before a commit, nothing is stored, and the transmitter resends the events.
+If it crashes between the commit and the acknowledgement, the resent events are deduplicated by
+their `jti`.
 """
 
 import sqlite3
@@ -40,7 +39,7 @@ CREATE TABLE IF NOT EXISTS ended (
 
 
 class Store:
-    """Each operation has a connection of its own, and so any thread may ask."""
+    """The event store. It is thread-safe, because each operation opens its own connection."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -49,12 +48,12 @@ class Store:
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        """All of it is kept, or nothing."""
+        """Opens a transaction that commits on success and rolls back on an exception."""
         with closing(sqlite3.connect(self._path)) as db, db:
             yield db
 
     def apply(self, events: Iterable[Event]) -> list[Event]:
-        """Keeps what the events say. Returns those that are new, in the order of their names."""
+        """Stores the events. Returns the new events, ordered by `jti`."""
         new = []
         with self._transaction() as db:
             for event in sorted(events, key=lambda event: event.jti):
@@ -69,7 +68,7 @@ class Store:
         return new
 
     def is_active(self, subject: Subject, issued_at: int) -> bool:
-        """Whether no received event hits a token that was issued then."""
+        """Returns True unless an event revokes the subject's token issued at `issued_at`."""
         with self._transaction() as db:
             hit = db.execute(
                 """SELECT 1 FROM ended WHERE user IN ('', ?) AND session IN ('', ?)
@@ -80,13 +79,13 @@ class Store:
             return hit.fetchone() is None
 
     def stream(self) -> str | None:
-        """The stream that delivered all of this."""
+        """Returns the ID of the stream that delivered the stored events, if any."""
         with self._transaction() as db:
             found = db.execute("SELECT id FROM stream").fetchone()
             return found and str(found[0])
 
     def set_stream(self, stream: str, now: int) -> None:
-        """From now on it is this one. What happened since another one ended is never sent."""
+        """Switches to a stream. Events since the previous stream ended are never delivered."""
         with self._transaction() as db:
             if db.execute("DELETE FROM stream").rowcount:
                 _end(db, Subject(), now, "")
@@ -96,7 +95,7 @@ class Store:
 def _apply(db: sqlite3.Connection, event: Event) -> None:
     if event.kind == STREAM_UPDATED:
         if event.details.get("status") == "enabled":
-            # Some events may never be sent: all that is older may have ended meanwhile.
+            # Events may have been lost, so treat all older tokens as revoked.
             _end(db, Subject(), event.at, event.jti)
     elif event.subject is None:
         return
@@ -110,7 +109,7 @@ def _apply(db: sqlite3.Connection, event: Event) -> None:
 def _end(
     db: sqlite3.Connection, subject: Subject, until: int, jti: str, is_account: bool = False
 ) -> None:
-    """The last event about an account counts, in whichever order they came."""
+    """Records a revocation. For an account, the latest event wins, in any delivery order."""
     db.execute(
         """INSERT INTO ended VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE
            SET until = iif(is_account, excluded.until, max(until, excluded.until)),

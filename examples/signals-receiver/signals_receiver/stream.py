@@ -1,4 +1,4 @@
-"""The stream of events: made once, and listened to for ever (SSF §8.1, RFC 8936)."""
+"""Creates the event stream once, and consumes it indefinitely (SSF §8.1, RFC 8936)."""
 
 import logging
 import time
@@ -39,7 +39,7 @@ class Stream:
         self._reader: Reader | None = None
 
     def run(self) -> None:
-        """Listens, whatever happens to nodes and to the stream."""
+        """Receives events, and recovers from node failures and from the loss of the stream."""
         while True:
             try:
                 configuration = self.open()
@@ -54,7 +54,7 @@ class Stream:
                 time.sleep(PAUSE_S)
 
     def open(self) -> Any:
-        """Finds the transmitter and the stream there, or makes one."""
+        """Discovers the transmitter, and finds or creates the stream."""
         host = urlsplit(self._issuer).netloc
         before, path = self._issuer.split(host, 1)
         discovery = f"{before}{host}/.well-known/ssf-configuration{path.rstrip('/')}"
@@ -80,7 +80,7 @@ class Stream:
         return made
 
     def _poll(self, url: str) -> None:
-        """Asks for events. Those of one answer are acknowledged with the next question."""
+        """Polls for events. Each request acknowledges the events of the previous response."""
         acknowledgement: dict[str, Any] = {}
         while True:
             waits = {"returnImmediately": not self.is_current}
@@ -91,7 +91,7 @@ class Stream:
                 time.sleep(PAUSE_S)  # A transmitter need not wait for events.
 
     def take(self, sets: dict[str, str]) -> dict[str, Any]:
-        """Keeps what some tokens say, and returns their acknowledgement for the transmitter."""
+        """Stores the tokens' events, and returns the acknowledgement for the transmitter."""
         events, wrong = [], {}
         for jti, token in sets.items():
             try:
@@ -112,6 +112,6 @@ class Stream:
         return self._reader.read(token)
 
     def keep(self, events: list[Event]) -> None:
-        """Keeps what they say. The transmitter may forget them after that."""
+        """Persists the events, after which the transmitter may discard them."""
         for event in self._store.apply(events):
             log.info("received %s %s %s", event.jti, event.kind.rsplit("/", 1)[-1], event.subject)

@@ -1,4 +1,4 @@
-"""Security event tokens (RFC 8417): whether they are genuine, and what they say."""
+"""Verifies and parses security event tokens (RFC 8417)."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ STREAM_UPDATED = f"{SSF}/stream-updated"
 
 
 class InvalidError(Exception):
-    """A token that will never be believed. `code` is its name in RFC 8935 §2.4."""
+    """A token is permanently invalid. `code` is the error code from RFC 8935 §2.4."""
 
     def __init__(self, code: str, why: object) -> None:
         super().__init__(str(why))
@@ -27,7 +27,7 @@ class InvalidError(Exception):
 
 @dataclass(frozen=True)
 class Subject:
-    """Whom an event is about: what has all of these in common. Empty: any."""
+    """The subject of an event. All fields must match, and an empty field matches any value."""
 
     user: str = ""
     session: str = ""
@@ -38,7 +38,7 @@ class Subject:
 
 @dataclass(frozen=True)
 class Event:
-    """What a token says."""
+    """The event that a token carries."""
 
     jti: str
     """Its name: those of later events sort behind it."""
@@ -49,7 +49,7 @@ class Event:
 
     @property
     def at(self) -> int:
-        """When it happened, in seconds."""
+        """The time of the event, in Unix seconds."""
         return int(self.details["event_timestamp"])
 
 
@@ -63,13 +63,17 @@ class Reader:
         self._keys: dict[str | None, jwt.PyJWK] = {}
 
     def read(self, token: str) -> Event:
-        """Raises `InvalidError`; and `UnavailableError` if the key can't be had now."""
+        """Verifies a token and returns its event.
+
+        Raises `InvalidError` if the token is invalid, and `UnavailableError` if its key can't be
+        fetched.
+        """
         try:
             return self._read(token)
         except InvalidError as error:
             if error.code != "invalid_key":
                 raise
-            # The transmitter may have another key of the same name now.
+            # The transmitter may have replaced the key without changing its ID.
             self._keys = {}
             return self._read(token)
 
@@ -98,7 +102,7 @@ class Reader:
             raise InvalidError("invalid_request", error) from error
 
     def _key(self, name: str | None) -> jwt.PyJWK:
-        """The key of this name. If it is unknown, the transmitter may have a new one."""
+        """Returns the key with this ID. Refetches the key set if the ID is unknown."""
         if name not in self._keys:
             found = jwt.PyJWKSet.from_dict(self._fetch())
             self._keys = {key.key_id: key for key in found.keys}
@@ -108,14 +112,14 @@ class Reader:
 
 
 def event(claims: dict[str, Any]) -> Event:
-    """What the claims say. Shared Signals has one event in a token."""
+    """Parses the event in the claims. A Shared Signals token carries exactly one event."""
     [(kind, details)] = claims["events"].items()
     details = {"event_timestamp": claims["iat"], **details}
     return Event(claims["jti"], kind, subject(claims["sub_id"]), details)
 
 
 def subject(subject_id: dict[str, Any]) -> Subject | None:
-    """Whom a subject identifier (RFC 9493, SSF §3) means."""
+    """Parses a subject identifier (RFC 9493, SSF §3)."""
     match subject_id:
         case {"format": "iss_sub", "sub": str(user)} | {"format": "email", "email": str(user)}:
             return Subject(user=user)
@@ -136,5 +140,5 @@ def subject(subject_id: dict[str, Any]) -> Subject | None:
 
 
 def identifier(member: dict[str, Any]) -> str | None:
-    """The name in a simple subject."""
+    """Returns the identifier of a simple subject."""
     return next((member[it] for it in ("id", "sub", "email", "jti") if member.get(it)), None)

@@ -1,4 +1,4 @@
-"""What this service answers over HTTP: its own question, and pushed events (RFC 8935)."""
+"""The HTTP endpoints for token status queries and pushed events (RFC 8935)."""
 
 import json
 from hmac import compare_digest
@@ -23,7 +23,7 @@ CLAIMS = {
 
 
 class Server(ThreadingHTTPServer):
-    """Answers until the process ends."""
+    """The HTTP server, which runs until the process exits."""
 
     daemon_threads = True
 
@@ -38,7 +38,7 @@ class Server(ThreadingHTTPServer):
 
 
 class Handler(BaseHTTPRequestHandler):
-    """One connection."""
+    """Handles the requests of one connection."""
 
     server: Server
     protocol_version = "HTTP/1.1"
@@ -46,7 +46,7 @@ class Handler(BaseHTTPRequestHandler):
     wbufsize = -1  # An answer goes in one piece.
 
     def do_GET(self) -> None:
-        """`/active?sub=…&sid=…&iat=…`: whether that may still be used."""
+        """Serves `/active?sub=…&sid=…&iat=…`, which reports whether a token is still active."""
         asked = urlsplit(self.path)
         claims = dict(parse_qsl(asked.query))
         if asked.path != "/active":
@@ -62,7 +62,7 @@ class Handler(BaseHTTPRequestHandler):
         return self._answer(HTTPStatus.OK, {"active": active})
 
     def do_POST(self) -> None:
-        """`/events`: a token that the transmitter pushes."""
+        """Serves `/events`, which receives a token pushed by the transmitter."""
         length = self.headers.get("Content-Length", "")
         if not length.isdecimal() or int(length) > BODY_BYTES_MAX:
             self.close_connection = True
@@ -91,4 +91,4 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, format: str, *args: object) -> None:
-        """Says nothing of each request."""
+        """Suppresses the access log."""

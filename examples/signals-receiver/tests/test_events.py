@@ -1,4 +1,4 @@
-"""Which tokens are believed, and what follows from them."""
+"""Tests token verification and the effect of each event."""
 
 from pathlib import Path
 from typing import Any
@@ -61,13 +61,13 @@ def transmitter() -> Transmitter:
     return Transmitter()
 
 
-def test_a_genuine_token_says_who_is_logged_out(transmitter: Transmitter) -> None:
+def test_valid_token_identifies_the_logged_out_subject(transmitter: Transmitter) -> None:
     event = Reader(ISSUER, "api", transmitter.publish).read(transmitter.sign())
     assert (event.jti, event.kind, event.at) == ("1", SESSION_REVOKED, 900)
     assert event.subject == Subject(session="s")
 
 
-def test_a_revoked_access_token_is_known_by_its_name(transmitter: Transmitter) -> None:
+def test_revoked_access_token_is_identified_by_its_id(transmitter: Transmitter) -> None:
     session = {"format": "jwt_id", "iss": ISSUER, "jti": "7f3a"}
     application = {"format": "opaque", "id": "web"}
     named = {"format": "complex", "session": session, "application": application}
@@ -85,7 +85,7 @@ def test_a_revoked_access_token_is_known_by_its_name(transmitter: Transmitter) -
         ({"events": []}, "invalid_request"),
     ],
 )
-def test_other_tokens_are_refused(transmitter: Transmitter, wrong: Any, code: str) -> None:
+def test_invalid_tokens_are_refused(transmitter: Transmitter, wrong: Any, code: str) -> None:
     with pytest.raises(InvalidError) as refused:
         Reader(ISSUER, "api", transmitter.publish).read(transmitter.sign(**wrong))
     assert refused.value.code == code
@@ -98,7 +98,7 @@ def test_a_forged_token_is_refused(transmitter: Transmitter) -> None:
         Reader(ISSUER, "api", transmitter.publish).read("no token")
 
 
-def test_keys_are_fetched_again_for_an_unknown_one(transmitter: Transmitter) -> None:
+def test_unknown_key_id_refetches_the_keys(transmitter: Transmitter) -> None:
     transmitter = Transmitter()
     reader = Reader(ISSUER, "api", transmitter.publish)
     reader.read(transmitter.sign())
@@ -123,21 +123,21 @@ def event(jti: str, kind: str, subject: Subject | None, at: int = 1000, **detail
     return Event(jti, kind, subject, {"event_timestamp": at, **details})
 
 
-def test_a_user_who_signed_in_before_a_logout_everywhere_is_out(store: Store) -> None:
+def test_global_logout_ends_earlier_logins(store: Store) -> None:
     store.apply([event("1", SESSION_REVOKED, Subject(user="alice"))])
     assert not store.is_active(Subject(user="alice", session="s"), 1000)
     assert store.is_active(Subject(user="alice", session="s"), 1001)
     assert store.is_active(Subject(user="bob"), 0)
 
 
-def test_a_logout_from_one_client_is_none_from_others(store: Store) -> None:
+def test_client_logout_does_not_affect_other_clients(store: Store) -> None:
     store.apply([event("1", SESSION_REVOKED, Subject(user="alice", application="web"))])
     assert not store.is_active(Subject(user="alice", application="web"), 0)
     assert store.is_active(Subject(user="alice", application="mail"), 0)
     assert store.is_active(Subject(user="bob", application="web"), 0)
 
 
-def test_the_last_word_about_an_account_counts(store: Store) -> None:
+def test_latest_account_event_wins(store: Store) -> None:
     alice = Subject(user="alice")
     store.apply([event("2", ACCOUNT_ENABLED, alice), event("1", ACCOUNT_DISABLED, alice)])
     assert store.is_active(alice, 0)
@@ -147,7 +147,7 @@ def test_the_last_word_about_an_account_counts(store: Store) -> None:
     assert not store.is_active(alice, 9999)
 
 
-def test_after_a_gap_everybody_signs_in_anew(store: Store) -> None:
+def test_gap_in_the_stream_ends_all_earlier_logins(store: Store) -> None:
     store.apply([event("1", STREAM_UPDATED, None, status="paused")])
     assert store.is_active(Subject(user="alice"), 0)
     store.apply([event("2", STREAM_UPDATED, None, status="enabled")])

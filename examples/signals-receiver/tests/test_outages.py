@@ -29,7 +29,7 @@ def system(tmp_path: Path) -> Iterator[System]:
 
 
 def ended_in_store(system: System) -> list[str]:
-    """The sessions that the store has ended, in its order."""
+    """Returns the sessions that Jeton has ended, in order."""
     sessions: list[dict[str, Any]] = []
     token = ""
     while True:
@@ -45,7 +45,7 @@ def ended_in_store(system: System) -> list[str]:
 
 
 def ended_at_receiver(receiver: Receiver) -> list[str]:
-    """The sessions that the receiver knows to have ended, in the order of the received events."""
+    """Returns the ended sessions in the order in which the receiver got their events."""
     with closing(sqlite3.connect(receiver.database)) as db:
         found = db.execute(
             """SELECT session FROM ended JOIN heard USING (jti)
@@ -55,7 +55,7 @@ def ended_at_receiver(receiver: Receiver) -> list[str]:
 
 
 @pytest.mark.parametrize("pushed", [False, True], ids=["poll", "push"])
-def test_what_has_ended_is_known_whichever_process_was_killed(system: System, pushed: bool) -> None:
+def test_logouts_are_delivered_despite_crashes(system: System, pushed: bool) -> None:
     receiver = Receiver(system, "receiver", pushed)
     until(lambda: "listening" in receiver.log.read_text())
     enough = Event()
@@ -90,9 +90,7 @@ def test_what_has_ended_is_known_whichever_process_was_killed(system: System, pu
     assert len(logged) == len(set(logged)), "an event was applied twice"
 
 
-def test_what_was_not_acknowledged_is_resent_and_changes_nothing(
-    system: System, tmp_path: Path
-) -> None:
+def test_unacknowledged_events_are_resent_and_deduplicated(system: System, tmp_path: Path) -> None:
     store = Store(tmp_path / "receiver.sqlite")
     nodes = Nodes(list(system.nodes), None)
     stream = Stream(system.issuer, nodes, store, "receiver", None)
@@ -104,7 +102,7 @@ def test_what_was_not_acknowledged_is_resent_and_changes_nothing(
     assert len(sent) == 1
     stream.take(sent)
 
-    # It dies here: all that comes later is another process.
+    # The receiver crashes here, and a new process takes over.
     receiver = Receiver(system, "receiver", pushed=False)
     until(lambda: not receiver.is_active(sid="second"))
     assert ended_at_receiver(receiver) == ["first", "second"]

@@ -1,4 +1,4 @@
-/** A setting of this process, from its environment. */
+/** Reads settings from environment variables. */
 
 export function setting(name: string): string {
   const value = process.env[name];

@@ -1,4 +1,4 @@
-/** A load balancer, as you have one already: each request goes to the next instance. */
+/** A round-robin load balancer, as a substitute for your own. */
 
 import { createServer, request as ask } from "node:http";
 

@@ -1,4 +1,4 @@
-/** A mail server that delivers nothing, and shows what it gets. */
+/** A mock mail server that displays messages instead of delivering them. */
 
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";

@@ -15,7 +15,7 @@ interface Form {
 }
 
 export class Browser {
-  /** For all ports of the host, as in every browser. */
+  /** Cookies are shared by all ports of the host, as in real browsers. */
   readonly cookies = new Map<string, string>();
   #page: Page = { url: "", status: 0, text: "" };
 

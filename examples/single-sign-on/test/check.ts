@@ -1,4 +1,4 @@
-/** What the system promises. Each test goes on where the last one has ended. */
+/** End-to-end tests. Each test continues from the state that the previous test left. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -22,7 +22,7 @@ await test("two services with one login, on a cluster", async (t) => {
     assertShows(await browser.submit(person), "Wiki", person.name);
     return browser;
   }
-  /** Types the code that was mailed last. */
+  /** Submits the most recently emailed code. */
   async function typeCode(browser: Browser): Promise<Page> {
     return await browser.submit({
       code: /\d{6}/u.exec(mailbox.mails.at(-1)?.text ?? "")?.[0] ?? "",
@@ -32,19 +32,19 @@ await test("two services with one login, on a cluster", async (t) => {
     const pages = [await browser.open(wiki), await browser.open(payroll)];
     return pages.every(({ text }) => text.includes('name="password"'));
   }
-  /** The names of the keys that an instance shows. */
+  /** Returns the IDs of the keys that an instance publishes. */
   async function keysAt(url: string): Promise<(string | undefined)[]> {
     const answer = await fetch(`${url}/jwks`);
     return ((await answer.json()) as JSONWebKeySet).keys.map(({ kid }) => kid);
   }
 
-  /** Has the wiki get another token for a user who is logged in, and names the key of it. */
+  /** Makes the wiki fetch a new token for a logged-in user, and returns its key ID. */
   async function newKeyOf(browser: Browser): Promise<string | undefined> {
     browser.cookies.delete("wiki_id_token");
     assertShows(await browser.open(wiki), "Wiki", "anna");
     return keyOf(browser);
   }
-  /** How often a service was notified that a user has logged out. */
+  /** Returns the number of logout notifications that a service has received. */
   function noticesTo(service: string): number {
     return system.logs(service).split("logged out").length - 1;
   }
@@ -52,7 +52,7 @@ await test("two services with one login, on a cluster", async (t) => {
   const anna = await logIn(ANNA);
   const firstTokens = new Map(anna.cookies);
 
-  await t.test("one login enters both, and payroll asks for a second factor once", async () => {
+  await t.test("one login covers both services, and payroll requires step-up once", async () => {
     assert.match((await anna.open(payroll)).text, /name="code"/u);
     assert.equal((await anna.submit({ code: "none" })).status, 401);
     assertShows(await typeCode(anna), "Payroll", "anna");
@@ -63,13 +63,13 @@ await test("two services with one login, on a cluster", async (t) => {
     assert.equal(mailbox.mails.length, 1);
   });
 
-  await t.test("the provider says what each may do", async () => {
+  await t.test("the provider determines each user's permissions", async () => {
     const ben = await logIn(BEN);
     await ben.open(payroll);
     assert.equal((await typeCode(ben)).status, 403);
   });
 
-  await t.test("who types too many wrong codes is not let in with the right one", async () => {
+  await t.test("the correct code is rejected after too many wrong codes", async () => {
     const ben = await logIn(BEN);
     await ben.open(payroll);
     for (const code of ["1", "2", "3", "4", "5"]) {
@@ -94,7 +94,7 @@ await test("two services with one login, on a cluster", async (t) => {
     },
   );
 
-  await t.test("the leader is killed, another key signs, and people go on", async () => {
+  await t.test("logins survive a leader crash and a key rotation", async () => {
     const [key] = await Promise.all([newKeyOf(anna), cluster.killLeader()]);
     let shown = await Promise.all(instances.map(keysAt));
     await until("another key signs", async () => {
@@ -107,7 +107,7 @@ await test("two services with one login, on a cluster", async (t) => {
     });
   });
 
-  await t.test("tokens that an old key has signed stay good", async () => {
+  await t.test("tokens signed with a retired key stay valid", async () => {
     const old = new Browser();
     for (const name of ["wiki_id_token", "wiki_access_token"]) {
       old.cookies.set(name, firstTokens.get(name) ?? "");
@@ -125,13 +125,13 @@ await test("two services with one login, on a cluster", async (t) => {
     assert.match((await phone.submit()).text, /logged out everywhere/u);
     assert.deepEqual([noticesTo("wiki"), noticesTo("payroll")], [1, 1]);
     assert(await isOut(phone));
-    // Nor does it help to have kept all cookies.
+    // Restoring the old cookies doesn't restore the login.
     tokens.forEach((value, name) => phone.cookies.set(name, value));
     assert(await isOut(phone));
     assertShows(await anna.open(wiki), "Wiki", "anna");
   });
 
-  await t.test("a service that was away is notified when it is back", async () => {
+  await t.test("a service that was down is notified after it restarts", async () => {
     await system.stopService("payroll");
     await anna.open(`${issuer}/logout`);
     assert.match((await anna.submit()).text, /logged out everywhere/u);
@@ -143,7 +143,7 @@ await test("two services with one login, on a cluster", async (t) => {
   });
 });
 
-/** The name of the key that the wiki's token was signed with. */
+/** Returns the ID of the key that signed the wiki's token. */
 function keyOf(browser: Browser): string | undefined {
   return decodeProtectedHeader(browser.cookies.get("wiki_id_token") ?? "").kid;
 }

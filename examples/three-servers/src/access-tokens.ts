@@ -1,4 +1,4 @@
-/** Access tokens: signed, good for minutes, with the claims that a check for revocations needs. */
+/** Signs short-lived access tokens, with the claims that revocation checks need. */
 
 import { randomUUID } from "node:crypto";
 
@@ -14,10 +14,10 @@ const { privateKey, publicKey } = await generateKeyPair("ES256");
 const jwk = await exportJWK(publicKey);
 const kid = await calculateJwkThumbprint(jwk);
 
-/** What everybody may know of the key. */
+/** The public key as a JWK set. */
 export const jwks = { keys: [{ ...jwk, kid, alg: "ES256", use: "sig" }] };
 
-/** Signs an access token that ends with the login that it belongs to. */
+/** Signs an access token that is revoked together with its login. */
 export async function accessToken(
   user: User,
   client: string,
@@ -26,7 +26,7 @@ export async function accessToken(
   return await new SignJWT({
     client_id: client,
     scope: user.scope,
-    // Jeton's: which login this is, and after which revocations it was made.
+    // Jeton's claims identify the login, and order the token relative to revocations.
     jeton_family: login.familyId,
     jpos: String(login.position),
   })

@@ -1,4 +1,4 @@
-/** What administrators do: see logins, end those of a whole region, and give API keys to machines. */
+/** Admin endpoints: list logins, revoke a region's logins, and issue API keys to machines. */
 
 import { Router } from "express";
 import { accepted } from "jeton-client";
@@ -20,7 +20,7 @@ const people = guard({
 });
 admin.use(people.scopes("admin"));
 
-/** One call, however many it hits. Who logs in anew is let in. */
+/** One call revokes any number of logins. Users can still log in again afterwards. */
 admin.post("/ban", async (request, response) => {
   const region = field(request, "region");
   const { matched } = accepted(await jeton.revocations.revoke({ where: { region } }));

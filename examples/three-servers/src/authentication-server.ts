@@ -8,7 +8,7 @@ import { port } from "./environment.js";
 import { logins } from "./logins.js";
 
 const app = express();
-// A load balancer on this machine says where requests come from.
+// Trust the client address that a load balancer on this machine forwards.
 app.set("trust proxy", "loopback");
 app.use(express.urlencoded({ extended: false }));
 

@@ -1,4 +1,7 @@
-/** Who may call the API server and the image server: people with an access token, machines with an API key. */
+/**
+ * Authentication for the API and image servers. Users present access tokens, and machines present
+ * API keys.
+ */
 
 import type { RequestHandler } from "express";
 import { guard } from "jeton-client/express";
@@ -6,9 +9,9 @@ import { guard } from "jeton-client/express";
 import { machineOf } from "./api-keys.js";
 import { issuer, jeton } from "./environment.js";
 
-/** Lets callers in, and says who they are in `request.auth`. */
+/** Returns middleware that authenticates the caller and sets `request.auth`. */
 export function callers(audience: string): RequestHandler {
-  // Checks the signature, and then what is revoked: in memory, without a request.
+  // Verifies the signature, and then checks for revocation in memory, without a request.
   const people = guard({
     tenant: jeton,
     keys: new URL("/jwks", issuer),

@@ -1,4 +1,4 @@
-/** The settings of each server: where it listens, who issues its tokens, where Jeton is. */
+/** A server's settings: its listen address, its token issuer and the Jeton endpoints. */
 
 import { connect } from "jeton-client";
 

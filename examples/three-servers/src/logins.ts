@@ -1,6 +1,6 @@
 /**
- * People's logins. Each is a family of refresh tokens in Jeton, which knows the device, address and region
- * that it came from. The newest token is in a cookie that no script can read.
+ * User logins. Each login is a refresh token family in Jeton, which records its device, IP address
+ * and region. The current token is kept in an HttpOnly cookie.
  */
 
 import { Router, type Request, type Response } from "express";
@@ -19,7 +19,7 @@ const COOKIE_OPTIONS = { httpOnly: true, secure: true, sameSite: "strict" } as c
 export const logins = Router();
 
 logins.post("/login", async (request, response) => {
-  // Before the password is checked: a logout meanwhile ends this login, too.
+  // Read the position first, so that a logout during the password check also ends this login.
   const authenticatedAt = await jeton.position();
   const user = await authenticate(field(request, "user"), field(request, "password"));
   if (user === undefined) {
@@ -42,7 +42,7 @@ logins.post("/login", async (request, response) => {
     response.sendStatus(403); // suspended
     return;
   }
-  // Tokens don't print themselves.
+  // Tokens are redacted when logged.
   console.log("login", { user: user.name, device, region, login });
   await answer(response, user, login);
 });
@@ -53,7 +53,7 @@ logins.post("/refresh", async (request, response) => {
   switch (refreshed.outcome) {
     case "rotated":
     case "replayed": {
-      // Requests at the same time, with the same token, get the same next one.
+      // Concurrent refreshes of one token receive the same successor.
       const { family } = accepted(await jeton.families.get(refreshed.familyId));
       const user = find(family.subject);
       if (user !== undefined) {

@@ -1,10 +1,10 @@
-/** Who may log in. Yours are in a database, with their passwords hashed like these. */
+/** Example users. A real server stores them in a database, with hashed passwords. */
 
 import { scrypt, timingSafeEqual } from "node:crypto";
 
 export interface User {
   readonly name: string;
-  /** What the user may do besides reading. */
+  /** The user's scopes in addition to read access. */
   readonly scope: string;
   readonly salt: string;
   readonly hash: string;
@@ -37,14 +37,14 @@ const users: readonly User[] = [
   },
 ];
 
-/** For names that nobody has: a wrong name takes as long as a wrong password. */
+/** A placeholder user, so that an unknown name takes as long as a wrong password. */
 const nobody: User = { name: "", scope: "", salt: "", hash: "A".repeat(43) };
 
 export function find(name: string): User | undefined {
   return users.find((user) => user.name === name);
 }
 
-/** The user of this name, if the password is right. */
+/** Returns the user, or undefined if the name or the password is wrong. */
 export async function authenticate(name: string, password: string): Promise<User | undefined> {
   const user = find(name) ?? nobody;
   const hash = await hashed(password, user.salt);

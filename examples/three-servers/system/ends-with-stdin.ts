@@ -1,3 +1,5 @@
-/** Loaded before a server: ends it when its standard input does. See `processes.ts`. */
+/**
+ * Preloaded into each server, so that it exits when its standard input closes. See `processes.ts`.
+ */
 
 process.stdin.on("end", () => process.exit()).resume();

@@ -1,4 +1,4 @@
-/** What to try in a shell. The check does, too. */
+/** Example shell commands, which the tests also run. */
 
 import type { System } from "./system.js";
 

@@ -1,6 +1,6 @@
 /** A user's browser: it keeps the cookie with the refresh token, and an access token. */
 
-/** Who logs in, with what, and from where. */
+/** A user's credentials, device and location. */
 export interface Person {
   readonly user: string;
   readonly password: string;
@@ -18,18 +18,18 @@ export class Browser {
     this.#authentication = authentication;
   }
 
-  /** Logs in, and returns the answer's status. */
+  /** Logs in, and returns the response status. */
   async logIn({ region, ip, ...form }: Person): Promise<number> {
     const headers = { "x-region": region, "x-forwarded-for": ip };
     return await this.#getTokens("login", { headers, body: new URLSearchParams(form) });
   }
 
-  /** Gets new tokens, and returns the answer's status. */
+  /** Gets new tokens, and returns the response status. */
   async refresh(): Promise<number> {
     return await this.#getTokens("refresh", { headers: { cookie: this.cookie } });
   }
 
-  /** Asks a server, with the access token. */
+  /** Sends a request with the access token. */
   async ask(url: string, request: RequestInit = {}): Promise<Response> {
     return await fetch(url, {
       ...request,

@@ -1,4 +1,4 @@
-/** What the system promises. Each test goes on where the last one has ended. */
+/** End-to-end tests. Each test continues from the state that the previous test left. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -26,7 +26,7 @@ await test("three servers on a cluster", async (t) => {
     assert.equal(await browser.logIn(person), 200);
     return browser;
   }
-  /** What the API server and the image server answer. */
+  /** Returns the response statuses of the API server and the image server. */
   async function answers(browser: Browser): Promise<number[]> {
     return await Promise.all(both.map(async (url) => (await browser.ask(url)).status));
   }
@@ -43,7 +43,7 @@ await test("three servers on a cluster", async (t) => {
     for (const part of ['"anna"', "<svg", "expires_in", '"reports"', '"eu"', '"logins":1']) {
       assert(stdout.includes(part), `${part} is not in ${stdout}`);
     }
-    // The last command shows what the region's ban was for.
+    // The last command must be rejected because its region is banned.
     assert.match(stdout.slice(stdout.indexOf('"logins":1')), /HTTP\/1\.1 401/u);
   });
 
@@ -56,7 +56,7 @@ await test("three servers on a cluster", async (t) => {
   ]);
   const people = [annasLaptop, annasPhone, ben, chen];
 
-  await t.test("who has logged in may use both servers, and nobody else", async () => {
+  await t.test("both servers accept only logged-in users", async () => {
     for (const browser of people) {
       assert.deepEqual(await answers(browser), [200, 200]);
     }
@@ -72,7 +72,7 @@ await test("three servers on a cluster", async (t) => {
     assert.deepEqual([login?.device, login?.region, login?.ip], ["laptop", BEN.region, BEN.ip]);
   });
 
-  await t.test("a refresh token that is shown twenty times at once is rotated once", async () => {
+  await t.test("twenty concurrent refreshes of a token cause one rotation", async () => {
     const { cookie } = ben;
     const tabs = Array.from({ length: 20 }, () =>
       Object.assign(new Browser(authentication), { cookie }),
@@ -89,7 +89,7 @@ await test("three servers on a cluster", async (t) => {
   const created = await olga.ask(`${admin}/api-keys`, { method: "POST", body });
   const { api_key: apiKey } = (await created.json()) as { api_key: string };
 
-  await t.test("the leader is killed, and everybody goes on", async () => {
+  await t.test("logins survive a leader crash", async () => {
     let isKilled = false;
     async function goOn(browser: Browser): Promise<void> {
       for (let rounds = 0; rounds < 3; rounds += isKilled ? 1 : 0) {
@@ -102,7 +102,7 @@ await test("three servers on a cluster", async (t) => {
     await Promise.all([killing, ...people.map(goOn)]);
   });
 
-  await t.test("an API key that is revoked is good for nothing at once", async () => {
+  await t.test("a revoked API key is rejected immediately", async () => {
     assert.deepEqual(await answersTo(apiKey), [200, 200]);
     const answer = await olga.ask(`${admin}/api-keys/backup`, { method: "DELETE" });
     assert.equal(answer.status, 204);
@@ -118,7 +118,7 @@ await test("three servers on a cluster", async (t) => {
     assert.deepEqual(await answers(annasPhone), [200, 200]);
   });
 
-  await t.test("a region is banned: it is out within a second, and others go on", async () => {
+  await t.test("banning a region revokes only its logins, within a second", async () => {
     const body = new URLSearchParams({ region: "eu" });
     const banned = await olga.ask(`${admin}/ban`, { method: "POST", body });
     assert.deepEqual(await banned.json(), { logins: 3 });
@@ -132,7 +132,7 @@ await test("three servers on a cluster", async (t) => {
     }
   });
 
-  await t.test("logs name logins, and no token", () => {
+  await t.test("logs identify logins but contain no tokens", () => {
     const logs = system.logs();
     assert.match(logs, /device: 'television'/u);
     assert.doesNotMatch(logs, /jrt_|eyJ/u);

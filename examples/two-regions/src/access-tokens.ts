@@ -1,4 +1,4 @@
-/** Access tokens: signed with one key in all regions, so that each can check those of the others. */
+/** Access tokens. All regions share one signing key, so each region can verify every token. */
 
 import { createPrivateKey, createPublicKey, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -14,11 +14,11 @@ const [ISSUER, AUDIENCE] = ["https://id.example.com", "https://api.example.com"]
 const privateKey = createPrivateKey(readFileSync(signingKey));
 const publicKey = createPublicKey(privateKey);
 
-/** Signs an access token that ends with the login that it belongs to. */
+/** Signs an access token that is revoked together with its login. */
 export async function accessToken(user: string, client: string, login: Issued): Promise<string> {
   return await new SignJWT({
     client_id: client,
-    // Jeton's: which login this is, and after which revocations it was made.
+    // Jeton's claims identify the login, and order the token relative to revocations.
     jeton_family: login.familyId,
     jpos: String(login.position),
   })
@@ -32,7 +32,7 @@ export async function accessToken(user: string, client: string, login: Issued): 
     .sign(privateKey);
 }
 
-/** What the token in a header says, if it is genuine and has not ended. */
+/** Returns the claims of the header's token, or undefined if it is invalid or expired. */
 export async function verified(header: string | undefined): Promise<AccessClaims | undefined> {
   const token = header?.replace(/^bearer +/iu, "") ?? "";
   const expected = { issuer: ISSUER, audience: AUDIENCE, typ: "at+jwt", algorithms: ["ES256"] };

@@ -1,4 +1,4 @@
-/** What a region says that is cut off from the others: no, with the reason, and never late. */
+/** Makes a partitioned region fail fast, with the reason in the response. */
 
 import type { ErrorRequestHandler, RequestHandler, Response } from "express";
 import { JetonError } from "jeton-client";
@@ -6,7 +6,7 @@ import { JetonError } from "jeton-client";
 import { region } from "./environment.js";
 import { staleness, STALENESS_MAX_MS } from "./revocations.js";
 
-/** Refuses at once if this region has received nothing for too long. */
+/** Rejects requests immediately if the region's revocation view is too stale. */
 export const hasContact: RequestHandler = (_, response, next) => {
   if (staleness() > STALENESS_MAX_MS) {
     refuse(response);
@@ -15,7 +15,7 @@ export const hasContact: RequestHandler = (_, response, next) => {
   }
 };
 
-/** Before that, a call to the cluster has its deadline. */
+/** Handles cluster calls that time out before the partition is detected. */
 export const unavailable: ErrorRequestHandler = (error, _, response, next) => {
   if (error instanceof JetonError && error.retriable) {
     console.error(error.reason, error.message);
@@ -25,7 +25,7 @@ export const unavailable: ErrorRequestHandler = (error, _, response, next) => {
   }
 };
 
-/** The balancer takes this as a request to try the other region. */
+/** Sends the error response that makes the load balancer try the other region. */
 export function refuse(response: Response): void {
   const seconds = (staleness() / 1_000).toFixed(1);
   response.status(503).json({

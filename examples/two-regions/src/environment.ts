@@ -1,4 +1,4 @@
-/** The settings of each server: where it is, who it is, where its region's node is. */
+/** A server's settings: its address, its identity and its region's node. */
 
 import { connect } from "jeton-client";
 
@@ -10,8 +10,8 @@ export const region = env["REGION"] ?? "west";
 export const tls = env["TLS"] ?? "tls";
 export const signingKey = env["SIGNING_KEY"] ?? "signing-key.pem";
 
-// One client for the whole process. It knows the node of its own region alone: if that fails, the balancer
-// sends people to the other region.
+// The process-wide client. It connects only to this region's node. If that node fails, the load
+// balancer routes users to the other region.
 const client = await connect({
   endpoints: [env["JETON_ENDPOINT"] ?? "127.0.0.1:7401"],
   reach: "configured",

@@ -1,8 +1,8 @@
-/** Forms, as browsers and curl send them. */
+/** Parses forms submitted by browsers and curl. */
 
 import type { Request } from "express";
 
-/** What a field says. Without it the request is answered with 400. */
+/** Returns a form field's value. A missing field fails the request with status 400. */
 export function field(request: Request, name: string): string {
   const form = request.body as Readonly<Record<string, unknown>> | undefined;
   const value = form?.[name];

@@ -1,9 +1,9 @@
 /**
- * People's logins. Each is a family of refresh tokens in Jeton, whose newest token is in a cookie that no script can
- * read.
+ * User logins. Each login is a refresh token family in Jeton, whose current token is kept in an
+ * HttpOnly cookie.
  *
- * The balancer repeats in the other region what this one could not answer. A refresh that comes twice is one rotation,
- * with the same next token for both; a login that comes twice may leave one that nobody has the token of.
+ * The load balancer retries failed requests in the other region. A retried refresh rotates once,
+ * and returns the same successor. A retried login may leave an orphaned family.
  */
 
 import { Router, type Request, type Response } from "express";
@@ -22,7 +22,7 @@ export const logins = Router();
 
 logins.post("/login", async (request, response) => {
   const user = field(request, "user");
-  // Before the password is checked: a logout meanwhile ends this login, too.
+  // Read the position first, so that a logout during the password check also ends this login.
   const authenticatedAt = await jeton.position();
   if (!(await isRight(user, field(request, "password")))) {
     response.sendStatus(401);
@@ -51,7 +51,7 @@ logins.post("/refresh", async (request, response) => {
   }
 });
 
-/** When this answers, the login has ended everywhere; a region that is cut off learns of it when it is back. */
+/** Responds once the logout is committed. A partitioned region receives it after reconnecting. */
 logins.post("/logout", async (request, response) => {
   await jeton.tokens.revoke(cookie(request), CLIENT);
   response.clearCookie(COOKIE, COOKIE_OPTIONS).sendStatus(204);

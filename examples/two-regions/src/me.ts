@@ -1,4 +1,7 @@
-/** A resource that takes access tokens. Whether they are revoked is judged in memory: no request asks the cluster. */
+/**
+ * A protected resource. It checks access tokens for revocation in memory, without calling the
+ * cluster.
+ */
 
 import { Router } from "express";
 

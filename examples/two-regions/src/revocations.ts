@@ -1,17 +1,17 @@
-/** What this region knows of revocations, in memory, and how old that is. */
+/** This region's in-memory revocation view, and its staleness. */
 
 import { jeton } from "./environment.js";
 
 /**
- * The longest that a logout may stay unknown where a region is cut off. It is more than the 4 s that a change of
- * leader takes, so that the other regions go on meanwhile.
+ * The longest time for which a partitioned region may miss a logout. It exceeds the 4 s of a leader
+ * change, so that the other regions keep serving during the election.
  */
 export const STALENESS_MAX_MS = 8_000;
 
 export const revocations = jeton.view({ maxStalenessMs: STALENESS_MAX_MS });
 await revocations.fresh(0n, { timeoutMs: 30_000 });
 
-/** How long ago this region had certainly received everything. */
+/** Returns the time since the view was last known to be up to date. */
 export function staleness(): number {
   return Math.round(revocations.stalenessMs ?? Infinity);
 }

@@ -13,7 +13,7 @@ import { hasContact, unavailable } from "./contact.js";
 const app = express();
 app.use(express.urlencoded({ extended: false }));
 
-/** The balancer asks. */
+/** The load balancer's health check. */
 app.get("/health", hasContact, (_, response) => {
   response.send("ok");
 });

@@ -1,4 +1,7 @@
-/** Who may log in. Yours are in a database that all regions have, with their passwords hashed like these. */
+/**
+ * Example users. A real server stores them, with hashed passwords, in a database that all regions
+ * share.
+ */
 
 import { scrypt, timingSafeEqual } from "node:crypto";
 
@@ -18,10 +21,10 @@ const passwords: ReadonlyMap<string, Password> = new Map([
   ],
 ]);
 
-/** For names that nobody has: a wrong name takes as long as a wrong password. */
+/** A placeholder user, so that an unknown name takes as long as a wrong password. */
 const nobody: Password = { salt: "", hash: "A".repeat(43) };
 
-/** Whether this is the user's password. */
+/** Returns whether the password is correct. */
 export async function isRight(user: string, password: string): Promise<boolean> {
   const { salt, hash } = passwords.get(user) ?? nobody;
   return timingSafeEqual(await hashed(password, salt), Buffer.from(hash, "base64url"));

@@ -1,8 +1,8 @@
 /**
- * The ways between the nodes of different regions, which can be lost.
+ * Simulates network partitions between regions.
  *
- * Nodes know each other by the addresses of relays. What would cross the border of a lost region is neither delivered nor
- * refused, as when a cable is cut: no side is notified, and all have to notice by themselves.
+ * Nodes connect to each other through relays. Traffic to or from a partitioned region is neither
+ * delivered nor refused, as with a cut cable, so each node must detect the failure itself.
  */
 
 import { once } from "node:events";
@@ -21,7 +21,7 @@ export class Border implements Disposable {
   readonly #ways = new Set<Way>();
   readonly #relays: Server[] = [];
 
-  /** Leads from one port to another one, at which the node of a region listens. */
+  /** Forwards connections from port `from` to port `to`, where the region's node listens. */
   async relay(region: string, from: number, to: number): Promise<void> {
     const relay = createServer({ pauseOnConnect: true }, (caller) => {
       const owner = ownerOf(caller, [...this.#nodes.keys()]);
@@ -31,7 +31,7 @@ export class Border implements Disposable {
     await once(relay, "listening");
   }
 
-  /** Says which process is the node of a region. */
+  /** Registers the process ID of a region's node. */
   settle(region: string, pid: number): void {
     this.#nodes.set(pid, region);
   }
@@ -41,7 +41,7 @@ export class Border implements Disposable {
     this.#updateAll();
   }
 
-  /** What was under way is delivered now. */
+  /** Heals the partition, and delivers the buffered traffic. */
   bringBack(region: string): void {
     this.#lost.delete(region);
     this.#updateAll();

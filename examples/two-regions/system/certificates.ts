@@ -1,4 +1,4 @@
-/** Who is who: a certificate for each node and each server, and the key that access tokens are signed with. */
+/** Creates a certificate for each node and server, and the signing key for access tokens. */
 
 import { execFile } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
@@ -8,10 +8,10 @@ import { promisify } from "node:util";
 const run = promisify(execFile);
 
 /**
- * Writes them into the folder.
+ * Writes the certificates and the signing key into `folder`.
  *
- * There are two authorities: a holder of a node's certificate from the first one may join the cluster, so the servers get
- * those that they show the balancer from the second.
+ * There are two CAs. A node certificate from the first CA allows joining the cluster, so the second
+ * CA issues the certificates that the servers present to the load balancer.
  */
 export async function makeCertificates(jeton: string, folder: string): Promise<void> {
   async function pki(...args: readonly string[]): Promise<void> {

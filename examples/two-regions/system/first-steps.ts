@@ -1,4 +1,4 @@
-/** What to try in a shell, up to the loss of a region and from its return on. The check does, too. */
+/** Example shell commands for losing and recovering a region. The tests also run them. */
 
 import type { System } from "./system.js";
 

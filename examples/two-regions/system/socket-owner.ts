@@ -1,9 +1,11 @@
-/** Who calls, where all callers have the same address: Linux knows whose a connection is. */
+/**
+ * Identifies the process behind a loopback connection on Linux, where all callers share an address.
+ */
 
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import type { Socket } from "node:net";
 
-/** The one of these processes that has the other end of a connection on this machine. */
+/** Returns the process among `pids` that owns the other end of a local connection. */
 export function ownerOf(socket: Socket, pids: readonly number[]): number | undefined {
   const ends = [socket.remotePort, socket.localPort].map(inHex);
   for (const line of readFileSync("/proc/net/tcp", "utf8").split("\n")) {
@@ -19,7 +21,7 @@ function inHex(port = 0): string {
   return port.toString(16).toUpperCase().padStart(4, "0");
 }
 
-/** What a process has open. One that has ended has nothing. */
+/** Returns a process's open files, or an empty list if it has exited. */
 function filesOf(pid: number): (string | undefined)[] {
   const folder = `/proc/${String(pid)}/fd`;
   const files = ifThere(() => readdirSync(folder)) ?? [];

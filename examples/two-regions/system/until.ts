@@ -1,8 +1,8 @@
-/** Waits for what has to become true. */
+/** Waits for a condition. */
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-/** Looks again and again. @throws Error if it isn't so in time. */
+/** Polls until the condition holds. @throws Error on timeout. */
 export async function until(
   what: string,
   condition: () => boolean | Promise<boolean>,

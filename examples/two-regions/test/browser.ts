@@ -3,15 +3,15 @@
 export class Browser {
   accessToken = "";
   cookie = "";
-  /** How often an answer was an error of the server, and the request was repeated. */
+  /** The number of requests that were retried after a server error. */
   retries = 0;
 
-  /** Logs in at an address, and returns the answer's status. */
+  /** Logs in at an address, and returns the response status. */
   async logIn(url: string, user: string, password: string): Promise<number> {
     return await this.#getTokens(`${url}/login`, { body: new URLSearchParams({ user, password }) });
   }
 
-  /** Gets new tokens, and returns the answer's status. */
+  /** Gets new tokens, and returns the response status. */
   async refresh(url: string): Promise<number> {
     return await this.#getTokens(`${url}/refresh`, { headers: { cookie: this.cookie } });
   }
@@ -21,7 +21,7 @@ export class Browser {
     return (await fetch(`${url}/logout`, request)).status;
   }
 
-  /** Shows the access token. */
+  /** Requests the protected resource with the access token. */
   async me(url: string): Promise<Response> {
     return await fetch(`${url}/me`, { headers: { authorization: `Bearer ${this.accessToken}` } });
   }

@@ -1,4 +1,4 @@
-/** What the regions promise. Each test goes on where the last one has ended. */
+/** End-to-end tests. Each test continues from the state that the previous test left. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -37,7 +37,7 @@ await test("two regions on a cluster", async (t) => {
   const people: Browser[] = [];
   let lostAt = Infinity;
 
-  await t.test("the region that leads is lost in the middle of logins, which go on", async () => {
+  await t.test("logins continue when the leader's region is partitioned", async () => {
     async function goOn(): Promise<void> {
       for (let rounds = 0; rounds < 2; rounds += lostAt < Infinity ? 1 : 0) {
         const browser = await logIn(balancer);
@@ -53,7 +53,7 @@ await test("two regions on a cluster", async (t) => {
     const retries = people.reduce((sum, browser) => sum + browser.retries, 0);
     t.diagnostic(`${String(people.length)} logins, of which ${String(retries)} were repeated`);
 
-    /** The lost region says no to logins, within the time that a call may take. */
+    /** Checks that the partitioned region rejects logins within the request timeout. */
     async function refusesInTime(): Promise<void> {
       await losing;
       const body = new URLSearchParams({ user: "anna", password: "apple" });
@@ -63,7 +63,9 @@ await test("two regions on a cluster", async (t) => {
       assert(performance.now() - lostAt < STALENESS_MAX_MS);
     }
 
-    /** The lost region lets people in for as long as it may, and says what it goes by. */
+    /**
+     * Checks that the partitioned region reports its staleness, and accepts tokens up to the limit.
+     */
     async function growsOld(): Promise<void> {
       await losing;
       const stalenesses: number[] = [];
@@ -79,7 +81,7 @@ await test("two regions on a cluster", async (t) => {
     }
   });
 
-  await t.test("then the lost region refuses at once, and the other one goes on", async () => {
+  await t.test("the partitioned region fails fast while the other region serves", async () => {
     assert.equal(await annasPhone.logOut(balancer), 204);
     assert.equal((await annasPhone.me(east)).status, 401);
     for (const path of ["login", "refresh", "logout"]) {
@@ -89,7 +91,7 @@ await test("two regions on a cluster", async (t) => {
     }
   });
 
-  await t.test("the region comes back, and knows everything", async () => {
+  await t.test("the region catches up after the partition heals", async () => {
     shell.goOn();
     await until("the west is back", async () => (await annasLaptop.me(west)).ok);
     assert.equal((await annasPhone.me(west)).status, 401);

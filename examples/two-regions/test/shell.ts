@@ -1,10 +1,10 @@
-/** A shell in which a user tries the lines that are printed at the start. */
+/** A shell that runs the example commands printed at startup. */
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 
 export class Shell {
-  /** What the commands have answered. */
+  /** The commands' output. */
   output = "";
   readonly #shell;
   readonly #ended;
@@ -21,7 +21,7 @@ export class Shell {
     this.#shell.stdin.write("\n");
   }
 
-  /** How it has ended: 0 if every command worked. */
+  /** Returns the shell's exit code, which is 0 if every command succeeded. */
   async exitCode(): Promise<unknown> {
     const [code] = (await this.#ended) as unknown[];
     return code;

@@ -40,7 +40,7 @@ class Etcd(Peer):
         self.wait_until("a leader that all know", lambda: self.find_leader(ports[:3]))
 
     def find_leader(self, ports: list[int]) -> bool:
-        """Whether all nodes know who leads; that is the one to talk to."""
+        """Selects the leader as the target. Returns whether all nodes know the leader."""
         leaders = set()
         for port in ports:
             status = status_of(port)
@@ -75,7 +75,7 @@ class Etcd(Peer):
 
 
 def status_of(port: int) -> dict[str, Any]:
-    """What a node says of itself; nothing if it can't yet."""
+    """Returns a node's status, or an empty dict if it is not ready."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=5)
     try:
         connection.request("POST", "/v3/maintenance/status", "{}")

@@ -1,4 +1,4 @@
-"""`jeton bench`, which starts nodes of its own, checks its results, and says how fast it was."""
+"""Runs `jeton bench`, which starts its own nodes, verifies its results and reports its speed."""
 
 import json
 import subprocess
@@ -12,7 +12,7 @@ NAME = "jeton"
 
 
 def measures(program: Path, operation: str) -> bool:
-    """Whether this version has a benchmark of that."""
+    """Returns whether this binary has a benchmark for the operation."""
     ask = [str(program), "bench", operation, "--help"]
     return subprocess.run(ask, check=False, capture_output=True).returncode == 0
 

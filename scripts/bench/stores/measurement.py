@@ -1,4 +1,4 @@
-"""What is measured, and what comes of it."""
+"""The parameters and results of measurements."""
 
 import time
 from dataclasses import dataclass
@@ -9,29 +9,30 @@ from lib import cpu
 
 @dataclass(frozen=True)
 class Plan:
-    """One measurement."""
+    """The parameters of one measurement."""
 
     operation: str
     in_flight: int
     keys: int
     seconds: int
-    # Seconds under load before the clock runs.
+    # Seconds of load before the measurement starts.
     warmup: int
 
 
 @dataclass(frozen=True)
 class Sample:
-    """Its result."""
+    """The result of one measurement."""
 
     ops_per_s: float
     p50_ms: float
     p99_ms: float
     server_cpu_s_per_1k: float
-    # Of the load itself, which must not be what is measured. Jeton's includes its cryptography.
+    # The CPU time of the load generator, which must not be the bottleneck. For Jeton, it includes
+    # the client's cryptography.
     client_cpu_s_per_1k: float | None
-    # What an answer was worth.
+    # The durability or consistency that a response guarantees.
     worth: str
-    # How quiet the machine was.
+    # The machine's background load.
     cores_used_by_others: float = 0.0
 
 

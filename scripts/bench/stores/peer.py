@@ -1,4 +1,4 @@
-"""A store that Jeton is compared with: started, filled, checked, put under load, and counted."""
+"""The base class for the stores that Jeton is compared with."""
 
 import time
 from abc import ABC, abstractmethod
@@ -12,18 +12,18 @@ from lib.sandbox import Failed, Process, Sandbox
 from .measurement import Moment, Plan, Sample, sample
 
 READY_WITHIN_S = 30.0
-# How load programs end when the store refuses an operation.
+# The exit code of a load generator when the store rejects an operation.
 REFUSED = 2
 
 
 @dataclass(frozen=True)
 class Load:
-    """What a load program is asked for."""
+    """The parameters of a load generator."""
 
     operation: str
     callers: int
     keys: int
-    # Ends after that time, or after so many operations of each caller.
+    # The load stops after this time, or after a number of operations per caller.
     seconds: int | None = None
     turns: int | None = None
     # The number of each caller's first operation.
@@ -31,19 +31,19 @@ class Load:
 
 
 class Peer(ABC):
-    """One that runs in a sandbox, for one measurement."""
+    """A store that runs in a sandbox for one measurement."""
 
     name: ClassVar[str]
-    # What an answer to a write and to a read is worth.
+    # The guarantees of an acknowledged write and of a read.
     worth: ClassVar[str]
     worth_of_read: ClassVar[str]
-    # Who its processes run as if this program is root's.
+    # The user that runs the store's processes if the benchmark runs as root.
     user: ClassVar[str | None] = None
-    # More than two cores manage, so that there are enough records to consume.
+    # An upper bound on the throughput with two cores, used to create enough records to consume.
     writes_per_s_max: ClassVar[int]
 
     def __init__(self, box: Sandbox, programs: Path, callers: int) -> None:
-        """Starts it, ready for so many callers. `programs` has the load programs."""
+        """Starts the store for `callers` clients. `programs` contains the load generators."""
         self.box = box
         self.programs = programs
         self.servers: list[Process] = []
@@ -51,11 +51,11 @@ class Peer(ABC):
 
     @abstractmethod
     def start(self, callers: int) -> None:
-        """Starts three nodes, and returns when all of them take part."""
+        """Starts three nodes, and waits until all have joined."""
 
     @abstractmethod
     def fill(self, keys: int) -> None:
-        """Gives every key its first token, whatever it had."""
+        """Resets every key to its first token."""
 
     @abstractmethod
     def load(self, load: Load, log: Path) -> Process:
@@ -63,7 +63,7 @@ class Peer(ABC):
 
     @abstractmethod
     def count(self) -> tuple[int, int]:
-        """How many keys there are, and how many rotations their tokens record."""
+        """Returns the number of keys, and the number of rotations that their tokens record."""
 
     def wait_until(self, what: str, is_so: Callable[[], bool]) -> None:
         deadline = time.monotonic() + READY_WITHIN_S
@@ -76,7 +76,7 @@ class Peer(ABC):
             time.sleep(0.05)
 
     def check(self) -> None:
-        """It does compare: a token is taken once, and one that was never issued is not."""
+        """Checks that the store accepts a token only once, and rejects unknown tokens."""
         self.fill(1)
         log = self.box.path / "check.log"
         for turn, code in [(0, 0), (0, REFUSED), (7, REFUSED), (1, 0)]:
@@ -87,7 +87,7 @@ class Peer(ABC):
 
     def measure(self, plan: Plan) -> Sample:
         self.check()
-        # A second more than is measured: connecting takes its time.
+        # Add a second for establishing the connections.
         seconds = plan.warmup + plan.seconds + 1
         consumes = plan.operation == "consume"
         keys = seconds * self.writes_per_s_max if consumes else plan.keys

@@ -1,4 +1,4 @@
-"""A PostgreSQL primary with two standbys, one of which must have synced a commit, too."""
+"""A PostgreSQL primary with two standbys. Each commit waits for an fsync on one standby."""
 
 import secrets
 import signal
@@ -11,7 +11,7 @@ from .peer import Load, Peer
 
 SCRIPTS = Path(__file__).parent / "load"
 STANDBYS = ("standby1", "standby2")
-# Room in the pages keeps updates out of the indexes.
+# Free space in the pages allows HOT updates, which skip the indexes.
 FILL = """
 DROP TABLE IF EXISTS family, lock;
 CREATE TABLE family (id bigint PRIMARY KEY, token text, spent text, expires_at timestamptz)
@@ -30,7 +30,7 @@ class PostgreSQL(Peer):
     name = "postgresql"
     worth = "synced on the primary and 1 of 2 standbys"
     worth_of_read = "committed on the primary, which asks nobody: old after a failover"
-    # PostgreSQL refuses to be root; Debian's package makes this user.
+    # PostgreSQL refuses to run as root. Debian's package creates this user.
     user = "postgres"
     writes_per_s_max = 40_000
 
@@ -60,19 +60,19 @@ class PostgreSQL(Peer):
             "port": port,
             "listen_addresses": "127.0.0.1",
             "unix_socket_directories": "",
-            # Names itself to the primary by it.
+            # A standby identifies itself to the primary by this name.
             "cluster_name": name,
             "max_connections": callers + 20,
             "shared_buffers": "256MB",
             "max_wal_size": "4GB",
-            # Durable: all three are the defaults.
+            # These three durability settings are the defaults.
             "fsync": "on",
             "full_page_writes": "on",
             "synchronous_commit": "on",
             "synchronous_standby_names": f"ANY 1 ({', '.join(STANDBYS)})",
         }
         flags = [f"--{setting}={value}" for setting, value in settings.items()]
-        # SIGQUIT: ends at once, and frees its shared memory.
+        # On SIGQUIT, PostgreSQL exits immediately and frees its shared memory.
         program = self.programs / "postgres"
         return self.box.start(program, "-D", name, *flags, ends_by=signal.SIGQUIT)
 
@@ -94,7 +94,7 @@ class PostgreSQL(Peer):
         self.query(FILL.format(keys=keys))
 
     def load(self, load: Load, log: Path) -> Process:
-        # A copy, since its user may not see this file's directory.
+        # Copy the script, because the postgres user may not be able to read this directory.
         script = self.box.path / "load.sql"
         script.write_text((SCRIPTS / f"{load.operation}.sql").read_text())
         if load.turns is None:
@@ -113,7 +113,7 @@ class PostgreSQL(Peer):
 
 
 def newest_programs() -> Path:
-    """Where Debian has the programs of the newest version that is installed."""
+    """Returns Debian's binary directory for the newest installed version."""
     versions = list(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
     if not versions:
         raise Failed("PostgreSQL's server is not installed")

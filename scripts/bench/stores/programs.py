@@ -8,7 +8,7 @@ from pathlib import Path
 from lib.sandbox import Failed
 
 SOURCES = Path(__file__).parent / "load"
-# A file that each package brings, to see whether it is there.
+# A file from each package, used to detect whether the package is installed.
 PACKAGES = {
     "etcd": {
         "etcd-server": "/usr/bin/etcd",
@@ -23,7 +23,7 @@ PACKAGES = {
         "libhiredis-dev": "/usr/include/hiredis/hiredis.h",
     },
 }
-# What these packages would start by themselves.
+# The services that these packages start on installation.
 SERVICES = ("etcd", "postgresql", "redis-server")
 
 
@@ -38,7 +38,7 @@ def missing(peers: list[str]) -> list[str]:
 
 
 def install(packages: list[str]) -> None:
-    """Installs them, and stops the services that this started: none is needed here."""
+    """Installs the packages, and stops the unneeded services that they start."""
     before = running_services()
     command = ["apt-get", "install", "--yes", "--no-install-recommends", *packages]
     env = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
@@ -60,10 +60,10 @@ def running_services() -> set[str]:
 
 
 def build(peers: list[str], into: Path) -> None:
-    """Builds their load programs; quick if nothing has changed."""
+    """Builds the peers' load generators incrementally."""
     into.mkdir(parents=True, exist_ok=True)
     if "etcd" in peers:
-        # Debian's packages have the sources of all that it needs: nothing is downloaded.
+        # Debian's packages provide all dependencies, so nothing is downloaded.
         paths = {"GOPATH": "/usr/share/gocode", "GOCACHE": str(into / "go-cache")}
         env = os.environ | paths | {"GO111MODULE": "off", "GOFLAGS": "", "CGO_ENABLED": "0"}
         compile_one(["go", "build", "-o", into / "etcd-load", SOURCES / "etcd.go"], env)
@@ -81,7 +81,7 @@ def compile_one(command: list[str | Path], env: dict[str, str]) -> None:
 
 
 def version(peer: str) -> str:
-    """As its program says it."""
+    """Returns the version that the peer's binary reports."""
     program = {"etcd": "etcd", "postgresql": "pgbench", "redis": "redis-server"}[peer]
     ask = [program, "--version"]
     answer = subprocess.run(ask, check=False, capture_output=True, text=True)

@@ -1,4 +1,4 @@
-"""A Redis primary with two replicas, as Debian sets it up but for its files."""
+"""A Redis primary with two replicas, with Debian's defaults but without persistence."""
 
 import re
 from pathlib import Path
@@ -13,9 +13,9 @@ for key = ARGV[1], ARGV[2] - 1 do
   redis.call('HSET', 'family:' .. key, 'token', string.format('%032d', key * 4294967296))
 end
 """
-# So much is held back for the replicas at once while it is filled.
-KEYS_TOGETHER = 100_000
-# As text, since numbers in answers lose what is behind the point. Exact below two million keys.
+# The batch size of the initial fill, which bounds the replication buffer.
+FILL_BATCH_SIZE = 100_000
+# Returns text, because Redis truncates numeric replies to integers. Exact below two million keys.
 COUNT = """
 local keys, rotations = redis.call('KEYS', 'family:*'), 0
 for _, key in ipairs(keys) do
@@ -38,7 +38,7 @@ class Redis(Peer):
         for number, port in enumerate(self.ports):
             directory = self.box.path / f"n{number}"
             directory.mkdir()
-            # No files: neither snapshots nor a log. And replicas need not wait for each other.
+            # Disable snapshots, the append-only file, and the delay before a replica's sync.
             words = ["--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0"]
             words += ["--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory)]
             if number > 0:
@@ -54,7 +54,7 @@ class Redis(Peer):
         return self.box.start("redis-cli", "-p", self.ports[0], "INFO", "replication")
 
     def is_level(self) -> bool:
-        """Whether both replicas have all that the primary has."""
+        """Returns whether both replicas have caught up with the primary."""
         replication = self.ask_replication().succeeded()
         return len(set(re.findall(r"(?:,offset=|master_repl_offset:)(\d+)", replication))) == 1
 
@@ -62,9 +62,9 @@ class Redis(Peer):
         return self.box.run("redis-cli", "-e", "-p", self.ports[0], "EVAL", script, 0, *arguments)
 
     def fill(self, keys: int) -> None:
-        for first in range(0, keys, KEYS_TOGETHER):
-            self.evaluate(FILL, first, min(first + KEYS_TOGETHER, keys))
-        # Else the first writes that are measured would wait for all of these.
+        for first in range(0, keys, FILL_BATCH_SIZE):
+            self.evaluate(FILL, first, min(first + FILL_BATCH_SIZE, keys))
+        # Otherwise the first measured writes would wait for the fill to replicate.
         self.wait_until("level replicas", self.is_level)
 
     def load(self, load: Load, log: Path) -> Process:

@@ -1,4 +1,4 @@
-"""What all measurements say together: medians, and how far apart the rounds were."""
+"""Summarizes the measurements as medians and ranges across rounds."""
 
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
@@ -17,7 +17,7 @@ HEAD = (
 
 @dataclass(frozen=True)
 class Spread:
-    """Of several rounds."""
+    """The median and range of a figure across rounds."""
 
     median: float
     min: float
@@ -34,7 +34,7 @@ class Spread:
 
 @dataclass(frozen=True)
 class Row:
-    """A store under one plan, beside Jeton in the same rounds."""
+    """A store's results for one plan, with Jeton's results from the same rounds."""
 
     plan: Plan
     store: str
@@ -71,7 +71,7 @@ class Row:
 
 
 def line(plan: Plan, store: str, sample: Sample) -> str:
-    """One measurement, for the waiting user."""
+    """Formats one measurement as a progress line."""
     return (
         f"{plan.operation}, {plan.in_flight} in flight, {store}: {sample.ops_per_s:,.0f}/s, "
         f"p50 {sample.p50_ms:.2f} ms; others used {sample.cores_used_by_others:.2f} cores"
@@ -79,7 +79,7 @@ def line(plan: Plan, store: str, sample: Sample) -> str:
 
 
 def text(rows: list[Row]) -> str:
-    """A table in Markdown, and what the answers in it are worth."""
+    """Formats the results as a Markdown table, with each store's guarantees."""
     lines = [list(HEAD), *(row.cells() for row in rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])

@@ -33,7 +33,7 @@ def machine(_: Session) -> str:
 
 
 def comparison(run: Any, first: str) -> str:
-    """A table of what `scripts/bench/peers` found. Its first column is this field of the plan."""
+    """Formats the results of `scripts/bench/peers`. The plan's field `first` is column one."""
     rows = []
     for row in run["results"]:
         speed, p50, p99 = (of_rounds(row, name) for name in ("ops_per_s", "p50_ms", "p99_ms"))

@@ -170,7 +170,8 @@ def fill_passport(database):
     return tokens
 
 
-# The heading in the manual, the table, and the flags that the whole table needs, if it can move.
+# Each entry has the manual's heading, the table, and the flags for importing the whole table, if
+# that is supported.
 FRAMEWORKS = [
     ("django-oauth-toolkit", fill_django, "oauth2_provider_refreshtoken", "--lifetime 30d"),
     ("Simple JWT", fill_simple_jwt, "token_blacklist_outstandingtoken", None),

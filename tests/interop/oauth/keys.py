@@ -1,4 +1,4 @@
-"""Makes a key that access tokens are signed with, and the set that an authorization server publishes of it.
+"""Generates a signing key for access tokens, and its public JWK set.
 
 keys.py DIRECTORY      writes private.json and public.json there
 """

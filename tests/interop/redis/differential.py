@@ -56,10 +56,10 @@ return ('%.17g'):format(cjson.decode('<at>.<n><n>7e-3')) .. cjson.encode({'\b/<m
 return {{double = <f>}, {map = {a = <i>}}, {set = {a = true}}, type(redis.pcall('GET', nil))}
 """
 IN_SCRIPT = "return redis.pcall(unpack(ARGV))"
-# These end within 20 ms.
-BRIEF = ["PEXPIRE <k> 20", "HPEXPIRE <h> 20 FIELDS <r> | <m>"]
-# No field of the watched hash ends. Both servers remove ended fields at a time of their own choice,
-# and both count that as a change.
+# Commands that make a key or field expire within 20 ms.
+SHORT_EXPIRY_FORMS = ["PEXPIRE <k> 20", "HPEXPIRE <h> 20 FIELDS <r> | <m>"]
+# Fields of the watched hash never expire: each server removes expired fields at an unpredictable
+# time, and counts the removal as a change.
 WHILE_WATCHED = ["SADD <s> <m>", "ZREM <z> | <m>", "HSET lasting | <m> 1", "HDEL lasting | <m>"]
 KEYS = {kind: [kind, kind + "2", kind * 3_000] for kind in "thlsz"}
 ALL_KEYS = [key for keys in KEYS.values() for key in keys]
@@ -90,7 +90,7 @@ def command(form, dice):
 
 
 def comparable(answer):
-    """Errors need only have the same code."""
+    """Normalizes a reply, so that errors are compared by their code only."""
     kind, content = answer
     if isinstance(content, list):
         return kind, [comparable(part) for part in content]
@@ -110,7 +110,7 @@ def content_of(server, key):
 
 
 def play(server, other, dice):
-    """Plays one round. Returns its commands, and their answers."""
+    """Runs one round, and returns its commands and their replies."""
     forms = dice.choices(re.split(r"; |\n", FORMS.strip()), k=3)
     commands, way = [command(form, dice) for form in forms], dice.randrange(20)
     if way < 4:
@@ -125,11 +125,11 @@ def play(server, other, dice):
         other(*command(dice.choice(WHILE_WATCHED), dice))
         commands = [["MULTI"], *commands, ["EXEC"]]
     elif way < 13:
-        other(*command(dice.choice(BRIEF), dice))
+        other(*command(dice.choice(SHORT_EXPIRY_FORMS), dice))
         until = now_us(server) + 22_000
         while now_us(server) < until:
             time.sleep(0.01)
-        # Redis counts fields that have ended until it has removed them.
+        # Redis counts expired fields until it removes them.
         other.pipeline([["HRANDFIELD", key] for key in KEYS["h"]])
     answers = [comparable(answer) for answer in server.pipeline(commands)]
     key = dice.choice(ALL_KEYS)

@@ -14,7 +14,7 @@ import Redlock from 'redlock'
 const [url, directory, rounds, ...addresses] = process.argv.slice(2)
 const POINTS = 20
 
-// The host name has the addresses of all nodes, in another order each time.
+// Resolve the host name to all nodes' addresses, in a different order each time.
 const host = new URL(url).hostname
 const { lookup } = dns
 const ask = dns.promises.lookup
@@ -44,7 +44,7 @@ const redlock = quiet(new Redlock([io], { retryCount: 200, retryDelay: 50 }))
 const limiter = new RateLimiterRedis({ storeClient: io, points: POINTS, duration: 3600 })
 let passed = 0
 
-// Each writes, and perhaps reads what must be there at the end.
+// Each app writes data, and may verify it at the end.
 const apps = {
   'connect-redis': [
     (number) => call('set', `${number}`, { cookie: {}, number }),

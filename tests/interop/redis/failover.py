@@ -36,11 +36,11 @@ HOST = "jeton.test"
 ADDRESSES = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 ROUNDS = int(os.environ.get("ROUNDS", "30"))
 CODES = 500
-PATIENCE = 300.0
+PROGRESS_TIMEOUT_S = 300.0
 
 
 def kill_leader(cluster: Cluster) -> str:
-    """Ends the leader's process without warning, and returns its address."""
+    """Kills the leader's process, and returns its address."""
     members = call(cluster.clients[0], "admin/v1/ClusterService/GetStatus", {})["members"]
     address = next(member["clientAddress"] for member in members if member.get("leader"))
     cluster.nodes[cluster.clients.index(address)].kill()
@@ -48,7 +48,7 @@ def kill_leader(cluster: Cluster) -> str:
 
 
 def resolve_like_dns() -> None:
-    """Gives the host name all addresses, in another order each time."""
+    """Resolves the host name to all nodes' addresses, in a different order each time."""
     resolve = socket.getaddrinfo
 
     def resolve_nodes(host, port, *args, **kwargs):
@@ -61,7 +61,7 @@ def resolve_like_dns() -> None:
 
 
 class Worker(threading.Thread):
-    """An app that writes again and again, whatever fails, and reads everything at the end."""
+    """An app that keeps writing despite failures, and verifies its writes at the end."""
 
     killed = threading.Event()
     problems: ClassVar[list[str]] = []
@@ -95,7 +95,7 @@ class Worker(threading.Thread):
             self.problems.append(f"{self.name}: {len(missing)} are missing, such as {missing[0]}")
 
     def finds(self, number: int) -> bool:
-        """Old connections to the killed node fail once."""
+        """Looks up a write, with retries because stale connections to the killed node fail."""
         for _ in range(10):
             with contextlib.suppress(Exception):
                 if self.read(number) == number:
@@ -109,7 +109,7 @@ def workers(url: str, common: Path) -> list[Worker]:
     loops = threading.local()
 
     def wait_for(action):
-        """Runs it in the event loop of this thread, as its connections belong to one."""
+        """Runs an action on this thread's event loop, which owns the action's connections."""
         if not hasattr(loops, "loop"):
             loops.loop = asyncio.new_event_loop()
         return loops.loop.run_until_complete(action)
@@ -193,10 +193,10 @@ def workers(url: str, common: Path) -> list[Worker]:
 
 
 def wait_until(what: str, is_so: Callable[[], bool]) -> None:
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + PROGRESS_TIMEOUT_S
     while not is_so():
         if time.monotonic() > until:
-            sys.exit(f"{what}: not within {PATIENCE:.0f} s; {Worker.problems}")
+            sys.exit(f"{what}: not within {PROGRESS_TIMEOUT_S:.0f} s; {Worker.problems}")
         time.sleep(0.05)
 
 
@@ -221,7 +221,7 @@ def main(program: str, cluster: Cluster, common: Path) -> None:
         wait_until("Python's libraries", lambda: not any(it.is_alive() for it in all_workers))
         for it in all_workers:
             print(f"{it.name:16} {len(it.acknowledged):5} acknowledged, longest gap {it.gap:.1f} s")
-        if node_js.wait(PATIENCE) != 0:
+        if node_js.wait(PROGRESS_TIMEOUT_S) != 0:
             Worker.problems.append("Node.js: see above")
     finally:
         if node_js is not None:

@@ -1,5 +1,6 @@
-# Loaded into the tests of Redis by tests/interop/redis/suite. It answers commands about how Redis keeps values in
-# memory, which Jeton doesn't have. So tests that only prepare or compare encodings by them still run.
+# tests/interop/redis/suite loads this file into Redis' tests. It stubs the commands for Redis'
+# in-memory encodings, which Jeton doesn't have, so that tests that use them only for setup or
+# comparison still run.
 
 rename ::redis::__dispatch__ ::redis::send_to_node
 

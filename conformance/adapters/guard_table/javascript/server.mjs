@@ -1,4 +1,4 @@
-/** The test server for Express or Fastify. guards.md says what it has to do. */
+/** The test server for Express or Fastify. guards.md specifies its behaviour. */
 
 import { connect } from "jeton-client";
 

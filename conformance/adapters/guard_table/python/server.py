@@ -1,4 +1,4 @@
-"""The test server for FastAPI. guards.md says what it has to do."""
+"""The test server for FastAPI. guards.md specifies its behaviour."""
 
 import asyncio
 import json

@@ -21,7 +21,7 @@ import org.springframework.web.bind.annotation.RestController;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.json.JsonMapper;
 
-/** The test server for Spring. guards.md says what it has to do. */
+/** The test server for Spring. guards.md specifies its behaviour. */
 @EnableAutoConfiguration
 @ImportAutoConfiguration(JetonAutoConfiguration.class)
 @RestController

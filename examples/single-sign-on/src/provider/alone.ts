@@ -1,13 +1,10 @@
-/** What one instance does at a time. */
+/** Mutual exclusion between the provider's instances. */
 
 import type { Lease } from "jeton-client";
 
 import { jeton } from "./environment.js";
 
-/**
- * Does some work while no other instance does it. If another one is at it for long, leaves it to
- * that.
- */
+/** Runs `work` under a cluster-wide lock. Skips it if another instance holds the lock too long. */
 export async function alone(lock: string, work: (lease: Lease) => Promise<void>): Promise<void> {
   const acquired = await jeton.locks.acquire(lock, { waitMs: 5_000 });
   if (acquired.outcome === "granted") {

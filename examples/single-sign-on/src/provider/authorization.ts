@@ -1,7 +1,7 @@
 /**
- * Where services send people (`/authorize`): each comes back with a code, after as much logging in
- * as is missing. The forms carry the service's question along in their addresses, so that any
- * instance can go on.
+ * The authorization endpoint (`/authorize`). It prompts for any missing factor, and redirects back
+ * with a code. The forms carry the authorization request in their URLs, so any instance can handle
+ * the next step.
  */
 
 import { randomBytes } from "node:crypto";
@@ -122,7 +122,7 @@ function showSecondFactor(response: Response, question: URLSearchParams, wrong =
   show(response, "Is it you?", body);
 }
 
-/** What people call the service that has sent them here. */
+/** Returns the display name of the service that sent the authorization request. */
 function titleOf(question: URLSearchParams): string {
   return findClient(question.get("client_id"))?.title ?? "the service";
 }

@@ -1,4 +1,4 @@
-/** The services that people enter through this provider. */
+/** The services that are registered as clients of this provider. */
 
 import { createHash, timingSafeEqual } from "node:crypto";
 
@@ -6,13 +6,13 @@ import { setting } from "../setting.js";
 
 export interface Client {
   readonly id: string;
-  /** What people call it. */
+  /** The display name. */
   readonly title: string;
   readonly url: string;
   readonly secret: string;
-  /** Where people are sent with a code. */
+  /** The URI that receives the authorization code. */
   readonly redirectUri: string;
-  /** Where logout notices go. */
+  /** The URI that receives back-channel logout tokens. */
   readonly logoutUri: string;
 }
 
@@ -28,7 +28,7 @@ export function findClient(id: unknown): Client | undefined {
   return clients.find((client) => client.id === id);
 }
 
-/** The client that shows its name and secret (`client_secret_basic`). */
+/** Authenticates a client by `client_secret_basic`. Returns undefined on failure. */
 export function authenticateClient(authorization = ""): Client | undefined {
   const [scheme, credentials = ""] = authorization.split(" ");
   const [id, secret = ""] = Buffer.from(credentials, "base64").toString().split(":");

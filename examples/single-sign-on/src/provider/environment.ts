@@ -1,15 +1,13 @@
-/**
- * The settings of the identity provider. All instances have the same.
- */
+/** The identity provider's settings, which are identical on all instances. */
 
 import { connect } from "jeton-client";
 
 import { setting } from "../setting.js";
 
 export const port = Number(setting("PORT"));
-/** Where people and services find the provider, whichever instance answers. */
+/** The provider's public URL, shared by all instances. */
 export const issuer = setting("ISSUER");
-/** What is sealed with it can't be read in Jeton. */
+/** The secret for sealing records, so that Jeton can't read them. */
 export const storageSecret = setting("STORAGE_SECRET");
 
 // One client for the whole process.

@@ -1,7 +1,7 @@
 /**
- * Notifies services that a session has ended (OpenID Connect Back-Channel Logout 1.0): each once,
- * and again and again while it is away. What is left to do is a record in Jeton, made in the same
- * step that ends the session: any running instance does it.
+ * Notifies services that a session has ended (OpenID Connect Back-Channel Logout 1.0), and retries
+ * until each service accepts. Pending notifications are stored in a Jeton record, which is written
+ * atomically with the end of the session, so any instance can deliver them.
  */
 
 import { setTimeout as sleep } from "node:timers/promises";
@@ -16,7 +16,7 @@ import { sign } from "./tokens.js";
 
 interface Notices {
   readonly sid: string;
-  /** Clients that know. */
+  /** The clients that have been notified. */
   readonly told: readonly string[];
 }
 
@@ -24,7 +24,7 @@ const KIND = "logout-notices";
 const UNFINISHED = "unfinished";
 const EVENT = "http://schemas.openid.net/event/backchannel-logout";
 
-/** Ends a session. All services that are there know it when this returns. */
+/** Ends a session, and notifies all reachable services before returning. */
 export async function endSession(sid: string): Promise<void> {
   const notices: Notices = { sid, told: [] };
   await jeton.transact({
@@ -43,7 +43,7 @@ export async function endSession(sid: string): Promise<void> {
   await notifyClients(sid);
 }
 
-/** Goes on with what is unfinished, as long as the process runs. */
+/** Retries pending notifications until the process exits. */
 export async function keepNotifying(): Promise<never> {
   for (;;) {
     await sleep(1_000);
@@ -77,7 +77,7 @@ async function notifyClients(sid: string): Promise<void> {
   });
 }
 
-/** Whether the client has accepted the notice. */
+/** Sends a logout token, and returns whether the client accepted it. */
 async function notify(id: string, sid: string): Promise<boolean> {
   const client = findClient(id);
   if (client === undefined) {

@@ -1,7 +1,4 @@
-/**
- * Logging out everywhere: here at once, and the services are notified (OpenID Connect RP-Initiated
- * Logout 1.0).
- */
+/** Ends the session and notifies its services (OpenID Connect RP-Initiated Logout 1.0). */
 
 import { Router, type Response } from "express";
 
@@ -15,9 +12,7 @@ import { verify } from "./tokens.js";
 
 export const logout = Router();
 
-/**
- * Services send people here, with the ID token that they have got: nobody else can log them out.
- */
+/** Services redirect here with the user's ID token, so third parties can't force a logout. */
 logout.get("/logout", async (request, response) => {
   const hint = await verify(query(request).get("id_token_hint") ?? "", "JWT");
   if (typeof hint?.["sid"] === "string") {

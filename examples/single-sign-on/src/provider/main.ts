@@ -1,4 +1,4 @@
-/** The identity provider. Any number of instances may run: what they share is in Jeton. */
+/** The identity provider. Any number of instances may run, because Jeton holds the shared state. */
 
 import express from "express";
 

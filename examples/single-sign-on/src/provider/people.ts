@@ -1,6 +1,6 @@
 /**
- * Who may log in, and what they may do where. Yours are in a database, with their passwords hashed
- * like these.
+ * Example users and their permissions. A real provider stores them in a database, with hashed
+ * passwords.
  */
 
 import { scrypt, timingSafeEqual } from "node:crypto";
@@ -8,7 +8,7 @@ import { scrypt, timingSafeEqual } from "node:crypto";
 export interface Person {
   readonly name: string;
   readonly mail: string;
-  /** For each service. */
+  /** The user's permissions, by service. */
   readonly rights: Readonly<Record<string, readonly string[]>>;
   readonly salt: string;
   readonly hash: string;
@@ -31,14 +31,14 @@ const people: readonly Person[] = [
   },
 ];
 
-/** For names that nobody has: a wrong name takes as long as a wrong password. */
+/** A placeholder user, so that an unknown name takes as long as a wrong password. */
 const nobody: Person = { name: "", mail: "", rights: {}, salt: "", hash: "A".repeat(43) };
 
 export function findPerson(name: string): Person | undefined {
   return people.find((person) => person.name === name);
 }
 
-/** The person of this name, if the password is right. */
+/** Returns the user, or undefined if the name or the password is wrong. */
 export async function authenticate(name: string, password: string): Promise<Person | undefined> {
   const person = findPerson(name) ?? nobody;
   const hash = await hashed(password, person.salt);

@@ -1,6 +1,6 @@
 /**
- * The second factor: a code that is mailed, and good once. Jeton counts wrong ones, whichever
- * instance they come to.
+ * The second factor: a one-time code sent by email. Jeton counts failed attempts across all
+ * instances.
  */
 
 import { randomInt } from "node:crypto";
@@ -12,13 +12,13 @@ import { jeton, storageSecret } from "./environment.js";
 import { findPerson } from "./people.js";
 import { TWO_FACTORS } from "./sessions.js";
 
-// Its misses are limited: see `system/cluster.ts`.
+// The record kind. `system/cluster.ts` limits its failed attempts.
 const KIND = "mailed-code";
 const mailServer = setting("MAIL_URL");
-// A code could be guessed: Jeton sees it under a secret alone.
+// Codes are short enough to guess, so Jeton only receives a keyed digest.
 const pepper = Pepper.of(storageSecret);
 
-/** Mails a code, in place of an earlier one. */
+/** Emails a new code, which replaces any earlier code. */
 export async function mailCode({ session, subject }: Session): Promise<void> {
   const code = String(randomInt(1_000_000)).padStart(6, "0");
   const preconditions = { code: digest(session, code) };
@@ -36,7 +36,7 @@ export async function mailCode({ session, subject }: Session): Promise<void> {
   await fetch(mailServer, { method: "POST", body: JSON.stringify(mail) });
 }
 
-/** Notes in the session that its person has shown a second factor, if the code is right. */
+/** Checks the code and, if it is correct, records the second factor in the session. */
 export async function checkCode({ session, subject }: Session, code: string): Promise<boolean> {
   const preconditions = { code: digest(session, code) };
   const answer = await jeton.transact({

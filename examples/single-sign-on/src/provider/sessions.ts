@@ -1,7 +1,6 @@
 /**
- * Who is logged in: a session in Jeton for each login, which all services share. The browser has a
- * secret in a cookie; the session is named by its digest, which services know (`sid`) and can't log
- * in with.
+ * Login sessions, stored in Jeton and shared by all services. The browser keeps a secret in a
+ * cookie. The session ID (`sid`) is the secret's digest, so services can't use it to log in.
  */
 
 import { createHash, randomBytes } from "node:crypto";
@@ -12,13 +11,13 @@ import type { Session } from "jeton-client";
 import { cookie, cookieOptions } from "../web/requests.js";
 import { issuer, jeton } from "./environment.js";
 
-/** How sure a session is (`acr`). */
+/** A session's authentication level (`acr`). */
 export const ONE_FACTOR = "one-factor";
 export const TWO_FACTORS = "two-factors";
 
 const COOKIE = "login";
 
-/** Begins a session. Who is suspended gets none, or was logged out since `authenticatedAt`. */
+/** Starts a session, unless the user is suspended or was logged out since `authenticatedAt`. */
 export async function beginSession(
   response: Response,
   subject: string,
@@ -40,7 +39,7 @@ export async function beginSession(
   return true;
 }
 
-/** The browser's session, if it lives. */
+/** Returns the browser's session if it is active. */
 export async function sessionOf(request: Request): Promise<Session | undefined> {
   return await findSession(sidOf(cookie(request, COOKIE)));
 }

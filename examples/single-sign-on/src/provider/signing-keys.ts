@@ -1,10 +1,9 @@
 /**
- * The keys that tokens are signed with. All instances share them: they are sealed records in Jeton.
+ * The token signing keys, which all instances share as sealed records in Jeton.
  *
- *     made, and shown ─── period ───▶ signs ─── period ───▶ is shown ─── last token ends ───▶ gone
+ *     published ── period ──▶ signing ── period ──▶ retired ── last token expires ──▶ deleted
  *
- * So services that check tokens know each key before it is used, and for as long as anything signed
- * with it is good.
+ * Each key is published before its first use, and until all tokens signed with it have expired.
  */
 
 import { setTimeout as sleep } from "node:timers/promises";
@@ -25,15 +24,15 @@ import { alone } from "./alone.js";
 import { jeton, storageSecret } from "./environment.js";
 
 interface SigningKey {
-  /** From then on it signs, by the clock. */
+  /** The wall-clock time at which the key starts signing. */
   readonly startsAt: number;
   readonly jwk: JWK;
 }
 
 export const TOKEN_LIFETIME_MS = 300_000;
 const PERIOD_MS = Number(setting("KEY_PERIOD_MS"));
-/** It signs for one more period if the next key is late. */
-const SIGNS_MS = 2 * PERIOD_MS;
+/** A key signs for one extra period if its successor is late. */
+const SIGNING_WINDOW_MS = 2 * PERIOD_MS;
 
 const KIND = "signing-key";
 const ALL = "all";
@@ -42,7 +41,7 @@ const opener = new Opener(storageSecret);
 /** Oldest first. */
 let keys: readonly SigningKey[] = [];
 
-/** What everybody may know of the keys. */
+/** Returns the public keys as a JWK set. */
 export function jwks(): JSONWebKeySet {
   return {
     keys: keys.map(({ jwk: { kty = "", kid = "", n = "", e = "" } }) => {
@@ -51,7 +50,7 @@ export function jwks(): JSONWebKeySet {
   };
 }
 
-/** What to sign with now. */
+/** Returns the current signing key. */
 export async function signingKey(): Promise<{ kid: string; key: CryptoKey }> {
   const jwk = current()?.jwk;
   if (jwk?.kid === undefined) {
@@ -60,7 +59,7 @@ export async function signingKey(): Promise<{ kid: string; key: CryptoKey }> {
   return { kid: jwk.kid, key: (await importJWK(jwk, "RS256")) as CryptoKey };
 }
 
-/** Gets the keys, and has the next one made in time, as long as the process runs. */
+/** Loads the keys, and keeps rotating them until the process exits. */
 export async function keepKeys(): Promise<void> {
   do {
     await refresh();
@@ -88,10 +87,10 @@ async function refresh(): Promise<void> {
 
 function current(): SigningKey | undefined {
   const now = Date.now();
-  return keys.findLast(({ startsAt }) => startsAt <= now && now < startsAt + SIGNS_MS);
+  return keys.findLast(({ startsAt }) => startsAt <= now && now < startsAt + SIGNING_WINDOW_MS);
 }
 
-/** When keys have to start that there are not. */
+/** Returns the start times of the keys that still have to be created. */
 function missing(): number[] {
   const period = Math.floor(Date.now() / PERIOD_MS);
   const next = (period + 1) * PERIOD_MS;
@@ -109,9 +108,9 @@ async function make(startsAt: number, lease: Lease): Promise<void> {
     key: kid,
     value: jeton.records.seal(KIND, kid, JSON.stringify(key), [opener]),
     indexKeys: [ALL],
-    expiresAt: new Date(startsAt + SIGNS_MS + TOKEN_LIFETIME_MS),
+    expiresAt: new Date(startsAt + SIGNING_WINDOW_MS + TOKEN_LIFETIME_MS),
   });
-  // An instance that has lost the lock without noticing changes nothing.
+  // The condition fences off an instance that has lost the lock without noticing.
   accepted(await jeton.transact({ when: [when.held(lease)], steps: [put] }));
 }
 

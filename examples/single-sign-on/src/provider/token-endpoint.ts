@@ -1,4 +1,4 @@
-/** What services ask for behind people's backs: tokens for a code, and what a person may do. */
+/** The back-channel endpoints, where services exchange codes and fetch a user's permissions. */
 
 import { createHash } from "node:crypto";
 
@@ -26,7 +26,7 @@ tokenEndpoint.post("/token", async (request, response) => {
     return;
   }
   const verifier = field(request, "code_verifier");
-  // One caller in the world gets what is in a code, and only with all that it was made for.
+  // Only one caller can redeem a code, and only with the parameters that it was issued for.
   const consumed = await jeton.records.consume({
     kind: "code",
     key: field(request, "code"),
@@ -42,7 +42,7 @@ tokenEndpoint.post("/token", async (request, response) => {
   }
   const value = Buffer.from(consumed.value).toString();
   const { sid, nonce } = JSON.parse(value) as { sid: string; nonce?: string };
-  // From here on the end of the session names this client: see `logout.ts`.
+  // Add the client to the session, so that it is notified of the logout. See `logout.ts`.
   const touched = await jeton.sessions.touch(sid, { change: { client: client.id } });
   const session = await findSession(sid);
   if (touched.outcome === "refused" || session === undefined) {
@@ -62,9 +62,7 @@ tokenEndpoint.post("/token", async (request, response) => {
   });
 });
 
-/**
- * Who the user is, and what they may do at the service that asks. After a logout it refuses.
- */
+/** Returns the user's identity and permissions for the calling service. Fails after a logout. */
 tokenEndpoint.get("/userinfo", async (request, response) => {
   const token = request.get("authorization")?.replace(/^Bearer /u, "") ?? "";
   const claims = await verify(token, "at+jwt", issuer);

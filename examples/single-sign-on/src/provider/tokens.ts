@@ -1,4 +1,4 @@
-/** Signed tokens. Their type keeps one from being taken for another. */
+/** Signs and verifies tokens. Explicit types prevent token confusion. */
 
 import { randomUUID } from "node:crypto";
 
@@ -24,7 +24,7 @@ export async function sign(typ: TokenType, audience: string, claims: JWTPayload)
     .sign(key);
 }
 
-/** What a token of this provider says; nothing if it is no good. */
+/** Returns the claims of a token from this provider, or undefined if it is invalid. */
 export async function verify(
   token: string,
   typ: TokenType,

@@ -1,11 +1,8 @@
-/**
- * The settings of each service. No service knows Jeton: they speak OpenID Connect
- * with the provider.
- */
+/** A service's settings. Services only use OpenID Connect, and never connect to Jeton. */
 
 import { setting } from "../setting.js";
 
-/** Its name as a client of the identity provider. */
+/** The service's client ID at the identity provider. */
 export const name = setting("CLIENT_ID");
 export const secret = setting("CLIENT_SECRET");
 export const issuer = setting("ISSUER");

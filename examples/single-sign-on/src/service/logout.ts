@@ -1,7 +1,4 @@
-/**
- * Logging out: the provider is asked to end the session, and notifies every service, this one
- * too.
- */
+/** Logout. The provider ends the session and notifies every service, including this one. */
 
 import { Router } from "express";
 
@@ -11,10 +8,10 @@ import { tokensOf } from "./sign-in.js";
 import { verify } from "./tokens.js";
 
 const EVENT = "http://schemas.openid.net/event/backchannel-logout";
-/** Longer than any token lives. */
-const KEPT_MS = 3_600_000;
+/** How long an ended session is remembered. Exceeds the lifetime of every token. */
+const LOGOUT_RETENTION_MS = 3_600_000;
 
-/** Sessions whose tokens are good for nothing any more. */
+/** The IDs of ended sessions, whose tokens are rejected. */
 const ended = new Set<string>();
 
 export const logout = Router();
@@ -40,6 +37,6 @@ logout.post("/backchannel-logout", async (request, response) => {
   }
   console.log("logged out", sid);
   ended.add(sid);
-  setTimeout(() => ended.delete(sid), KEPT_MS).unref();
+  setTimeout(() => ended.delete(sid), LOGOUT_RETENTION_MS).unref();
   response.sendStatus(200);
 });

@@ -1,4 +1,4 @@
-/** Payroll: people show a second factor, once in a login. */
+/** The payroll service, which requires a second factor once per login. */
 
 import { html } from "../web/html.js";
 import { serve } from "./service.js";

@@ -1,9 +1,9 @@
-/** What users may do here. The provider knows, and is asked when a user comes. */
+/** Fetches users' permissions from the provider on demand. */
 
 import { issuer } from "./environment.js";
 
-/** How long an answer is good: so a right that is taken away ends then. */
-const KEPT_MS = 3_000;
+/** How long permissions are cached, and so how long a removed permission may still work. */
+const CACHE_TTL_MS = 3_000;
 
 interface UserInfo {
   readonly sub: string;
@@ -12,13 +12,13 @@ interface UserInfo {
 
 const kept = new Map<string, Promise<UserInfo | undefined>>();
 
-/** What a person may do, who has this access token; nothing if their login has ended. */
+/** Returns the permissions of the token's user, or undefined if the login has ended. */
 export async function rightsOf(
   person: string,
   accessToken: string,
 ): Promise<readonly string[] | undefined> {
   const answer = await (kept.get(accessToken) ?? askAndKeep(accessToken));
-  // No user gets in with one token of their own, and one of another user.
+  // The ID token and the access token must belong to the same user.
   return answer?.sub === person ? answer.rights : undefined;
 }
 
@@ -26,7 +26,7 @@ async function askAndKeep(accessToken: string): Promise<UserInfo | undefined> {
   const asked = ask(accessToken);
   kept.set(accessToken, asked);
   const forget = (): boolean => kept.delete(accessToken);
-  setTimeout(forget, KEPT_MS).unref();
+  setTimeout(forget, CACHE_TTL_MS).unref();
   asked.catch(forget);
   return await asked;
 }

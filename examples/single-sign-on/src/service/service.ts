@@ -11,9 +11,9 @@ import { verify } from "./tokens.js";
 
 export interface Service {
   readonly title: string;
-  /** How sure the provider must be who the user is (`acr`). Default: as it likes. */
+  /** The required authentication level (`acr`). By default, the provider chooses. */
   readonly acr?: string;
-  /** The page, for who may read it. */
+  /** Renders the page for an authorized user. */
   readonly page: (person: string, rights: readonly string[]) => Html;
 }
 

@@ -1,7 +1,4 @@
-/**
- * Sends people to the identity provider, and takes them back with a code (OpenID Connect, with
- * PKCE).
- */
+/** Signs users in with OpenID Connect's authorization code flow and PKCE. */
 
 import { createHash, randomBytes } from "node:crypto";
 
@@ -22,14 +19,12 @@ const options = cookieOptions(url);
 
 export const callback = Router();
 
-/** The tokens that a browser has got here. */
+/** Returns this service's tokens from the request's cookies. */
 export function tokensOf(request: Request): { idToken: string; accessToken: string } {
   return { idToken: cookie(request, ID_TOKEN), accessToken: cookie(request, ACCESS_TOKEN) };
 }
 
-/**
- * Sends the user to the provider. With `acr` it asks for more than a password, if it hasn't yet.
- */
+/** Redirects to the provider. `acr` requests step-up authentication if the session needs it. */
 export function signIn(response: Response, acr?: string): void {
   const [state = "", nonce = "", verifier = ""] = [1, 2, 3].map(() =>
     randomBytes(32).toString("base64url"),
@@ -55,7 +50,7 @@ callback.get("/callback", async (request, response) => {
   const answer = query(request);
   const state = answer.get("state");
   response.clearCookie(SIGN_IN, options);
-  // Only who has begun here goes on here.
+  // Accept the response only if this browser started the flow.
   const isOurs = state !== null && state === begun.get("state") && answer.get("iss") === issuer;
   const tokens = isOurs
     ? await redeem(answer.get("code") ?? "", begun.get("verifier") ?? "")

@@ -1,17 +1,14 @@
-/**
- * Checks tokens of the identity provider, without asking it: only its keys are fetched now and
- * then.
- */
+/** Verifies the provider's tokens locally, with a cached copy of its public keys. */
 
 import { createRemoteJWKSet, jwtVerify, type JWTPayload } from "jose";
 
 import { issuer, name } from "./environment.js";
 
-// A key is shown for longer than this before it signs: so it is always known in time, and forged
-// ones cost little.
+// Keys are published for longer than the cooldown before they sign, so they are always fetched in
+// time. The cooldown limits the fetches that forged key IDs can cause.
 const keys = createRemoteJWKSet(new URL("/jwks", issuer), { cooldownDuration: 3_000 });
 
-/** What a token for this service says; nothing if it is no good. */
+/** Returns the claims of a token for this service, or undefined if it is invalid. */
 export async function verify(
   token: string,
   typ: "JWT" | "logout+jwt",

@@ -1,21 +1,21 @@
-/** Pages. What is put into them is escaped. */
+/** Renders HTML pages, and escapes interpolated values. */
 
 import { createHash } from "node:crypto";
 
 import type { Response } from "express";
 
-/** Text that is HTML already. */
+/** Markup that needs no further escaping. */
 export class Html {
   constructor(readonly text: string) {}
 }
 
-/** HTML with texts in it, which it shows as they are. */
+/** A template tag that escapes interpolated strings. */
 export function html(parts: TemplateStringsArray, ...texts: readonly (string | Html)[]): Html {
   const safe = texts.map((text) => (text instanceof Html ? text.text : escaped(text)));
   return new Html(String.raw({ raw: parts }, ...safe));
 }
 
-/** How all pages look, on phones too. */
+/** The responsive style sheet for all pages. */
 const STYLE = `
   :root { color-scheme: light dark; font: 1.0625rem/1.5 system-ui, sans-serif; }
   body { margin: 0; background: light-dark(#f3f4f6, #111827); color: light-dark(#1f2937, #e5e7eb); }
@@ -32,11 +32,11 @@ const STYLE = `
 `;
 const STYLE_HASH = createHash("sha256").update(STYLE).digest("base64");
 
-/** Answers with a page that no other site can frame, and that runs no scripts. */
+/** Sends a page with a policy that forbids framing and scripts. */
 export function show(response: Response, title: string, body: Html): void {
   const policy = `default-src 'none'; frame-ancestors 'none'; style-src 'sha256-${STYLE_HASH}'`;
   response.set({ "Cache-Control": "no-store", "Content-Security-Policy": policy });
-  // Not through `html`: the hash is of the style as it stands here.
+  // Bypass escaping, because the CSP hash covers the exact text of the style sheet.
   const style = new Html(`<style>${STYLE}</style>`);
   const { text } = html`<!doctype html>
     <html lang="en">

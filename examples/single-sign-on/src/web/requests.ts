@@ -1,13 +1,13 @@
-/** What browsers send: questions in addresses, forms and cookies. */
+/** Parses query strings, forms and cookies. */
 
 import type { CookieOptions, Request, RequestHandler } from "express";
 
-/** What stands behind the `?` of the address. */
+/** Returns the request's query parameters. */
 export function query(request: Request): URLSearchParams {
   return new URL(request.url, "http://localhost").searchParams;
 }
 
-/** What a field of a form says. Without it the request is answered with 400. */
+/** Returns a form field's value. A missing field fails the request with status 400. */
 export function field(request: Request, name: string): string {
   const form = request.body as Readonly<Record<string, unknown>> | undefined;
   const value = form?.[name];
@@ -17,18 +17,18 @@ export function field(request: Request, name: string): string {
   return value;
 }
 
-/** What a cookie says. */
+/** Returns a cookie's value. */
 export function cookie(request: Request, name: string): string {
   const cookies = new URLSearchParams(request.get("cookie")?.replaceAll("; ", "&"));
   return cookies.get(name) ?? "";
 }
 
-/** For cookies that no script reads, and that other sites get sent along with links alone. */
+/** Returns the options for an HttpOnly, SameSite=Lax cookie. */
 export function cookieOptions(site: string): CookieOptions {
   return { httpOnly: true, sameSite: "lax", secure: site.startsWith("https:") };
 }
 
-/** Takes forms from pages of this site alone: browsers say where a form comes from. */
+/** Returns middleware that rejects forms submitted from other sites. */
 export function ownForms(site: string): RequestHandler {
   return (request, response, next) => {
     if (request.get("origin") === site) {

@@ -1,8 +1,8 @@
-// Load for etcd through its official client: callers that each wait for one answer at a time.
+// A closed-loop load generator for etcd, built on its official client.
 //
-// Token `generation` of family `family` is one number, family * 2^32 + generation, in 32 digits, so
-// that nobody needs to remember tokens, and what etcd holds in the end says how often each rotated.
-// Each operation is logged in the format of `pgbench --log`.
+// A token is the number family * 2^32 + generation, in 32 digits. Callers therefore don't store
+// tokens, and etcd's final state shows how often each family rotated. Each operation is logged in
+// the format of `pgbench --log`.
 //
 // Exit code 2: etcd refused an operation, such as a rotation whose token is not the current one.
 package main
@@ -27,13 +27,13 @@ const (
 	tokenLife = 30 * 24 * time.Hour
 	// Seconds that a lock's session outlives its holder.
 	sessionTTL = 60
-	// Puts in one transaction while etcd is filled; its own limit is 128.
-	putsTogether = 128
+	// The number of puts per transaction during the initial fill. etcd allows at most 128.
+	fillBatchSize = 128
 )
 
 var errRefused = errors.New("refused")
 
-// One caller's operation with this number; the caller owns every `callers`-th key.
+// operation runs a caller's operation number `turn`. Each caller owns every `callers`-th key.
 type operation func(ctx context.Context, caller, turn int) error
 
 type done struct {
@@ -56,7 +56,7 @@ func tokenKey(family int) string { return fmt.Sprintf("token/%08d", family) }
 
 func familyKey(family int) string { return fmt.Sprintf("family/%08d", family) }
 
-// The key that a caller's turn is about, and how often the caller was there before.
+// place returns the key for a caller's turn, and how often the caller has used that key.
 func (l *load) place(caller, turn int) (key, visits int) {
 	share := (l.keys-1-caller)/l.callers + 1
 	return caller + l.callers*(turn%share), turn / share
@@ -86,7 +86,7 @@ func (l *load) ifEqual(ctx context.Context, key, value string, then ...clientv3.
 	return err
 }
 
-// Linearizable, which is etcd's default.
+// read performs a linearizable read, which is etcd's default.
 func (l *load) read(ctx context.Context, caller, turn int) error {
 	family, _ := l.place(caller, turn)
 	answer, err := l.client.Get(ctx, tokenKey(family))
@@ -105,11 +105,11 @@ func (l *load) lock(ctx context.Context, caller, turn int) error {
 	return mutex.Unlock(ctx)
 }
 
-// Every key gets its first token, whatever it had.
+// fill resets every key to its first token.
 func (l *load) fill(ctx context.Context) error {
-	for first := 0; first < l.keys; first += putsTogether {
+	for first := 0; first < l.keys; first += fillBatchSize {
 		var puts []clientv3.Op
-		for key := first; key < l.keys && key < first+putsTogether; key++ {
+		for key := first; key < l.keys && key < first+fillBatchSize; key++ {
 			puts = append(puts, clientv3.OpPut(tokenKey(key), token(key, 0)))
 		}
 		if _, err := l.client.Txn(ctx).Then(puts...).Commit(); err != nil {
@@ -119,7 +119,7 @@ func (l *load) fill(ctx context.Context) error {
 	return nil
 }
 
-// Prints how many tokens there are, and the sum of their generations.
+// count prints the number of tokens, and the sum of their generations.
 func (l *load) count(ctx context.Context) error {
 	answer, err := l.client.Get(ctx, "token/", clientv3.WithPrefix())
 	if err != nil {
@@ -137,7 +137,7 @@ func (l *load) count(ctx context.Context) error {
 	return nil
 }
 
-// One caller's loop: until the time is up, its turns are over, or it has used up its records.
+// call runs one caller until it runs out of time, turns or records.
 func (l *load) call(ctx context.Context, operation operation, caller, turn, turns int,
 	until time.Time, once bool) ([]done, error) {
 	var log []done

@@ -74,7 +74,7 @@ class App:
         return self.grant("password", username=user, password=password, scope="openid")
 
     def recognizes(self, browser: Browser) -> bool:
-        """Whether the browser's cookies are enough for a code."""
+        """Returns whether the browser gets a code without entering a password."""
         return browser.copy(self.site.server).visit(self.login_url(prompt="none")).has_code
 
     def refresh(self, tokens: Response) -> Response:

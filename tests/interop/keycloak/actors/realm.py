@@ -1,4 +1,4 @@
-"""A story's own realm, and what its administrator does."""
+"""A story's realm and its admin operations."""
 
 import re
 import secrets
@@ -15,7 +15,7 @@ from .timing import eventually
 
 
 class Realm:
-    """Has the users ada and ben, and the applications shop, wiki and api."""
+    """A realm with the users ada and ben, and the applications shop, wiki and api."""
 
     def __init__(self, site: Site, **settings: object) -> None:
         self.site, self.name = site, f"realm-{secrets.token_hex(4)}"

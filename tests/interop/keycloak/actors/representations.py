@@ -8,7 +8,7 @@ LIFESPANS = ["accessTokenLifespan", "accessCodeLifespan", "accessCodeLifespanUse
 
 
 def realm(name: str, apps: list[App], mail_port: int) -> dict:
-    """Has symmetric keys and a hash of one round, because the defaults cost most of a story."""
+    """Returns a realm with symmetric keys and one hash iteration, as the defaults are slow."""
     keys = [key("hmac", algorithm="HS256"), key("hmac", algorithm="HS512"), key("aes")]
     administrator = {
         "username": "service-account-administrator",

@@ -1,4 +1,4 @@
-"""One story's way to a deployment. Like a load balancer, it chooses the server of a request."""
+"""Routes a story's requests to the servers of a deployment, like a load balancer."""
 
 import json
 from contextlib import closing
@@ -11,7 +11,7 @@ from servers.deployment import Deployment
 
 from .response import Response, Unexpected
 
-PATIENCE_S = 180
+REQUEST_TIMEOUT_S = 180
 
 
 @dataclass
@@ -58,7 +58,7 @@ class Site:
 
 
 def request(port: int, method: str, path: str, body: str | None, headers: dict) -> Response:
-    with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+    with closing(HTTPConnection("127.0.0.1", port, timeout=REQUEST_TIMEOUT_S)) as connection:
         connection.request(method, path, body, headers)
         response = connection.getresponse()
         return Response(response.status, response.headers, response.read().decode())

@@ -1,4 +1,4 @@
-"""Does things at the same moment, or waits for them."""
+"""Runs actions concurrently, and waits for conditions."""
 
 import threading
 import time
@@ -9,7 +9,7 @@ from typing import TypeVar
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
-PATIENCE_S = 60
+POLL_TIMEOUT_S = 60
 # The extension's default for `refresh-grace-s`.
 GRACE_S = 30
 
@@ -26,15 +26,15 @@ def at_once(action: Callable[[Item], Result], items: Sequence[Item]) -> list[Res
 
 
 def eventually(read: Callable[[], Result], wanted: Callable[[Result], bool] = bool) -> Result:
-    """Reads until the result is the wanted one, or patience ends. Returns the last result."""
-    deadline = time.monotonic() + PATIENCE_S
+    """Polls until `wanted` accepts the result or the timeout expires. Returns the last result."""
+    deadline = time.monotonic() + POLL_TIMEOUT_S
     while not wanted(result := read()) and time.monotonic() < deadline:
         time.sleep(0.25)
     return result
 
 
 def next_second() -> None:
-    """Keycloak orders tokens, sessions and revocations by whole seconds."""
+    """Waits for the next second: Keycloak orders tokens, sessions and revocations by seconds."""
     time.sleep(1.02 - time.time() % 1)
 
 

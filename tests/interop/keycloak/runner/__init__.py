@@ -1,1 +1,1 @@
-"""Finds, schedules and judges the stories."""
+"""Finds, schedules and evaluates the stories."""

@@ -1,4 +1,4 @@
-"""Plays a story on its sides, and finds the faults in what it observed."""
+"""Runs a story with and without the extension, and checks its observations."""
 
 import traceback
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Decides which stories run side by side, and prints their results."""
+"""Decides which stories run concurrently, and prints their results."""
 
 import threading
 import time

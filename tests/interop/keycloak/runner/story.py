@@ -15,12 +15,12 @@ SIDES = {"stock": "Keycloak alone", "jeton": "with Jeton"}
 class Observation(NamedTuple):
     name: str
     value: object
-    # The right value for each side. Without one, the sides only have to agree.
+    # The expected value for each side. If there is none, the sides only have to agree.
     expected: dict[str, object]
 
 
 def note(name: str, value: object) -> Observation:
-    """Whatever Keycloak alone does is right."""
+    """Returns an observation whose expected value is the result on stock Keycloak."""
     return Observation(name, value, {})
 
 
@@ -36,11 +36,11 @@ def differs(name: str, value: object, *, alone: object, with_jeton: object) -> O
 @dataclass
 class Story:
     play: Callable[[Site], Iterator[Observation]]
-    # It is part of --quick, so its result must not depend on the machine's speed.
+    # The story is part of --quick, so its result must not depend on the machine's speed.
     quick: bool = False
-    # It waits for time limits or for a long series of responses, so it runs beside all others.
+    # The story waits for timeouts or many responses, so it runs concurrently with all others.
     waits: bool = False
-    # It stops nodes or changes the tenant, so it runs alone.
+    # The story stops nodes or changes the tenant, so it runs alone.
     disrupts: bool = False
     servers: int = 1
 

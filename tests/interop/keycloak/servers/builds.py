@@ -32,7 +32,7 @@ REACTOR = """<project>
 
 
 def cached(name: str, fill: Callable[[Path], object], version: str = "") -> Path:
-    """Returns a folder of the cache, after filling it anew unless it has this version."""
+    """Returns a cache directory, and rebuilds it first unless it has this version."""
     folder, stamp = CACHE / name, CACHE / name / "complete"
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / f"{name}.lock").open("w") as lock:
@@ -117,6 +117,6 @@ def installation(name: str, jar: Path | None = None) -> Path:
 
 
 def checksums(jar: Path) -> list[tuple[str, int]]:
-    """Identifies a jar's content, whenever it was built."""
+    """Returns checksums of a jar's entries, which don't depend on the build time."""
     with zipfile.ZipFile(jar) as archive:
         return sorted((entry.filename, entry.CRC) for entry in archive.infolist())

@@ -24,7 +24,7 @@ class BackChannel(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Keeps the report free of requests."""
+        """Suppresses the access log."""
 
 
 class Smtp(StreamRequestHandler):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from lib.sandbox import Failed, Sandbox
 
-PATIENCE_S = 600
+WAIT_TIMEOUT_S = 600
 
 
 class Program:
@@ -29,7 +29,7 @@ class Program:
 
     def reaches(self, condition: Callable[[], object]) -> bool:
         """Waits for a condition. Returns False if the program ends first."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while self.process.is_running():
             if condition():
                 return True

@@ -1,4 +1,4 @@
-"""Everything that one run starts, from its first server to the cleanup."""
+"""Starts and cleans up all servers of a test run."""
 
 import os
 import secrets

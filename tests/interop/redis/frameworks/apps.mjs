@@ -11,7 +11,7 @@ const [port, directory] = process.argv.slice(2)
 const address = { host: '127.0.0.1', port: Number(port) }
 const ROUNDS = 5
 const SESSIONS = 25000
-// ioredis resends a script whose response was lost. That can cost each limiter one place for good.
+// ioredis resends a script whose response was lost. That can cost each limiter one slot for good.
 const CONCURRENT = 3
 
 const report = (name) => (error) => console.log(`${name}: ${error.message}`)
@@ -64,7 +64,7 @@ for (let first = 0; first < SESSIONS; first += 500) {
 }
 assert.equal(await store.length(), SESSIONS)
 
-// Says whether each web session must exist. One with an unknown outcome has no entry.
+// Whether each web session must exist. Sessions with an unknown outcome have no entry.
 const expected = new Map(Array.from({ length: SESSIONS }, (_, number) => [number, true]))
 const apps = Promise.all([
   ...limiters.map((it, at) => repeat(`Bottleneck ${at + 1}`, () => runJobs(it))),

@@ -58,7 +58,7 @@ class Request extends Psr\Log\AbstractLogger implements Illuminate\Contracts\Red
     }
 }
 
-/** Takes one of the places that all processes share, and returns its path. One must be free. */
+/** Claims a slot shared by all processes, and returns its path. A slot must be free. */
 function claim(string $name, int $places): string
 {
     $guard = fopen(DIRECTORY . '/guard', 'c');

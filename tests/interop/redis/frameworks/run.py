@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[4] / "scripts"))
 
 from lib.cluster import Cluster, call
 
-PATIENCE_S = 180
+PROGRESS_TIMEOUT_S = 180
 
 
 def find_leader(cluster: Cluster) -> int:
@@ -38,7 +38,7 @@ async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
 async def start_balancer(addresses: list[str]) -> int:
     """Passes each connection to the next node that accepts it. Returns the balancer's port."""
     turns = itertools.cycle(range(len(addresses)))
-    # The event loop alone doesn't keep a task from the garbage collector.
+    # The event loop holds only weak references to tasks.
     tasks = set()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -56,7 +56,7 @@ async def start_balancer(addresses: list[str]) -> int:
 
 
 async def wait_for_all(programs: list[subprocess.Popen], when: str, is_done: Callable) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + PROGRESS_TIMEOUT_S
     while pending := [it for it in programs if not is_done(it)]:
         if failed := [it.args[-3] for it in programs if it.poll()]:
             sys.exit(f"failed {when}: {failed}")

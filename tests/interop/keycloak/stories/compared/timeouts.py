@@ -1,4 +1,4 @@
-"""Sessions that end by themselves."""
+"""Session expiry."""
 
 import time
 

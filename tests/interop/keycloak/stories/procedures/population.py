@@ -9,7 +9,7 @@ from runner.story import expect
 
 
 class Population:
-    """Has a realm of its own. Its methods name their observations after the procedure's step."""
+    """Test data in its own realm. Observations are named after the procedure's step."""
 
     def __init__(self, site, name):
         self._name = name
@@ -31,7 +31,7 @@ class Population:
             raise Unexpected("a new link doesn't set the password")
 
     def spend_tokens(self):
-        """Adds spent refresh tokens to what has ended. Only for a server that gives no grace."""
+        """Adds spent refresh tokens to the ended credentials. Needs a server without grace."""
         once, twice = self._shop.log_in(), self._shop.log_in()
         next_second()
         self._shop.refresh(once).succeeded()

@@ -1,4 +1,4 @@
-"""What a released extension has stored stays valid."""
+"""Data stored by a released extension stays valid after an upgrade."""
 
 import secrets
 

@@ -1,1 +1,1 @@
-"""Stories about what only the extension does."""
+"""Stories about features that only the extension has."""

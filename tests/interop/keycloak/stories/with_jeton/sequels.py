@@ -1,4 +1,4 @@
-"""What follows a revocation or a failed request must neither revive nor end a login."""
+"""Actions after a revocation or a failed request must neither revive nor end a login."""
 
 from actors.app import OFFLINE
 from actors.realm import Realm

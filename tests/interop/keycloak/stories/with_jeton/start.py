@@ -1,4 +1,4 @@
-"""Mistakes that must stop a further server before it serves."""
+"""Configuration errors that must stop an additional server from starting."""
 
 import secrets
 

@@ -1,4 +1,4 @@
-"""What Keycloak ends during a suspension stays ended, and the rest continues afterwards."""
+"""Logins that Keycloak ends during a suspension stay ended. Other logins resume afterwards."""
 
 from collections.abc import Iterator
 

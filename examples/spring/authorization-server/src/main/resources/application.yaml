@@ -18,5 +18,5 @@ spring.security:
       authorization-grant-types: authorization_code, refresh_token
       redirect-uris: http://127.0.0.1:8080/callback
       scopes: openid, notes
-    # So that the theft of a refresh token is detected.
+    # Rotate refresh tokens, so that theft is detected.
     token.reuse-refresh-tokens: false
