@@ -7,9 +7,10 @@ use serde_json::Value;
 
 /// Ours, and which of ours each may use at run time. A new arrow needs a recorded decision.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("jeton-core", &[]),
-    ("jeton-wire", &["jeton-core"]),
-    ("jeton-seal", &["jeton-core"]),
+    ("jeton-types", &[]),
+    ("jeton-core", &["jeton-types"]),
+    ("jeton-wire", &["jeton-types"]),
+    ("jeton-seal", &["jeton-types"]),
     ("jeton-storage", &["jeton-core"]),
     ("jeton-tls", &[]),
     ("jeton-pki", &[]),
@@ -52,7 +53,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "jeton-server-redis",
         ],
     ),
-    ("jeton-client", &["jeton-core", "jeton-wire", "jeton-seal", "jeton-tls"]),
+    ("jeton-client", &["jeton-types", "jeton-wire", "jeton-seal", "jeton-tls"]),
     ("jeton-harness", &["jeton-core", "jeton-wire", "jeton-client", "jeton-pki"]),
     (
         "jeton-cli-base",
@@ -162,9 +163,9 @@ fn each_heavy_dependency_is_known_to_one_crate() {
                 "{package} imports {heavy}, which only {knowers:?} may know"
             );
         }
-        if package == "jeton-core" {
+        if package == "jeton-core" || package == "jeton-types" {
             for banned in NEVER_IN_CORE {
-                assert!(!used.contains(*banned), "the pure core imports {banned}");
+                assert!(!used.contains(*banned), "{package} must be pure, but imports {banned}");
             }
         }
     }

@@ -93,7 +93,9 @@ fn each_name_that_the_codec_recognises_is_pinned_once() {
     let enumerations = enumerations.filter_map(|line| line.split('"').nth(1));
     let names: Vec<&str> = structures.chain(enumerations).collect();
     assert!(names.len() >= 20, "only {names:?}: has the notation changed?");
-    let source: String = super::files(&core, "rs").iter().map(|path| read(path)).collect();
+    let folders = [core, super::root().join("crates/types/src")];
+    let files = folders.iter().flat_map(|folder| super::files(folder, "rs"));
+    let source: String = files.map(|path| read(&path)).collect();
     for name in names {
         let pin = format!("#[serde(rename = \"{name}\")]");
         assert_eq!(source.matches(&pin).count(), 1, "exactly one type needs {pin}");

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use jeton_core::ids::{Generation, Position};
-use jeton_core::read::FamilyView;
-use jeton_core::reply::Refusal;
+use jeton_types::ids::{Generation, Position};
+use jeton_types::read::FamilyView;
+use jeton_types::reply::Refusal;
 use jeton_wire::answer::ReadOutcome;
 pub use jeton_wire::answer::Revocation;
 

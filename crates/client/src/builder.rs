@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jeton_core::ids::DurationMs;
+use jeton_types::ids::DurationMs;
 use jeton_wire::Violation;
 
 use crate::error::Error;
@@ -64,7 +64,7 @@ macro_rules! request_id {
             #[doc = concat!("The name of this ", $what, ".")]
             ///
             /// By default the client draws one and keeps it for its own retries.
-            pub fn request_id(id: jeton_core::ids::RequestId) => self.request = Some(id);
+            pub fn request_id(id: jeton_types::ids::RequestId) => self.request = Some(id);
         });
     };
 }

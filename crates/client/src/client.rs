@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use jeton_core::ids::{RequestId, TenantId};
+use jeton_types::ids::{RequestId, TenantId};
 use tokio::time::Instant;
 
 use crate::client::renewer::Renewer;

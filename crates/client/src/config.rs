@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_core::ip::with_brackets;
 use jeton_tls::{ClientTls, Network};
+use jeton_types::ip::with_brackets;
 use parking_lot::RwLock;
 use tonic::metadata::AsciiMetadataValue;
 

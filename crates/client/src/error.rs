@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use jeton_core::reply::Refusal;
 use jeton_seal::SealError;
+use jeton_types::reply::Refusal;
 pub use jeton_wire::Violation;
 
 use crate::entropy::EntropyError;

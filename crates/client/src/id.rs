@@ -1,6 +1,6 @@
 //! Lets callers pass identifiers as plain text or as the core's types.
 
-use jeton_core::ids::{
+use jeton_types::ids::{
     ClientId, DeviceId, GrantId, HolderId, IdError, IssuerId, Jti, LockName, RecordKind, SessionId,
     SubjectId, TenantId,
 };

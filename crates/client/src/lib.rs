@@ -59,25 +59,10 @@ mod transport;
 mod client;
 
 // The operations.
-mod access;
 pub mod admin;
-mod envelope;
-mod families;
-mod family;
-mod lease;
-mod listing;
-mod lock;
-mod opaque;
-mod record;
-mod records;
-mod revocation;
-mod session;
-mod suspension;
-mod watch;
+mod operations;
 
-// What combines several operations.
-mod single_flight;
-mod transact;
+// The local view of revocations, which a watch keeps current.
 mod view;
 
 pub use answer::{Read, Revocation, Revoked, Rotation, Updated, Validation};
@@ -86,57 +71,61 @@ pub use client::tenant::Tenant;
 pub use client::{Client, Deadline};
 pub use config::{Config, Reach};
 pub use entropy::{Entropy, EntropyError, OsEntropy, SeededEntropy};
-pub use envelope::{RecordSealError, RecordSecret};
 pub use error::{Error, Violation};
-pub use family::{Check, FamilyUpdate, NewFamily, RotateContext};
 pub use id::IntoId;
-pub use jeton_core::access::{Access, Basis, Claims, Denied};
-pub use jeton_core::command::{
+pub use jeton_seal::SealError;
+pub use jeton_types::access::StatusPlace;
+pub use jeton_types::access::{Access, Basis, Claims, Denied};
+pub use jeton_types::command::{
     AttemptLimits, CapPolicy, CapScope, Criteria, Except, FamilyCap, LeaseName, OnExpiry, Proof,
     RecordKindSettings, RecordName, RecordRoots, Suspendable,
 };
-pub use jeton_core::feed::{Change, FeedEntry};
-pub use jeton_core::identity::{Grant, KeyHash, Role};
-pub use jeton_core::ids::{
+pub use jeton_types::feed::{Change, FeedEntry};
+pub use jeton_types::identity::{Grant, KeyHash, Role};
+pub use jeton_types::ids::{
     ClientId, ClusterId, DeviceId, FamilyId, Fence, Generation, GrantId, HolderId, IdError,
     IssuerId, Jti, KeyDigest, Kid, LockName, Position, RecordKind, RequestId, SessionId, SubjectId,
     TenantId, UnixMs,
 };
-pub use jeton_core::ip::{IpRange, IpRangeError};
-pub use jeton_core::oauth_client::{OauthKind, Reach as OauthReach};
-pub use jeton_core::read::FamilyView;
-pub use jeton_core::reply::{
+pub use jeton_types::ip::{IpRange, IpRangeError};
+pub use jeton_types::oauth_client::{OauthKind, Reach as OauthReach};
+pub use jeton_types::read::FamilyView;
+pub use jeton_types::reply::{
     ActiveLogins, CodeRefusal, ConsumedRecord, HeldView, LockView, LoginEvent, LoginEventKind,
     MatchCount as FullMatchCount, RecordView, Refusal, Reuse, ReuseClass, RevocationCause,
     RevocationView as RevocationProgress, RevokedBy, SessionView, SweepProgress, TenantView,
 };
-pub use jeton_core::stream::Status as StreamStatus;
-pub use jeton_core::token::{TokenError, TokenText};
-pub use jeton_core::tracked::StatusPlace;
-pub use jeton_seal::SealError;
+pub use jeton_types::stream::Status as StreamStatus;
+pub use jeton_types::token::{TokenError, TokenText};
 pub use jeton_wire::answer::Page;
 pub use jeton_wire::decode::Consistency;
 pub use jeton_wire::watch::FeedPlace;
-pub use lease::{Lease, LeaseLost, LeaseWatch};
-pub use listing::{Families, FamilyCount, FamilyPage};
-pub use lock::{Acquisition, Awaited, NewLease};
 pub use oauth_secret::OauthSecret;
-pub use opaque::{
+pub use operations::envelope::{RecordSealError, RecordSecret};
+pub use operations::families::types::{Check, FamilyUpdate, NewFamily, RotateContext};
+pub use operations::lease::{Lease, LeaseLost, LeaseWatch};
+pub use operations::listing::{Families, FamilyCount, FamilyPage};
+pub use operations::lock::{Acquisition, Awaited, NewLease};
+pub use operations::opaque::{
     OPAQUE_BYTES_MAX, OPAQUE_BYTES_MIN, OpaqueDigest, OpaqueRotation, OpaqueToken,
     OpaqueTokenError, Token,
 };
-pub use record::{
+pub use operations::records::types::{
     Collected, Consumed, Consumption, NewRecord, Pepper, RecordPage, RecordUpdate, Seen, digest,
 };
-pub use redis::RedisConnection;
-pub use revocation::{Cut, MatchCount, RevokedMatching};
+pub use operations::revocation::{Cut, MatchCount, RevokedMatching};
 #[expect(deprecated, reason = "programs that name it go on working")]
-pub use session::SessionOver;
-pub use session::{NewSession, SessionChange, SessionEnded, SessionMade, SessionUsed, Sessions};
-pub use single_flight::{FlightError, Landed, SingleFlight};
-pub use suspension::Held;
+pub use operations::session::SessionOver;
+pub use operations::session::{
+    NewSession, SessionChange, SessionEnded, SessionMade, SessionUsed, Sessions,
+};
+pub use operations::single_flight::{FlightError, Landed, SingleFlight};
+pub use operations::suspension::Held;
+pub use operations::transact::{
+    Performed, Step, Stopped, StoppedBy, Transacted, Transaction, When,
+};
+pub use operations::watch::{Begin, Notice, Watcher};
+pub use redis::RedisConnection;
 pub use tls::Tls;
 pub use token::{Issued, RefreshToken};
-pub use transact::{Performed, Step, Stopped, StoppedBy, Transacted, Transaction, When};
 pub use view::{OnStale, RevocationView, Verdict, ViewOptions};
-pub use watch::{Begin, Notice, Watcher};

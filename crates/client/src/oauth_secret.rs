@@ -1,6 +1,6 @@
 //! Secrets of OAuth clients.
 
-use jeton_core::identity::KeyHash;
+use jeton_types::identity::KeyHash;
 use zeroize::Zeroizing;
 
 use crate::api_key::{drawn, hash};

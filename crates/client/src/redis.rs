@@ -6,10 +6,10 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use jeton_core::command::RedisError;
-use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
 use jeton_tls::{Dial, Dialed};
+use jeton_types::command::RedisError;
+use jeton_types::ids::TenantId;
+use jeton_types::reply::RedisAnswer;
 use jeton_wire::resp::Version;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf,

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jeton_core::text::error_chain;
 use jeton_tls::{ClientTls, Files, Oldest};
+use jeton_types::text::error_chain;
 
 use crate::builder::setters;
 

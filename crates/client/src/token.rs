@@ -3,8 +3,8 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use jeton_core::ids::{FamilyId, Generation, Position, TenantId, UnixMs};
-use jeton_core::token::{NativeToken, Secret, TokenError, TokenText, tenant_tag};
+use jeton_types::ids::{FamilyId, Generation, Position, TenantId, UnixMs};
+use jeton_types::token::{NativeToken, Secret, TokenError, TokenText, tenant_tag};
 use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::token::create_family::Created;
 
@@ -149,7 +149,7 @@ impl<T> Issued<T> {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::ids::{Kid, Mac};
+    use jeton_types::ids::{Kid, Mac};
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! The state machine of Jeton: commands, replies, rows and rules. Pure, synchronous, deterministic.
+//! The state machine of Jeton: its rows and rules. Pure, synchronous, deterministic.
 //!
 //! It uses no clock, no randomness, no I/O and no hash map order. The same entries give the same
 //! rows, replies and digest on every node, now and in a replay.
@@ -27,21 +27,14 @@
 // reads the layers from here: a blank line begins the next one.
 
 // Basic values.
-pub mod ids;
-pub mod limits;
 pub mod planted;
 pub mod release;
-pub mod text;
 
 // Access to rows and what it costs.
-pub mod budget;
 pub mod tables;
 
-// What goes in and comes out.
-pub mod command;
+// The errors of rules and reads.
 pub mod error;
-pub mod reply;
-pub mod token;
 
 // How it is stored.
 pub mod codec;
@@ -77,5 +70,5 @@ pub use maintenance::{backup, inspect, personal_data};
 pub use revocation::{access, feed};
 pub use signals::{issuer, signal, status_list, stream, tracked};
 
-// The Rust client's released API contains types under this path.
-pub use ids::ip;
+// The types that nodes share with clients.
+pub use jeton_types::{budget, command, ids, ip, limits, reply, text, token};

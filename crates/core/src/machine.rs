@@ -107,7 +107,7 @@ impl Machine {
     ) -> Result<(), ApplyError> {
         let level = match self.level {
             Some(level) => level,
-            None => Level::in_force(tables)?,
+            None => level::in_force(tables)?,
         };
         level.admit(self.known)?;
         self.level = Some(level);

@@ -40,10 +40,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use jeton_types::mask::{CLIENT, DEVICE, MASKS, NAMED, SESSION, SUBJECT, masked};
+
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
 use crate::context::expiry::{self, VisitResult};
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::context::{Context, clock};
 use crate::error::Outcome;
 use crate::ids::{self, DurationMs, Position, UnixMs};
@@ -57,7 +59,6 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{self, Restored, Tenant, TenantRow, TenantRows};
 
-pub use ended::Ended;
 use spared::Spared;
 
 /// How long a cutoff is in force: as long as the store may remember anything that it revokes. That
@@ -87,7 +88,7 @@ impl Cutoff {
     /// Keys of the Redis protocol may never end. The sweep removes the revoked ones before their
     /// cutoff, but it may be behind the clock. So a cutoff is in force as long as its row exists.
     fn is_in_force(&self, rows: TenantRows<'_>) -> RowsResult<bool> {
-        Ok(rows.now < self.ends_at() || Level::in_force(rows.tables)? >= Level::OF_LASTING_CUTOFFS)
+        Ok(rows.now < self.ends_at() || level::in_force(rows.tables)? >= Level::OF_LASTING_CUTOFFS)
     }
 }
 
@@ -98,27 +99,6 @@ pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<
         return Ok(VisitResult::Later(ctx.now.plus(IN_FORCE), None));
     }
     Ok(VisitResult::at(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
-}
-
-pub(crate) const SUBJECT: u8 = 1;
-const CLIENT: u8 = 2;
-const DEVICE: u8 = 4;
-const SESSION: u8 = 8;
-/// The name of each bit of a mask, in the order of the names in a key.
-pub(crate) const NAMED: [(u8, &str); 4] =
-    [(SUBJECT, "subject"), (CLIENT, "client"), (DEVICE, "device"), (SESSION, "session")];
-/// The number of masks.
-pub(crate) const MASKS: u8 = 16;
-
-/// Returns the names that a mask selects; `None` if one of them is missing.
-pub(crate) fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>; 4]> {
-    let mut chosen = [None; 4];
-    for (place, bit) in [SUBJECT, CLIENT, DEVICE, SESSION].into_iter().enumerate() {
-        if mask & bit != 0 {
-            chosen[place] = Some(names[place]?);
-        }
-    }
-    Some(chosen)
 }
 
 /// Writes a cutoff under `key` and replaces the older one.

@@ -19,7 +19,7 @@ use jeton_core::command::*;
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role, changes, identities};
 use jeton_core::ids::*;
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::machine::{Machine, Meta};
 use jeton_core::member_name::member_names;
 use jeton_core::oauth_client::{self, OauthClient, OauthKind, Reach};
@@ -602,7 +602,7 @@ fn the_level_keeps_its_bytes() {
     assert_eq!(codec::decode_entry(&hex::decode(&kept[0].1).unwrap()).unwrap(), entry);
     let mut tables = MemTables::new();
     tables.put(hex::decode(&kept[1].0).unwrap(), hex::decode(&kept[1].1).unwrap());
-    assert_eq!(Level::in_force(&tables).unwrap(), Level(1));
+    assert_eq!(level::in_force(&tables).unwrap(), Level(1));
 }
 
 #[test]

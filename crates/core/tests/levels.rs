@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jeton_core::backup::{self, Survey};
 use jeton_core::command::{Command, Entry, Operation};
 use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
-use jeton_core::level::{BeyondLevel, Level};
+use jeton_core::level::{self, BeyondLevel, Level};
 use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::reply::{Done, Event, Replies, Reply};
 use jeton_core::tables::{MemTables, Tables as _};
@@ -45,13 +45,13 @@ fn apply(
 fn a_level_is_raised_and_never_lowered() {
     let mut state = State::new();
     state.machine = Machine::restore(state.machine.meta()).knowing(NEXT);
-    assert_eq!(Level::in_force(&state.tables).unwrap(), Level::FIRST);
+    assert_eq!(level::in_force(&state.tables).unwrap(), Level::FIRST);
     let rows = state.tables.clone();
     for (raised, in_force) in [(0, 0), (2, 2), (1, 2), (2, 2)] {
         let done = state.ask(Operation::RaiseLevel(Level(raised)));
         assert_eq!(done, Ok(Done::LevelInForce(Level(in_force))), "raised to {raised}");
         assert_eq!(state.machine.level(), Some(Level(in_force)));
-        assert_eq!(Level::in_force(&state.tables).unwrap(), Level(in_force));
+        assert_eq!(level::in_force(&state.tables).unwrap(), Level(in_force));
         assert_eq!(state.tables == rows, in_force == 0, "the first level has no row");
     }
     let digest =

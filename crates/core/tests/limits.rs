@@ -665,7 +665,7 @@ const INSIDE: &[&str] = &[
 fn no_limit_is_forgotten() {
     let here = include_str!("limits.rs");
     let tested = here.split("const ELSEWHERE").next().unwrap();
-    let source = include_str!("../src/limits.rs");
+    let source = include_str!("../../types/src/limits.rs");
     let constants = source.lines().filter_map(|line| line.strip_prefix("pub const "));
     let names: Vec<&str> = constants.filter_map(|line| line.split(':').next()).collect();
     assert!(names.len() > 50, "{names:?}");

@@ -20,7 +20,7 @@ use jeton_core::ids::{
     TenantId, UnixMs,
 };
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::limits::STATUS_LIST_LEN;
 use jeton_core::machine::Machine;
 use jeton_core::reply::{Done, Event, Refusal, Replies, Reply};
@@ -294,7 +294,7 @@ fn records_with_an_end_are_gone_also_from_a_backup_of_an_older_level() {
     assert!(world.restore(true).has("session"));
     let mut restored = world.restore(false);
     assert_eq!([restored.has("session"), restored.has("client")], [false, true]);
-    assert_eq!(Level::in_force(&restored.tables).unwrap(), Level::KNOWN);
+    assert_eq!(level::in_force(&restored.tables).unwrap(), Level::KNOWN);
     let late = restored.put("session", |put| {
         for_a_day(put);
         put.authenticated_at = Some(before);

@@ -82,15 +82,15 @@ fn check_shown(names: &[&str]) {
     let plain = |label: &String| label.split('(').next().unwrap_or_default().to_owned();
     let operations: BTreeSet<_> = shown.keys().map(|(operation, _)| operation.clone()).collect();
     let replies: BTreeSet<_> = shown.keys().map(|(_, reply)| plain(reply)).collect();
-    let commands = variants(include_str!("../src/command.rs"), "Operation");
+    let commands = variants(include_str!("../../types/src/command.rs"), "Operation");
     let called = |name: &&String| *name != "RevokeGrant";
     let missing: Vec<_> = commands.difference(&operations).filter(called).collect();
     assert!(missing.is_empty(), "no transcript runs {missing:?}");
-    let source = include_str!("../src/reply.rs");
+    let source = include_str!("../../types/src/reply.rs");
     let refusals = variants(source, "Refusal");
     let refusals =
         refusals.iter().filter(|name| *name != "Code").map(|name| story::shown::loud(name));
-    let codes = variants(include_str!("../src/reply/record.rs"), "CodeRefusal");
+    let codes = variants(include_str!("../../types/src/reply/record.rs"), "CodeRefusal");
     let codes = codes.iter().map(|name| story::shown::loud(&format!("Code{name}")));
     let all: BTreeSet<_> =
         variants(source, "Done").into_iter().chain(refusals).chain(codes).collect();

@@ -34,7 +34,7 @@ use std::sync::{Arc, mpsc};
 use jeton_core::backup::{self, Header, LastingRecord, Plan, RestoreError, Survey};
 use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
-use jeton_core::level::Level;
+use jeton_core::level;
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encrypted_backup::{KeyId, SealedError};
@@ -442,7 +442,7 @@ fn write_state(
     let mut changes = state.begin().map_err(OfflineError::State)?;
     let meta = backup::restore(&mut changes, &verified.header, &verified.survey, plan)?;
     let position = meta.position;
-    let level = Level::in_force(&changes).map_err(RestoreError::from)?;
+    let level = level::in_force(&changes).map_err(RestoreError::from)?;
     changes.commit(marker(meta, level, MARKED_AT));
     // Nothing to sync first: there is no log yet that the state could be ahead of.
     state.checkpoint(&|_| Ok(())).map_err(OfflineError::State)?;

@@ -37,8 +37,8 @@ mod sealer;
 
 use bytes::Bytes;
 use hkdf::Hkdf;
-use jeton_core::ids::{ClientId, FamilyId, Generation, RequestId, SecretDigest, TenantId};
-use jeton_core::token::Secret;
+use jeton_types::ids::{ClientId, FamilyId, Generation, RequestId, SecretDigest, TenantId};
+use jeton_types::token::Secret;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
@@ -199,7 +199,7 @@ pub fn draw(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> Drawn {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::text::hex;
+    use jeton_types::text::hex;
 
     use super::*;
 
@@ -256,7 +256,7 @@ mod tests {
     const NEXT: &str = "the opaque token that follows it";
 
     fn text_place<'a>(names: &'a Named, presented: &'a str) -> TextSealContext<'a> {
-        let digest = jeton_core::token::opaque_digest(presented).unwrap();
+        let digest = jeton_types::token::opaque_digest(presented).unwrap();
         let presented = presented.as_bytes();
         TextSealContext { tenant: &names.tenant, presented, digest, client: &names.client }
     }

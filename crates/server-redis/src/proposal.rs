@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jeton_core::command::{Command, Operation, RedisCommand, RedisError, RequestName, RunKeys};
 use jeton_core::ids::{DurationMs, RequestId, TenantId};
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::reply::{Done, RedisAnswer, Reply};
 use jeton_raft::{Node, ProposeError};
 use jeton_server_base::admission::Permit;
@@ -79,7 +79,7 @@ fn answers(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResul
 /// The level by whose rules commands on keys run. If that is unknown or has no keys yet, this is
 /// the newest: proposals then wait for it, or are refused.
 pub(crate) fn level(node: &Node) -> Level {
-    let in_force = node.view(|rows, _| Level::in_force(rows)).ok();
+    let in_force = node.view(|rows, _| level::in_force(rows)).ok();
     in_force.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jeton_core::budget::{Budget, Work};
 use jeton_core::command::{HashCommand, OwnerRule, RedisCommand, RunKeys, TextCommand};
 use jeton_core::ids::TenantId;
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::redis::KeyValue;
 use jeton_core::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
 use jeton_core::reply::RedisAnswer;
@@ -42,7 +42,7 @@ impl SessionSubjects {
             return;
         }
         // If the level can't be read, rules are right: a lower level refuses them.
-        let level = node.view(|rows, _| Level::in_force(rows)).unwrap_or(Level::KNOWN);
+        let level = node.view(|rows, _| level::in_force(rows)).unwrap_or(Level::KNOWN);
         for rule in &mut rules {
             rule.closes_names &= level >= Level::OF_CLOSED_NAMES;
         }

@@ -1,12 +1,12 @@
 //! Converts tenants, their settings and their kinds of records between messages and core types.
 
-use jeton_core::command::{
+use jeton_types::command::{
     AttemptLimits, Command, CreateTenant, KeyMaterial, MarkKeyCompromised, OnExpiry, Operation,
     RecordKindSettings, RequestName, RotateTenantKey, SetRecordKind, SetTenant, SettingsChange,
     TenantSettings,
 };
-use jeton_core::ids::{DurationMs, Kid, Position, RecordKind, RequestId, UnixMs};
-use jeton_core::reply::{ActiveLogins, TenantView};
+use jeton_types::ids::{DurationMs, Kid, Position, RecordKind, RequestId, UnixMs};
+use jeton_types::reply::{ActiveLogins, TenantView};
 
 use crate::check::{self, Violation};
 use crate::field::read;

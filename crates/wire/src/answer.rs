@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use jeton_core::ids::{FamilyId, Generation, Kid, Mac, Position, UnixMs};
-use jeton_core::reply::Refusal;
+use jeton_types::ids::{FamilyId, Generation, Kid, Mac, Position, UnixMs};
+use jeton_types::reply::Refusal;
 
 use crate::check::{self, Violation};
 use crate::field::{choice, read, unknown_here};

@@ -1,7 +1,7 @@
 //! Explains to people why a login has ended. The console and the command line use the same words.
 
-use jeton_core::command::{Criteria, Except};
-use jeton_core::reply::{RevocationCause, RevokedBy};
+use jeton_types::command::{Criteria, Except};
+use jeton_types::reply::{RevocationCause, RevokedBy};
 
 /// What a revocation names, and what it spares.
 pub type RevocationScope<'a> = (&'a Criteria, &'a Except);

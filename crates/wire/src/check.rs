@@ -1,13 +1,13 @@
 //! Converts fields of messages to core types. An error contains the field's path in the request,
 //! what is wrong, and what to do, but never the value. The command itself checks the size of its
-//! fields: [`jeton_core::command::Operation::check`].
+//! fields: [`jeton_types::command::Operation::check`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jeton_core::ids::{ClientId, FamilyId, IdError, RequestId, TenantId};
+use jeton_types::ids::{ClientId, FamilyId, IdError, RequestId, TenantId};
 
-pub use jeton_core::command::Violation;
+pub use jeton_types::command::Violation;
 
 fn id(field: &str, error: &IdError) -> Violation {
     Violation::new(field, error.to_string())

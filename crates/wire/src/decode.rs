@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use jeton_core::command::{Command, Operation, Part, Presented, PresentedToken, RequestName};
-use jeton_core::ids::{DurationMs, Generation, Kid, Mac, Position, SecretDigest, TenantId};
-use jeton_core::limits;
-use jeton_core::token::{NativeToken, opaque_digest};
+use jeton_types::command::{Command, Operation, Part, Presented, PresentedToken, RequestName};
+use jeton_types::ids::{DurationMs, Generation, Kid, Mac, Position, SecretDigest, TenantId};
+use jeton_types::limits;
+use jeton_types::token::{NativeToken, opaque_digest};
 
 use crate::check::{self, Violation};
 use crate::field::read;
@@ -32,7 +32,7 @@ pub struct Write {
     /// The mac of the presented token. It must be verified before the command is proposed.
     pub mac: Option<Mac>,
     /// For a transaction: the macs of the native tokens that its operations present, in the order
-    /// of [`jeton_core::command::Transact::parts`]. Empty for other operations.
+    /// of [`jeton_types::command::Transact::parts`]. Empty for other operations.
     pub part_macs: Vec<Option<Mac>>,
 }
 

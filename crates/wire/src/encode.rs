@@ -1,7 +1,7 @@
 //! The parts that the requests of all operations share, as a client encodes them.
 
-use jeton_core::command::{Presented, RequestName};
-use jeton_core::ids::{Mac, TenantId, millis};
+use jeton_types::command::{Presented, RequestName};
+use jeton_types::ids::{Mac, TenantId, millis};
 
 use crate::decode::Consistency;
 use crate::field::Wire as _;

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::command::{Binding, Grace, LeaseName, Origin, Precondition};
-use jeton_core::ids::{
+use jeton_types::command::{Binding, Grace, LeaseName, Origin, Precondition};
+use jeton_types::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Fence, Generation, GrantId, HolderId, IssuerId, Jti,
     KeyDigest, LockName, Mac, Position, RecordKind, RequestId, SecretDigest, SessionId, StreamId,
     SubjectId, TenantId, UnixMs,
 };
-use jeton_core::ip::{IpRange, IpRangeError};
+use jeton_types::ip::{IpRange, IpRangeError};
 
 use crate::check::{self, Violation};
 use crate::pb::v1;

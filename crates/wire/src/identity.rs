@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use jeton_core::identity::{ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role};
-use jeton_core::ids::{IdentityName, UnixMs};
+use jeton_types::identity::{ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role};
+use jeton_types::ids::{IdentityName, UnixMs};
 
 use crate::check::Violation;
 use crate::field::{Wire as _, choice, read};

@@ -1,5 +1,5 @@
 //! The public protocol: generated protobuf types, and simple, explicit conversions between them and
-//! the types of `jeton-core`.
+//! the types of `jeton-types`.
 //!
 //! ```text
 //! client  command ──encode──▶ request  ═════▶ decode──▶ command  server

@@ -8,8 +8,8 @@ pub mod release;
 pub mod renew;
 pub mod withdraw;
 
-use jeton_core::command::LeaseName;
-use jeton_core::reply::HeldView;
+use jeton_types::command::LeaseName;
+use jeton_types::reply::HeldView;
 
 use crate::check::{self, Violation};
 use crate::field::{Wire, message};

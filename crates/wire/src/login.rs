@@ -1,6 +1,6 @@
 //! The history of logins.
 
-use jeton_core::reply::{LoginEvent, LoginEventKind};
+use jeton_types::reply::{LoginEvent, LoginEventKind};
 
 use crate::check::Violation;
 use crate::field::{Wire, message, read};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use jeton_core::ids::{ClientId, TenantId};
-use jeton_core::oauth_client::{KeptOauthClient, OauthClient, OauthKind, Reach};
+use jeton_types::ids::{ClientId, TenantId};
+use jeton_types::oauth_client::{KeptOauthClient, OauthClient, OauthKind, Reach};
 
 use crate::check::{self, Violation};
 use crate::field::{Wire as _, choice, read};

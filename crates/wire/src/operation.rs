@@ -7,8 +7,8 @@
 pub mod transaction;
 
 use bytes::Bytes;
-use jeton_core::ids::{DurationMs, Mac, Position};
-use jeton_core::reply::{Refusal, Reply};
+use jeton_types::ids::{DurationMs, Mac, Position};
+use jeton_types::reply::{Refusal, Reply};
 use prost::Message as _;
 
 use crate::check::{self, Violation};
@@ -24,8 +24,8 @@ use crate::reply::bug;
 
 /// The commands of all mutations, under the mutations' names.
 mod command {
-    pub(super) use jeton_core::command::Signal as SendSignal;
-    pub(super) use jeton_core::command::*;
+    pub(super) use jeton_types::command::Signal as SendSignal;
+    pub(super) use jeton_types::command::*;
 }
 
 /// Passes the table to a macro, for code that needs a case for each operation. A row contains

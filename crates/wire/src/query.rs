@@ -1,12 +1,12 @@
 //! The questions that reads ask, after they were decoded and checked.
 
-use jeton_core::access::AccessClaims;
-use jeton_core::command::{Binding, Presented, RecordName, RevokeWhere};
-use jeton_core::ids::{
+use jeton_types::access::AccessClaims;
+use jeton_types::command::{Binding, Presented, RecordName, RevokeWhere};
+use jeton_types::ids::{
     ClientId, DurationMs, FamilyId, Fence, KeyDigest, LockName, Mac, Position, RecordKind,
     SessionId, SubjectId,
 };
-use jeton_core::read::{FamilyCursor, FamilyQuery};
+use jeton_types::read::{FamilyCursor, FamilyQuery};
 
 /// The question of a read.
 #[derive(Debug, Clone, PartialEq)]
@@ -71,7 +71,7 @@ pub struct FamilyPageQuery {
     pub query: FamilyQuery,
     /// The last family of the page before; `None` for the first page.
     pub after: Option<FamilyCursor>,
-    /// Most families in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    /// Most families in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub families_max: u32,
 }
 
@@ -84,7 +84,7 @@ pub struct SessionPageQuery {
     pub ended: bool,
     /// The last session of the page before; `None` for the first page.
     pub after: Option<SessionId>,
-    /// Most sessions in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    /// Most sessions in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub rows_max: u32,
 }
 
@@ -95,7 +95,7 @@ pub struct ClientPageQuery {
     pub session: SessionId,
     /// The last client of the page before; `None` for the first page.
     pub after: Option<ClientId>,
-    /// Most clients in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    /// Most clients in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub rows_max: u32,
 }
 
@@ -108,7 +108,7 @@ pub struct RecordPageQuery {
     pub index: KeyDigest,
     /// The key of the last record of the page before; `None` for the first page.
     pub after: Option<KeyDigest>,
-    /// Most records in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    /// Most records in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub records_max: u32,
     /// Whether to return the records that a suspension hides.
     pub include_suspended: bool,

@@ -12,7 +12,7 @@ pub mod seen_once;
 pub mod update_record;
 mod view;
 
-use jeton_core::command::RecordRoots;
+use jeton_types::command::RecordRoots;
 
 use crate::check::Violation;
 use crate::field::{Wire, message};

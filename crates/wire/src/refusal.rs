@@ -13,9 +13,9 @@
 
 use std::time::Duration;
 
-use jeton_core::ids::{DurationMs, FamilyId, Generation, Position, UnixMs};
-use jeton_core::limits;
-use jeton_core::reply::{CodeRefusal, Refusal, Reuse, ReuseClass, RevocationCause, RevokedBy};
+use jeton_types::ids::{DurationMs, FamilyId, Generation, Position, UnixMs};
+use jeton_types::limits;
+use jeton_types::reply::{CodeRefusal, Refusal, Reuse, ReuseClass, RevocationCause, RevokedBy};
 use tonic::Code;
 
 use crate::check::{self, Violation};

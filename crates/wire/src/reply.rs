@@ -1,8 +1,8 @@
 //! The parts that the responses of all operations share, as a server builds them.
 
 use bytes::Bytes;
-use jeton_core::ids::Mac;
-use jeton_core::reply::Rotated;
+use jeton_types::ids::Mac;
+use jeton_types::reply::Rotated;
 use tonic::Code;
 
 use crate::failure::{Failure, reason};

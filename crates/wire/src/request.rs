@@ -44,7 +44,7 @@ macro_rules! question {
         /// The request.
         #[must_use]
         pub fn encode(
-            tenant: &jeton_core::ids::TenantId,
+            tenant: &jeton_types::ids::TenantId,
             $field: $about,
             consistency: $crate::decode::Consistency,
         ) -> $crate::pb::v1::$pb {

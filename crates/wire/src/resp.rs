@@ -10,7 +10,7 @@
 //! so the connection stays usable.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use jeton_core::reply::{RedisAnswer, float_text};
+use jeton_types::reply::{RedisAnswer, float_text};
 
 /// Bytes of a request's words. A node's log takes commands of this size.
 pub const REQUEST_BYTES_MAX: usize = 480 * 1024;
@@ -323,7 +323,7 @@ fn plain(out: &mut Vec<u8>, kind: u8, text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::command::RedisError;
+    use jeton_types::command::RedisError;
     use proptest::prelude::*;
 
     use super::*;

@@ -34,8 +34,8 @@ macro_rules! response {
         pub type Answer = $crate::answer::WriteOutcome<$value_type>;
 
         pub(crate) fn reply(
-            done: jeton_core::reply::Done,
-            _: Option<&jeton_core::ids::Mac>,
+            done: jeton_types::reply::Done,
+            _: Option<&jeton_types::ids::Mac>,
         ) -> Result<$crate::pb::v1::$pb, $crate::Failure> {
             let $done = done else { return Err($crate::reply::misfit()) };
             Ok($crate::pb::v1::$pb { $($field,)? ..Default::default() })
@@ -53,8 +53,8 @@ macro_rules! response {
         $(, in $field:literal)?) => {
         #[allow(unreachable_patterns, reason = "some take whatever was done")]
         pub(crate) fn reply(
-            done: jeton_core::reply::Done,
-            _: Option<&jeton_core::ids::Mac>,
+            done: jeton_types::reply::Done,
+            _: Option<&jeton_types::ids::Mac>,
         ) -> Result<$crate::pb::v1::$pb, $crate::Failure> {
             let value: $value_type = match done {
                 $done => $value,

@@ -1,8 +1,8 @@
 //! Revocations, suspensions and access tokens, with one file for each operation.
 
 use bytes::Bytes;
-use jeton_core::command::{Criteria, Except, Suspendable};
-use jeton_core::reply::Done;
+use jeton_types::command::{Criteria, Except, Suspendable};
+use jeton_types::reply::Done;
 
 use crate::Failure;
 use crate::answer::Revocation;

@@ -11,9 +11,9 @@ pub mod list_sessions;
 pub mod touch_session;
 mod view;
 
-use jeton_core::command::Proof;
-use jeton_core::ids::{ClientId, UnixMs};
-use jeton_core::text::hex;
+use jeton_types::command::Proof;
+use jeton_types::ids::{ClientId, UnixMs};
+use jeton_types::text::hex;
 
 use crate::check::Violation;
 use crate::field::{Wire, read};

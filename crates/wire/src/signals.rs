@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use jeton_core::ids::{StreamId, TenantId, UnixMs};
-use jeton_core::issuer::{Hidden, KeptIssuer};
-use jeton_core::stream::{Acknowledged, Delivery, KeptStream, Status, Stream};
+use jeton_types::ids::{StreamId, TenantId, UnixMs};
+use jeton_types::issuer::{Hidden, KeptIssuer};
+use jeton_types::stream::{Acknowledged, Delivery, KeptStream, Status, Stream};
 
 use crate::check::{self, Violation};
 use crate::field::{Wire as _, choice, read};

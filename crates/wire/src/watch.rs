@@ -1,9 +1,9 @@
 //! Converts the feed of revocations between messages and core types.
 
 use bytes::Bytes;
-use jeton_core::command::Suspendable;
-use jeton_core::feed::{Change, FeedEntry};
-use jeton_core::ids::{ClusterId, Position, UnixMs};
+use jeton_types::command::Suspendable;
+use jeton_types::feed::{Change, FeedEntry};
+use jeton_types::ids::{ClusterId, Position, UnixMs};
 
 use crate::check::{self, Violation};
 use crate::field::{Wire as _, read};
@@ -146,10 +146,10 @@ fn root_from(pb: v1::SuspendedRoot) -> Result<Suspendable, Violation> {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::ids::{ClientId, DeviceId, FamilyId, Jti, SessionId, SubjectId};
-    use jeton_core::reply::RevocationCause;
+    use jeton_types::ids::{ClientId, DeviceId, FamilyId, Jti, SessionId, SubjectId};
+    use jeton_types::reply::RevocationCause;
 
-    use jeton_core::command::Except;
+    use jeton_types::command::Except;
 
     use super::*;
 

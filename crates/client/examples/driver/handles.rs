@@ -174,7 +174,7 @@ async fn acquire(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result
     match tenant.acquire(new, time).await? {
         Acquisition::Granted(lease) => Ok(lease),
         Acquisition::Held { holder, remaining } => {
-            let remaining = jeton_core::ids::DurationMs(remaining.as_millis() as u64);
+            let remaining = jeton_types::ids::DurationMs(remaining.as_millis() as u64);
             Err(Refusal::Held { holder, remaining }.into())
         }
     }

@@ -286,7 +286,7 @@ fn issued(outcome: &str, it: &Issued) -> Value {
     json!({
         "outcome": outcome,
         "token": it.token.expose().expose(),
-        "family": jeton_core::text::hex::encode(&it.family.0),
+        "family": jeton_types::text::hex::encode(&it.family.0),
         "position": it.position.0,
         "expires_at_ms": it.expires_at.0,
     })

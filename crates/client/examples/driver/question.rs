@@ -84,7 +84,7 @@ impl<'a> Question<'a> {
     }
 
     pub fn family(self, name: &str) -> Result<FamilyId> {
-        let bytes = jeton_core::text::hex::decode_array(self.text(name)?);
+        let bytes = jeton_types::text::hex::decode_array(self.text(name)?);
         bytes.map(FamilyId).ok_or(NoResult::Untypable)
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::audit::ChainId;
-use jeton_core::ids::{Mac, UnixMs};
+use jeton_types::audit::ChainId;
+use jeton_types::ids::{Mac, UnixMs};
 use jeton_wire::pb::admin_v1 as pb;
 use pb::audit_service_client::AuditServiceClient;
 use tonic::Streaming;

@@ -1,7 +1,7 @@
 //! Identities: who may call, and with which permissions.
 
-use jeton_core::identity::{Grant, KeyHash, Role};
-use jeton_core::ids::{TenantId, UnixMs};
+use jeton_types::identity::{Grant, KeyHash, Role};
+use jeton_types::ids::{TenantId, UnixMs};
 use jeton_wire::pb::admin_v1 as pb;
 
 use super::Admin;

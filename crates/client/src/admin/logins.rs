@@ -1,9 +1,9 @@
 //! The history of logins.
 
 use bytes::Bytes;
-use jeton_core::ids::{FamilyId, UnixMs};
-use jeton_core::read::FamilyView;
-use jeton_core::reply::LoginEvent;
+use jeton_types::ids::{FamilyId, UnixMs};
+use jeton_types::read::FamilyView;
+use jeton_types::reply::LoginEvent;
 use jeton_wire::pb::v1::{self, get_login_history_request::Whose};
 use jeton_wire::{login, token};
 

@@ -29,7 +29,7 @@ mod wait_for_all;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::ids::{ClusterId, DurationMs};
+use jeton_types::ids::{ClusterId, DurationMs};
 use jeton_wire::Failure;
 use jeton_wire::codec::decode_message;
 use jeton_wire::pb::admin_v1 as pb;

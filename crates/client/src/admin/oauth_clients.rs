@@ -1,8 +1,8 @@
 //! Clients of the OAuth endpoints.
 
-use jeton_core::identity::KeyHash;
-use jeton_core::ids::UnixMs;
-use jeton_core::oauth_client::{OauthKind, Reach};
+use jeton_types::identity::KeyHash;
+use jeton_types::ids::UnixMs;
+use jeton_types::oauth_client::{OauthKind, Reach};
 use jeton_wire::oauth_client;
 use jeton_wire::pb::admin_v1 as pb;
 

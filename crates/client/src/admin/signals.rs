@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use jeton_core::ids::{Position, UnixMs};
-use jeton_core::stream::Status;
+use jeton_types::ids::{Position, UnixMs};
+use jeton_types::stream::Status;
 use jeton_wire::pb::admin_v1 as pb;
 use pb::stream::Delivery as Pb;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jeton_core::ids::{ClusterId, DurationMs, Position, UnixMs};
+use jeton_types::ids::{ClusterId, DurationMs, Position, UnixMs};
 use jeton_wire::pb::admin_v1 as pb;
 
 pub use jeton_wire::pb::admin_v1::{MemberChecks, MemberReport};

@@ -1,7 +1,7 @@
 //! Exports and erases a subject's personal data.
 
 use bytes::Bytes;
-use jeton_core::ids::UnixMs;
+use jeton_types::ids::UnixMs;
 use jeton_wire::pb::v1;
 
 use super::Admin;

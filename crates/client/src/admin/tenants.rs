@@ -1,9 +1,9 @@
 //! Tenants, their keys, and their kinds of records.
 
 use bytes::Bytes;
-use jeton_core::command::RecordKindSettings;
-use jeton_core::ids::{Kid, RecordKind, TenantId};
-use jeton_core::reply::TenantView;
+use jeton_types::command::RecordKindSettings;
+use jeton_types::ids::{Kid, RecordKind, TenantId};
+use jeton_types::reply::TenantView;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jeton_core::ids::Position;
+use jeton_types::ids::Position;
 use jeton_wire::pb::v1;
 use tokio::time::Instant;
 

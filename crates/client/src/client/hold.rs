@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use jeton_core::command::LeaseName;
+use jeton_types::command::LeaseName;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use jeton_core::command::{LeaseName, Renew};
-use jeton_core::ids::TenantId;
-use jeton_core::limits;
+use jeton_types::command::{LeaseName, Renew};
+use jeton_types::ids::TenantId;
+use jeton_types::limits;
 use jeton_wire::operation::Mutation as _;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use jeton_core::ids::{RequestId, millis};
-use jeton_core::limits::REQUEST_TTL;
 use jeton_seal::SECRET_BYTES;
+use jeton_types::ids::{RequestId, millis};
+use jeton_types::limits::REQUEST_TTL;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 

@@ -4,8 +4,8 @@
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use jeton_core::command::RequestName;
-use jeton_core::ids::{DurationMs, Position, RequestId, TenantId};
+use jeton_types::command::RequestName;
+use jeton_types::ids::{DurationMs, Position, RequestId, TenantId};
 use jeton_wire::Violation;
 use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::encode::Header;

@@ -1,6 +1,6 @@
 //! One attempt at an operation: its timing, and the errors instead of an answer.
 
-use jeton_core::ids::millis;
+use jeton_types::ids::millis;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use jeton_core::text::error_chain;
 use jeton_tls::{Dial, addresses};
+use jeton_types::text::error_chain;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1::PipelineResponse;

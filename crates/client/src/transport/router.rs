@@ -270,7 +270,7 @@ impl Router {
         request.set_timeout(until.saturating_duration_since(Instant::now()));
         let answered = tokio::time::timeout_at(until, cluster.get_status(request)).await;
         let status = answered.ok()?.ok()?.into_inner();
-        let cluster = jeton_core::text::hex::encode(&status.cluster_id).parse().ok();
+        let cluster = jeton_types::text::hex::encode(&status.cluster_id).parse().ok();
         if self.config.names(&node.uri) {
             *self.config.cluster.write() = cluster;
         } else if *self.config.cluster.read() != cluster {

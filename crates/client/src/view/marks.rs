@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use jeton_core::access::{Claims, Lineage, Mark, RevocationFacts};
-use jeton_core::command::{Except, Suspendable};
-use jeton_core::feed::{Change, FeedEntry, Horizon};
-use jeton_core::ids::{DurationMs, FamilyId, Position, UnixMs};
-use jeton_core::reply::RevocationCause;
+use jeton_types::access::{Claims, Lineage, Mark, RevocationFacts};
+use jeton_types::command::{Except, Suspendable};
+use jeton_types::feed::{Change, FeedEntry, Horizon};
+use jeton_types::ids::{DurationMs, FamilyId, Position, UnixMs};
+use jeton_types::reply::RevocationCause;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::table::{Row, Table};
@@ -366,7 +366,7 @@ impl RevocationFacts for Marks {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::ids::SessionId;
+    use jeton_types::ids::SessionId;
 
     use super::*;
 

@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use jeton_core::access::{self, Access, Claims, Denied};
-use jeton_core::ids::Position;
-use jeton_core::limits::ID_BYTES_MAX;
+use jeton_types::access::{self, Access, Claims, Denied};
+use jeton_types::ids::Position;
+use jeton_types::limits::ID_BYTES_MAX;
 use jeton_wire::decode::Consistency;
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::client::Deadline;
 use crate::client::tenant::Tenant;
 use crate::error::Error;
-use crate::watch::{Begin, Notice};
+use crate::operations::watch::{Begin, Notice};
 use marks::Marks;
 
 /// How often the view removes marks that no longer matter.

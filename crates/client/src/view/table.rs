@@ -13,9 +13,9 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use jeton_core::access::Mark;
-use jeton_core::ids::{Position, UnixMs};
-use jeton_core::reply::RevocationCause;
+use jeton_types::access::Mark;
+use jeton_types::ids::{Position, UnixMs};
+use jeton_types::reply::RevocationCause;
 
 /// Places whose tags share a word.
 const GROUP: usize = 8;

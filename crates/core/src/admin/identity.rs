@@ -10,8 +10,6 @@
 //!  [IDENTITY] 0 0 name       the identity
 //! ```
 
-use serde::{Deserialize, Serialize};
-
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
 use crate::context::level::Level;
@@ -22,16 +20,9 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
-pub use crate::command::admin::identity::{ApiKey, Grant, Identity, KeyHash, Role, SetIdentity};
-
-/// A stored identity.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptIdentity {
-    /// The identity.
-    pub identity: Identity,
-    /// The number of its changes, from 1.
-    pub version: u64,
-}
+pub use crate::command::admin::identity::{
+    ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role, SetIdentity,
+};
 
 /// Returns all identities, by name.
 ///

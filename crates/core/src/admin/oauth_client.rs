@@ -6,8 +6,6 @@
 //!  [OAUTH_CLIENT] 0 0 id tenant       the client. Requests may omit the tenant
 //! ```
 
-use serde::{Deserialize, Serialize};
-
 use crate::admin::identity::ApiKey;
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
@@ -19,16 +17,9 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, range};
 use crate::tables::{ReadTables, TablesError};
 
-pub use crate::command::admin::oauth_client::{OauthClient, OauthKind, Reach, SetOauthClient};
-
-/// A stored client.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptOauthClient {
-    /// The client.
-    pub client: OauthClient,
-    /// The number of its changes, from 1.
-    pub version: u64,
-}
+pub use crate::command::admin::oauth_client::{
+    KeptOauthClient, OauthClient, OauthKind, Reach, SetOauthClient,
+};
 
 /// A stored client with its tenant and id.
 pub type Client = (TenantId, ClientId, KeptOauthClient);

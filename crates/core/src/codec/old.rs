@@ -6,9 +6,6 @@
 //! The names in this file are those that serde reports. The enumerations pin their names with
 //! `#[serde(rename)]`. A variant or a field that is named here needs the same if you rename it.
 
-use crate::command::Grace;
-use crate::ids::DurationMs;
-
 /// Variants of an enumeration with two numbers: the normal one, and one that is used if a newer
 /// field is set.
 pub(super) struct Doubled {
@@ -63,21 +60,4 @@ impl Doubled {
 /// written for the newer field.
 pub(super) fn holds_a_later_field(structure: &str, field: &str) -> bool {
     (structure, field) == ("CreateFamily", "code")
-}
-
-/// The highest bit of a grace window's time. If it is set, the window lasts until the successor is
-/// used.
-const UNTIL_USED: u64 = 1 << 63;
-
-impl From<Grace> for u64 {
-    fn from(grace: Grace) -> Self {
-        grace.time().0 | if grace.is_until_used() { UNTIL_USED } else { 0 }
-    }
-}
-
-impl From<u64> for Grace {
-    fn from(number: u64) -> Self {
-        let time = DurationMs(number & !UNTIL_USED);
-        if number & UNTIL_USED == 0 { time.into() } else { Self::until_used(time) }
-    }
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::rows::keys::{self, kind};
@@ -102,7 +102,7 @@ pub(crate) fn without_doubted_jump(
     now: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
     let then = surely(tables, now)?;
-    Ok((then < now && Level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(then))
+    Ok((then < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(then))
 }
 
 /// The time without the last jump, if that jump is recent. What had not expired by then must still
@@ -111,7 +111,7 @@ pub(crate) fn without_recent_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
-    if tables::unmetered(tables, Level::in_force)? < Level::OF_LATE_CLOCK_CORRECTION {
+    if tables::unmetered(tables, level::in_force)? < Level::OF_LATE_CLOCK_CORRECTION {
         return without_doubted_jump(tables, now);
     }
     let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION)));
@@ -127,7 +127,7 @@ pub(crate) fn outlasts_jump(level: Level, key: &[u8]) -> bool {
 /// Whether something that refuses until `end` is in force. A doubted jump does not end it.
 pub(crate) fn lasts(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
     Ok(now < end
-        || Level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && surely(tables, now)? < end)
+        || level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && surely(tables, now)? < end)
 }
 
 /// The earliest time to which the clock can be set back. What had not expired by then may become

@@ -6,7 +6,7 @@
 //! raises, so all replicas change their rules at the same position. The leader proposes that entry
 //! once every member has reported that it supports the level. The level is never lowered.
 //!
-//! A newer rule checks `Context::level`; a read checks [`Level::in_force`]:
+//! A newer rule checks `Context::level`; a read checks [`in_force`]:
 //!
 //! ```text
 //!  if ctx.level >= Level::OF_THE_NEW_RULE { … } else { as before }
@@ -24,14 +24,12 @@ use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::level::{BeyondLevel, Level};
 
-impl Level {
-    /// Returns the level in force in a state.
-    ///
-    /// # Errors
-    /// [`TablesError`] if the store below can't answer.
-    pub fn in_force(tables: &dyn ReadTables) -> Result<Self, TablesError> {
-        Ok(read_row(tables, &keys::level())?.unwrap_or(Self::FIRST))
-    }
+/// Returns the level in force in a state.
+///
+/// # Errors
+/// [`TablesError`] if the store below can't answer.
+pub fn in_force(tables: &dyn ReadTables) -> Result<Level, TablesError> {
+    Ok(read_row(tables, &keys::level())?.unwrap_or(Level::FIRST))
 }
 
 /// Puts a level in force. Does nothing if the current level is the same or higher.

@@ -13,7 +13,7 @@
 
 use super::FamilyRow;
 use crate::command::Suspendable;
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::context::outages::{self, Interruption};
 use crate::ids::{DurationMs, FamilyId, UnixMs};
 use crate::limits;
@@ -28,7 +28,7 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
     let rotated_at = row.head.made_at;
     // Below the level, a command must count the same work as in older releases.
     if !rotated_at.passed(row.grace.time(), rows.now)
-        || unmetered(rows.tables, Level::in_force)? < Level::OF_INTERRUPTED_GRACE
+        || unmetered(rows.tables, level::in_force)? < Level::OF_INTERRUPTED_GRACE
     {
         return Ok(rotated_at);
     }

@@ -5,87 +5,41 @@
 //! Families that ended longer than [`limits::RETENTION`] ago are not listed, whether or not the
 //! sweep has removed them.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use serde::Serialize;
 
-use crate::codec::encode;
 use crate::error::Error;
-use crate::ids::{
-    ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, TenantId, UnixMs, names,
-};
+use crate::ids::{FamilyId, TenantId, UnixMs, names};
 #[cfg(doc)]
 use crate::limits;
 use crate::reply::Refusal;
 use crate::revocation::liveness::Liveness;
 use crate::rows::keys;
-use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 
 use super::index::{self, IndexedFamily};
 use super::{FamilyRow, FamilyView};
 
-/// A filter for families: every named field must match.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
-pub struct FamilyQuery {
-    /// Families of this subject.
-    pub subject: Option<SubjectId>,
-    /// Families of this client.
-    pub client: Option<ClientId>,
-    /// Families on this device.
-    pub device: Option<DeviceId>,
-    /// Families that are bound to this session.
-    pub session: Option<SessionId>,
-    /// Families with these attributes. At most [`limits::ATTRIBUTES_MAX`].
-    pub attributes: Vec<(Arc<str>, Arc<str>)>,
-    /// Also revoked, expired and suspended families, as long as answers include them.
-    pub include_dead: bool,
-    /// Families of this grant.
-    #[serde(skip)]
-    pub grant: Option<GrantId>,
+pub use jeton_types::read::{FamilyCursor, FamilyQuery};
+
+/// The smallest index that contains all matches. `None` if no root is named.
+fn smallest_index(query: &FamilyQuery, id: &TenantId) -> Option<Vec<u8>> {
+    if let Some(grant) = &query.grant {
+        return Some(keys::family_index(id, keys::index::GRANT, &[grant.as_str()]));
+    }
+    let FamilyQuery { subject, client, device, session, .. } = query;
+    let names = names(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
+    index::smallest(id, names)
 }
 
-impl FamilyQuery {
-    /// Identifies the query: a page token is only valid for the query that it came from.
-    #[must_use]
-    pub fn digest(&self, tenant: &TenantId) -> u128 {
-        // Queries without newer fields must have the same digest as in earlier releases.
-        match &self.grant {
-            None => bytes_digest(&encode(&(tenant, self))),
-            Some(grant) => bytes_digest(&encode(&(tenant, self, grant))),
-        }
-    }
-
-    /// The smallest index that contains all matches. `None` if no root is named.
-    fn index(&self, id: &TenantId) -> Option<Vec<u8>> {
-        if let Some(grant) = &self.grant {
-            return Some(keys::family_index(id, keys::index::GRANT, &[grant.as_str()]));
-        }
-        let Self { subject, client, device, session, .. } = self;
-        let names = names(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
-        index::smallest(id, names)
-    }
-
-    fn matches(&self, row: &FamilyRow) -> bool {
-        let asked = |pair| row.attributes.contains(pair);
-        self.subject.as_ref().is_none_or(|subject| *subject == row.subject)
-            && self.client.as_ref().is_none_or(|client| *client == row.client)
-            && self.device.as_ref().is_none_or(|device| Some(device) == row.device.as_ref())
-            && self.session.as_ref().is_none_or(|session| Some(session) == row.session.as_ref())
-            && self.grant.as_ref().is_none_or(|grant| Some(grant) == row.links.grant.as_ref())
-            && self.attributes.iter().all(asked)
-    }
-}
-
-/// The progress of a listing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FamilyCursor {
-    /// Position at which the last visited family was created.
-    pub created: Position,
-    /// The id of that family.
-    pub family: FamilyId,
+fn matches(query: &FamilyQuery, row: &FamilyRow) -> bool {
+    let asked = |pair| row.attributes.contains(pair);
+    query.subject.as_ref().is_none_or(|subject| *subject == row.subject)
+        && query.client.as_ref().is_none_or(|client| *client == row.client)
+        && query.device.as_ref().is_none_or(|device| Some(device) == row.device.as_ref())
+        && query.session.as_ref().is_none_or(|session| Some(session) == row.session.as_ref())
+        && query.grant.as_ref().is_none_or(|grant| Some(grant) == row.links.grant.as_ref())
+        && query.attributes.iter().all(asked)
 }
 
 /// One part of a listing.
@@ -104,7 +58,7 @@ pub(crate) fn open(
     query: &FamilyQuery,
     most: usize,
 ) -> RowsResult<(Vec<FamilyId>, bool)> {
-    let Some(index) = query.index(rows.id()) else { return Ok((Vec::new(), true)) };
+    let Some(index) = smallest_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
     let (mut open, mut after) = (Vec::new(), None);
     for _ in 0..=10 {
         let found = index::scan(rows.tables, &index, after, most)?;
@@ -145,7 +99,7 @@ pub fn families(
 ) -> Result<FamilySlice, Error> {
     let tenant = Tenant::known(tables, id)?;
     let problem = "name a subject, client, device, session or grant";
-    let index = query.index(id).ok_or_else(|| Refusal::invalid("subject", problem))?;
+    let index = smallest_index(query, id).ok_or_else(|| Refusal::invalid("subject", problem))?;
     let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
     let found = index::scan(tables, &index, after, rows_max)?;
     let more = found.len() == rows_max;
@@ -176,10 +130,37 @@ pub fn families(
             Liveness::Alive => true,
             _ => query.include_dead,
         };
-        if shown && query.matches(&loaded.row) {
+        if shown && matches(query, &loaded.row) {
             loaded.row.payload = Bytes::new();
             views.push(super::view(family, loaded, now));
         }
     }
     Ok(FamilySlice { families: views, next })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FamilyQuery;
+    use crate::codec::encode;
+    use crate::ids::{DeviceId, GrantId, SubjectId, TenantId};
+    use crate::tables::digest::bytes_digest;
+
+    /// Releases up to 0.3.0 compute the digest in page tokens with the codec.
+    #[test]
+    fn the_digest_of_a_query_equals_that_of_earlier_releases() {
+        let tenant = TenantId::new("shop").unwrap();
+        let grant = GrantId::new("grant").unwrap();
+        for length in [0, 250, 251, 65_535, 65_536] {
+            let mut query = FamilyQuery {
+                subject: Some(SubjectId::new("alice").unwrap()),
+                device: Some(DeviceId::new("phone").unwrap()),
+                attributes: vec![("region".into(), "x".repeat(length).into())],
+                include_dead: length == 0,
+                ..FamilyQuery::default()
+            };
+            assert_eq!(query.digest(&tenant), bytes_digest(&encode(&(&tenant, &query))));
+            query.grant = Some(grant.clone());
+            assert_eq!(query.digest(&tenant), bytes_digest(&encode(&(&tenant, &query, &grant))));
+        }
+    }
 }

@@ -15,6 +15,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use jeton_types::read::FamilyView;
+
 use super::{LoadedFamily, opaque};
 use crate::codec::plain::{Plain as _, PlainError, Reader, plain, rare};
 use crate::codec::{BRIEF, decode_plain, encode_plain};
@@ -26,7 +28,7 @@ use crate::ids::{
     SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
 use crate::limits;
-use crate::reply::{LoginEvent, LoginEventKind, Refusal, RevokedBy, Rotated};
+use crate::reply::{LoginEvent, LoginEventKind, RevokedBy, Rotated};
 use crate::revocation::predicate::MatchedFields;
 use crate::revocation::roots::{Roots, RootsOwner};
 use crate::revocation::suspension::Suspended;
@@ -413,61 +415,6 @@ pub(super) fn new(
         payload: command.payload.clone(),
         links: Links { grant: command.grant.clone(), parent: command.parent, trail: Bytes::new() },
     }
-}
-
-/// A family as `GetFamily` returns it: never with a secret, digest or seal.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct FamilyView {
-    /// The family's id.
-    pub family: FamilyId,
-    /// The user who granted the authorization.
-    pub subject: SubjectId,
-    /// The client that the family was issued to.
-    pub client: ClientId,
-    /// The device that the family was issued to.
-    pub device: Option<DeviceId>,
-    /// The session that it is bound to.
-    pub session: Option<SessionId>,
-    /// Whether the authorization server mints its tokens; if not, they are native.
-    pub opaque: bool,
-    /// The keys that its tokens are bound to.
-    pub binding: Binding,
-    /// The address that was last seen.
-    pub ip: Option<Arc<str>>,
-    /// Sorted by name.
-    pub attributes: Vec<(Arc<str>, Arc<str>)>,
-    /// The caller's data, which the store does not interpret.
-    pub payload: Bytes,
-    /// Version for `UpdateFamily`.
-    pub version: u64,
-    /// Generation of the head.
-    pub generation: Generation,
-    /// Position of its creation.
-    pub created: Position,
-    /// Time of its creation.
-    pub created_at: UnixMs,
-    /// The position that cutoffs are compared with.
-    pub origin: Position,
-    /// The position that `RequireReauthentication` is compared with, if known.
-    pub authenticated_at: Option<Position>,
-    /// Time of the last rotation, or of creation.
-    pub rotated_at: UnixMs,
-    /// When its absolute lifetime ends.
-    pub expires_at: UnixMs,
-    /// When it expires if it isn't rotated before.
-    pub idle_expires_at: UnixMs,
-    /// The grant that it belongs to.
-    #[serde(default)]
-    pub grant: Option<GrantId>,
-    /// The family whose token was exchanged for this one.
-    #[serde(default)]
-    pub parent: Option<FamilyId>,
-    /// Grace window.
-    pub grace: DurationMs,
-    /// Whether grace lasts until the successor is first used, if that is later.
-    pub grace_until_used: bool,
-    /// Why it is not active; `None` while it is.
-    pub dead: Option<Refusal>,
 }
 
 /// Shows a family, with what revoked it or suspends it.

@@ -276,7 +276,7 @@ pub fn restore(
         position: Position::new(plan.base, plan.index, 0),
         ..header.meta.clone()
     };
-    let level = Level::in_force(tables)?;
+    let level = level::in_force(tables)?;
     let mut ctx = Context {
         tables,
         replies: &mut NoReplies,

@@ -1,26 +1,24 @@
 //! Commands on keys of any type.
 
-use super::draft::{CommandResult, Draft};
+use super::draft::{CommandResult, Draft, Runnable};
 use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
 use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
 
-impl EndWhen {
-    /// Whether a new end replaces the old one.
-    pub(super) fn sets(self, old: Option<UnixMs>, new: UnixMs) -> bool {
-        match self {
-            Self::Always => true,
-            Self::Absent => old.is_none(),
-            Self::Present => old.is_some(),
-            Self::Later => old.is_some_and(|old| new > old),
-            Self::Earlier => old.is_none_or(|old| new < old),
-            Self::PresentAndEarlier => old.is_some_and(|old| new < old),
-        }
+/// Whether a new end replaces the old one.
+pub(super) fn replaces_end(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
+    match when {
+        EndWhen::Always => true,
+        EndWhen::Absent => old.is_none(),
+        EndWhen::Present => old.is_some(),
+        EndWhen::Later => old.is_some_and(|old| new > old),
+        EndWhen::Earlier => old.is_none_or(|old| new < old),
+        EndWhen::PresentAndEarlier => old.is_some_and(|old| new < old),
     }
 }
 
-impl AnyCommand {
-    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+impl Runnable for AnyCommand {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { names } => {
                 let mut count = 0;
@@ -56,7 +54,7 @@ impl AnyCommand {
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
                 let (old, change) = (key.end.map(|end| end.at), EndChange::Set(*end));
                 let new = keys.end(change, None).map_or(UnixMs(0), |end| end.at);
-                (when.sets(old, new) && keys.set_end(name, change)?).into()
+                (replaces_end(*when, old, new) && keys.set_end(name, change)?).into()
             }
             Self::Persist { name } => {
                 let ends = keys.get(name)?.is_some_and(|key| key.end.is_some());

@@ -35,13 +35,11 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
-impl Aggregate {
-    fn of(self, one: f64, other: f64) -> f64 {
-        match self {
-            Self::Sum => or_zero(one + other),
-            Self::Min => one.min(other),
-            Self::Max => one.max(other),
-        }
+fn aggregate_scores(aggregate: Aggregate, one: f64, other: f64) -> f64 {
+    match aggregate {
+        Aggregate::Sum => or_zero(one + other),
+        Aggregate::Min => one.min(other),
+        Aggregate::Max => one.max(other),
     }
 }
 
@@ -61,18 +59,19 @@ pub(super) fn combine_sets(
     combine(keys, operands, how, Aggregate::Min)
 }
 
-impl SortedCombination {
-    /// Combines sorted sets, and sets whose members count with a score of 1.
-    pub(super) fn scores(&self, keys: &mut Draft<'_>) -> Result<Scores, Stop> {
-        let mut operands = Vec::new();
-        for (name, weight) in &self.weighted {
-            let is_set = keys.get(name)?.is_some_and(|key| key.value.kind() == KeyType::Set);
-            let kind = if is_set { KeyType::Set } else { KeyType::Sorted };
-            let len = keys.members(name, kind)?.len()?;
-            operands.push(Operand { name, kind, weight: *weight, len });
-        }
-        combine(keys, operands, self.how, self.aggregate)
+/// Combines sorted sets, and sets whose members count with a score of 1.
+pub(super) fn combine_sorted_sets(
+    combination: &SortedCombination,
+    keys: &mut Draft<'_>,
+) -> Result<Scores, Stop> {
+    let mut operands = Vec::new();
+    for (name, weight) in &combination.weighted {
+        let is_set = keys.get(name)?.is_some_and(|key| key.value.kind() == KeyType::Set);
+        let kind = if is_set { KeyType::Set } else { KeyType::Sorted };
+        let len = keys.members(name, kind)?.len()?;
+        operands.push(Operand { name, kind, weight: *weight, len });
     }
+    combine(keys, operands, combination.how, combination.aggregate)
 }
 
 fn combine(
@@ -91,7 +90,9 @@ fn combine(
         if nth == 0 || how == Combination::Union {
             for member in set.all()? {
                 let (entry, score) = (all.entry(member.name.clone()), operand.score(member));
-                entry.and_modify(|old| *old = aggregate.of(*old, score)).or_insert(score);
+                entry
+                    .and_modify(|old| *old = aggregate_scores(aggregate, *old, score))
+                    .or_insert(score);
             }
         } else if how == Combination::Difference && operand.len < all.len() {
             for member in set.all()? {
@@ -101,7 +102,9 @@ fn combine(
             let mut kept = Vec::new();
             for (name, old) in all {
                 match (set.get(&name)?, how == Combination::Intersection) {
-                    (Some(it), true) => kept.push((name, aggregate.of(old, operand.score(it)))),
+                    (Some(it), true) => {
+                        kept.push((name, aggregate_scores(aggregate, old, operand.score(it))))
+                    }
                     (None, false) => kept.push((name, old)),
                     _ => {}
                 }

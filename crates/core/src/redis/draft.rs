@@ -139,6 +139,12 @@ impl From<TablesError> for Stop {
 
 pub(super) type CommandResult = Result<RedisAnswer, Stop>;
 
+/// A group of Redis commands that can run on a draft.
+pub(super) trait Runnable {
+    /// Runs the command, and returns its response.
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult;
+}
+
 impl From<Stop> for Error {
     /// Outside of commands, only their cost refuses work on keys.
     fn from(stop: Stop) -> Self {

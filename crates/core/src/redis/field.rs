@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
+use super::any::replaces_end;
 use super::collection::{Member, Members};
-use super::draft::{CommandResult, Draft, Stop};
+use super::draft::{CommandResult, Draft, Runnable, Stop};
 use super::hash::for_each;
 use super::row::KeyEnd;
 use super::row::KeyType::Hash;
-use crate::command::{EndChange, EndWhen, FieldCommand, SetWhen};
+use crate::command::{EndChange, FieldCommand, SetWhen};
 use crate::ids::{Position, UnixMs};
 use crate::reply::RedisAnswer;
 
@@ -75,8 +76,8 @@ fn end_of(field: &Member) -> Option<UnixMs> {
     (field.number > 0).then_some(UnixMs(field.number))
 }
 
-impl FieldCommand {
-    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+impl Runnable for FieldCommand {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         match self {
             Self::Time { name, fields, is_left, in_seconds } => {
                 let since = if *is_left { keys.now } else { UnixMs(0) };
@@ -94,7 +95,7 @@ impl FieldCommand {
                     _ => (keys.now, DELETED),
                 };
                 change.apply(keys, (name, fields), &NO_FIELD, |field| {
-                    let sets = EndWhen::sets(*when, end_of(field), new);
+                    let sets = replaces_end(*when, end_of(field), new);
                     (sets, if sets { done.clone() } else { false.into() })
                 })
             }

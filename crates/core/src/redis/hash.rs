@@ -3,15 +3,15 @@
 use bytes::Bytes;
 
 use super::collection::Member;
-use super::draft::{CommandResult, Draft, Stop};
+use super::draft::{CommandResult, Draft, Runnable, Stop};
 use super::number::add_float;
 use super::row::KeyType::Hash;
 use crate::budget::Work;
 use crate::command::{HashCommand, MemberScan, RedisError, integer};
 use crate::reply::RedisAnswer;
 
-impl HashCommand {
-    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+impl Runnable for HashCommand {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Get { name, field } => RedisAnswer::text(keys.members(name, Hash)?.value(field)?),
             Self::GetMany { name, fields } => {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::collection::Members;
-use super::draft::{CommandResult, Draft, Stop};
+use super::draft::{CommandResult, Draft, Runnable, Stop};
 use super::row::KeyType::List;
 use crate::command::{ListCommand, RedisError};
 use crate::reply::RedisAnswer;
@@ -57,8 +57,8 @@ fn find(
     Ok(found)
 }
 
-impl ListCommand {
-    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+impl Runnable for ListCommand {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { name } => RedisAnswer::count(keys.members(name, List)?.len()?),
             Self::Get { name, index } => {

@@ -4,15 +4,15 @@ use bytes::Bytes;
 
 use super::collection::{Member, Members};
 use super::combine::combine_sets;
-use super::draft::{CommandResult, Draft, Stop};
+use super::draft::{CommandResult, Draft, Runnable, Stop};
 use super::hash::{for_each, names, page};
 use super::row::KeyType::Set;
 use super::row::KeyValue;
 use crate::command::{Combination, MemberScan, SetCommand};
 use crate::reply::RedisAnswer;
 
-impl SetCommand {
-    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+impl Runnable for SetCommand {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Members { name } => RedisAnswer::Set(names(keys.members(name, Set)?.all()?)),
             Self::Has { name, member } => keys.members(name, Set)?.has(member)?.into(),

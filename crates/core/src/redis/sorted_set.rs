@@ -5,7 +5,8 @@ use std::ops::{Bound, Range, RangeBounds as _};
 use bytes::Bytes;
 
 use super::collection::{Member, Members, order_of, score_of};
-use super::draft::{CommandResult, Draft, Stop};
+use super::combine::combine_sorted_sets;
+use super::draft::{CommandResult, Draft, Runnable, Stop};
 use super::hash::{for_each, page};
 use super::list::span;
 use super::row::KeyType::Sorted;
@@ -47,28 +48,26 @@ fn mirrored(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
     if reverse { len - indexes.end..len - indexes.start } else { indexes }
 }
 
-impl SortedSpan {
-    /// With `reverse`, ranks count from the other end. Scores and names don't.
-    fn select(&self, sorted: &Members<'_>, reverse: bool) -> Result<Selection, Stop> {
-        let len = sorted.len()?;
-        Ok(Selection::Ranks(match self {
-            Self::Nothing => 0..0,
-            Self::Ranks(from, to) => mirrored(span(*from, *to, len), len, reverse),
-            Self::Scores(from, to) => between((from, to), len, |score, behind| {
-                sorted.rank(order_of(*score).saturating_add(behind.into()), b"")
-            })?,
-            Self::Names(from, to) => {
-                let Some((order, _)) = sorted.extremes()?.filter(|(low, high)| low == high) else {
-                    let mut all = ranked(sorted, 0..len)?;
-                    all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
-                    return Ok(Selection::Scattered(all));
-                };
-                between((from, to), len, |name, behind| {
-                    Ok(sorted.rank(order, name)? + usize::from(behind && sorted.has(name)?))
-                })?
-            }
-        }))
-    }
+/// With `reverse`, ranks count from the other end. Scores and names don't.
+fn select(bounds: &SortedSpan, sorted: &Members<'_>, reverse: bool) -> Result<Selection, Stop> {
+    let len = sorted.len()?;
+    Ok(Selection::Ranks(match bounds {
+        SortedSpan::Nothing => 0..0,
+        SortedSpan::Ranks(from, to) => mirrored(span(*from, *to, len), len, reverse),
+        SortedSpan::Scores(from, to) => between((from, to), len, |score, behind| {
+            sorted.rank(order_of(*score).saturating_add(behind.into()), b"")
+        })?,
+        SortedSpan::Names(from, to) => {
+            let Some((order, _)) = sorted.extremes()?.filter(|(low, high)| low == high) else {
+                let mut all = ranked(sorted, 0..len)?;
+                all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
+                return Ok(Selection::Scattered(all));
+            };
+            between((from, to), len, |name, behind| {
+                Ok(sorted.rank(order, name)? + usize::from(behind && sorted.has(name)?))
+            })?
+        }
+    }))
 }
 
 impl Selection {
@@ -113,13 +112,11 @@ impl Selection {
     }
 }
 
-impl ScoreWhen {
-    /// Whether a new score replaces the old one.
-    fn sets(self, old: Option<f64>, new: f64) -> bool {
-        match old {
-            None => !self.present,
-            Some(old) => !self.absent && (!self.greater || new > old) && (!self.less || new < old),
-        }
+/// Whether a new score replaces the old one.
+fn replaces_score(when: ScoreWhen, old: Option<f64>, new: f64) -> bool {
+    match old {
+        None => !when.present,
+        Some(old) => !when.absent && (!when.greater || new > old) && (!when.less || new < old),
     }
 }
 
@@ -144,8 +141,8 @@ fn rank(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResult {
     Ok(RedisAnswer::count(if reverse { sorted.len()? - 1 - rank } else { rank }))
 }
 
-impl SortedCommand {
-    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+impl Runnable for SortedCommand {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { name } => RedisAnswer::count(keys.members(name, Sorted)?.len()?),
             Self::Score { name, member } => score(&keys.members(name, Sorted)?, member)?,
@@ -164,12 +161,15 @@ impl SortedCommand {
                 }
             }
             Self::CountRange { name, span } => {
-                RedisAnswer::count(span.select(&keys.members(name, Sorted)?, false)?.len())
+                RedisAnswer::count(select(span, &keys.members(name, Sorted)?, false)?.len())
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
                 let (sorted, part) =
                     (keys.members(name, Sorted)?, (*skip, max.unwrap_or(u64::MAX)));
-                listed(span.select(&sorted, *reverse)?.read(&sorted, part, *reverse)?, *with_scores)
+                listed(
+                    select(span, &sorted, *reverse)?.read(&sorted, part, *reverse)?,
+                    *with_scores,
+                )
             }
             Self::Scan { name, pattern } => {
                 Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
@@ -182,7 +182,7 @@ impl SortedCommand {
                 page(next, found.into_iter().flat_map(texts).map(RedisAnswer::Text).collect())
             }
             Self::Combine(combination) => {
-                let scores = combination.scores(keys)?;
+                let scores = combine_sorted_sets(combination, keys)?;
                 if let Some(into) = &combination.into {
                     return keys.store(into, KeyValue::Sorted(scores));
                 }
@@ -195,7 +195,7 @@ impl SortedCommand {
                     let mut count = 0;
                     for (score, member) in pairs {
                         let old = sorted.score(member)?;
-                        if old != Some(*score) && when.sets(old, *score) {
+                        if old != Some(*score) && replaces_score(*when, old, *score) {
                             let is_new = sorted.put(Member::scored((member.clone(), *score)))?;
                             count += usize::from(is_new || *changes);
                         }
@@ -210,7 +210,7 @@ impl SortedCommand {
                     if new.is_nan() {
                         return Err(RedisError::ScoreNotNumber.into());
                     }
-                    if !when.sets(old, new) {
+                    if !replaces_score(*when, old, new) {
                         return Ok(RedisAnswer::Nil);
                     }
                     sorted.put(Member::scored((member.clone(), new)))?;
@@ -221,7 +221,7 @@ impl SortedCommand {
                 RedisAnswer::count(keys.edit(name, Sorted, [], |it| it.remove_all(members))?)
             }
             Self::RemoveRange { name, span } => keys.edit(name, Sorted, [], |sorted| {
-                span.select(sorted, false)?.remove(sorted).map(RedisAnswer::count)
+                select(span, sorted, false)?.remove(sorted).map(RedisAnswer::count)
             })?,
             Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
                 let all = Selection::Ranks(0..sorted.len()?);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::draft::{CommandResult, Draft, Stop};
+use super::draft::{CommandResult, Draft, Runnable, Stop};
 use super::key::Key;
 use super::list::span;
 use super::number::add_float;
@@ -12,8 +12,8 @@ use crate::command::{RedisError, SetAnswer, SetText, SetWhen, TextCommand, integ
 use crate::limits;
 use crate::reply::RedisAnswer;
 
-impl TextCommand {
-    pub(super) fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+impl Runnable for TextCommand {
+    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Get { name } => RedisAnswer::text(keys.text(name)?),
             Self::GetMany { names } => {
@@ -106,7 +106,7 @@ fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResu
     keys.put_value(name, KeyValue::Text(text.into())).map(|()| length)
 }
 
-impl SetText {
+impl Runnable for SetText {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         let old = keys.get(&self.name)?.map(|key| key.end);
         let shown = match self.answer {

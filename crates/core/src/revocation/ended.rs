@@ -5,33 +5,16 @@
 //! writes it. Only erasures, which remove the sessions at once, and earlier levels write one list
 //! of limited length here.
 
-use serde::{Deserialize, Serialize};
-
 use crate::command::Criteria;
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::family::list::FamilyQuery;
-use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
-use crate::revocation::feed::Change;
+use crate::ids::TenantId;
+use crate::revocation::feed::{Change, Ended};
 use crate::rows::keys::{self, kind};
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
-
-/// The sessions and families that a cutoff ended.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ended {
-    /// The sessions of its subject, or the session that it names.
-    pub sessions: Vec<SessionId>,
-    /// The families, if the cutoff spared some. Otherwise its criteria identify them.
-    pub families: Vec<FamilyId>,
-    /// Whether the cutoff spared some families or sessions.
-    pub but_for_some: bool,
-    /// Whether it ended more than this list contains.
-    pub more: bool,
-    /// The subject of the cutoff, if that has more sessions than this list contains.
-    pub subject: Option<SubjectId>,
-}
 
 /// Whether the tenant has any stream.
 pub(crate) fn wants_to_know(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> {

@@ -17,174 +17,20 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_rows};
-use crate::command::{Except, Signal, Suspendable};
 use crate::context::subject_index::{self, NameDigest};
 use crate::context::{Context, clock, expiry};
-use crate::ids::{
-    ClientId, DeviceId, DurationMs, FamilyId, Jti, Position, SessionId, SubjectId, TenantId, UnixMs,
-};
+use crate::ids::{DurationMs, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::planted::Fault;
-use crate::reply::{EventKind, RevocationCause};
-pub use crate::revocation::Ended;
-pub use crate::revocation::horizon::{Horizon, HorizonCursor, is_incomplete};
+pub use crate::revocation::horizon::{HorizonCursor, is_incomplete};
 use crate::revocation::report;
 use crate::revocation::suspension::{self, Suspended};
 use crate::rows::keys::{self, kind};
 use crate::rows::meta::Meta;
 use crate::tables::{ReadTables, TablesError};
 
-/// The revocations and resumptions of one command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FeedEntry {
-    /// Its position. Entries are sorted by position, without duplicates.
-    pub position: Position,
-    /// When the command was applied.
-    pub at: UnixMs,
-    /// When all access tokens that it could affect have expired.
-    pub until: UnixMs,
-    /// What changed, in order.
-    pub changes: Vec<Change>,
-}
-
-/// A change to the revocations in force.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Change {
-    /// A family was revoked.
-    FamilyRevoked {
-        /// The family that was revoked.
-        family: FamilyId,
-        /// Why it is revoked.
-        cause: RevocationCause,
-    },
-    /// A session was ended.
-    SessionEnded {
-        /// The session that was ended.
-        session: SessionId,
-    },
-    /// Everything that matches and is older was revoked.
-    Cutoff {
-        /// The subject, if named.
-        subject: Option<SubjectId>,
-        /// The client, if named.
-        client: Option<ClientId>,
-        /// The device, if named.
-        device: Option<DeviceId>,
-        /// The session, if named.
-        session: Option<SessionId>,
-        /// What it spares.
-        except: Except,
-    },
-    /// A subject must authenticate again.
-    Reauthentication {
-        /// The subject concerned.
-        subject: SubjectId,
-    },
-    /// An access token was revoked.
-    AccessTokenRevoked {
-        /// The token's `jti`.
-        jti: Jti,
-        /// The client that it was issued to.
-        client: ClientId,
-    },
-    /// A root was suspended.
-    Suspended {
-        /// What was suspended.
-        what: Suspendable,
-    },
-    /// A root is no longer suspended.
-    Resumed {
-        /// What is no longer suspended.
-        what: Suspendable,
-    },
-    /// An event that is not a revocation, for the receivers of streams.
-    Signal(Box<Signal>),
-    /// The sessions and families that an earlier cutoff ended, for the receivers of streams.
-    Ended(Box<Ended>),
-    /// What the next change concerns had already ended for another reason, which receivers already
-    /// know.
-    WasOver {
-        /// Whether OAuth clients that receive logouts know it, too.
-        clients_know: bool,
-    },
-}
-
-impl FeedEntry {
-    /// Whether the entry contains a revocation.
-    #[must_use]
-    pub fn is_of_revocations(&self) -> bool {
-        self.changes.iter().any(Change::is_revocation)
-    }
-
-    /// When the entry can be removed.
-    pub(crate) fn ends_at(&self) -> UnixMs {
-        kept_until(self.at, self.until)
-    }
-}
-
-/// When an entry from `at` can be removed, if it is relevant until `until`.
-pub(crate) fn kept_until(at: UnixMs, until: UnixMs) -> UnixMs {
-    until.max(at.plus(limits::FEED_KEPT))
-}
-
-impl Change {
-    /// Converts an event to a change in the feed, if it has one.
-    pub(crate) fn of(family: Option<FamilyId>, kind: &EventKind) -> Option<Self> {
-        Some(match kind {
-            EventKind::FamilyRevoked { cause } => {
-                Self::FamilyRevoked { family: family?, cause: *cause }
-            }
-            EventKind::SessionEnded { session, .. } => {
-                Self::SessionEnded { session: session.clone() }
-            }
-            EventKind::Cutoff { subject, client, device, session, except } => Self::Cutoff {
-                subject: subject.clone(),
-                client: client.clone(),
-                device: device.clone(),
-                session: session.clone(),
-                except: except.clone(),
-            },
-            EventKind::Reauthentication { subject } => {
-                Self::Reauthentication { subject: subject.clone() }
-            }
-            EventKind::AccessTokenRevoked { jti, client, .. } => {
-                Self::AccessTokenRevoked { jti: jti.clone(), client: client.clone() }
-            }
-            EventKind::Suspended { what } => Self::Suspended { what: what.clone() },
-            EventKind::Resumed { what } => Self::Resumed { what: what.clone() },
-            EventKind::Signal(signal) => Self::Signal(signal.clone()),
-            _ => return None,
-        })
-    }
-
-    /// Whether the change matters for checks of access tokens. Watchers of revocations receive no
-    /// others.
-    #[must_use]
-    pub fn is_revocation(&self) -> bool {
-        !matches!(self, Self::Signal(_) | Self::Ended(_) | Self::WasOver { .. })
-    }
-
-    /// The subject that the change names.
-    #[must_use]
-    pub fn subject(&self) -> Option<&SubjectId> {
-        match self {
-            Self::Cutoff { subject, .. } => subject.as_ref(),
-            Self::Signal(signal) => signal.subject.as_ref(),
-            Self::Ended(ended) => ended.subject.as_ref(),
-            Self::Reauthentication { subject }
-            | Self::Suspended { what: Suspendable::Subject(subject) }
-            | Self::Resumed { what: Suspendable::Subject(subject) } => Some(subject),
-            _ => None,
-        }
-    }
-
-    /// Whether the feed contains an event.
-    #[must_use]
-    pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
-        matches!(kind, EventKind::EndsReported) || Self::of(family, kind).is_some()
-    }
-}
+pub(crate) use jeton_types::feed::kept_until;
+pub use jeton_types::feed::{Change, Ended, FeedEntry, Horizon};
 
 /// The value of a row. Its key contains the position.
 #[derive(Debug, Serialize, Deserialize)]

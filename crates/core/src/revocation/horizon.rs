@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::feed::{self, FeedEntry};
+use super::feed::{self, FeedEntry, Horizon};
 use super::report;
 use crate::codec::read_row;
 use crate::context::Context;
@@ -50,15 +50,6 @@ pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResul
 pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, TablesError> {
     let (from, to) = keys::all_of_tenant(keys::kind::PREDICATE, id);
     Ok(!tables.scan(&from, &to, 1)?.is_empty() || report::views_wait_since(tables, id)?.is_some())
-}
-
-/// The oldest tokens that a view can judge.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Horizon {
-    /// The earliest `iat`.
-    pub issued_at: UnixMs,
-    /// The lowest `jpos` of a token without `iat`.
-    pub position: Position,
 }
 
 /// Follows the horizon for one watcher, and reads the feed only when an entry may have expired.

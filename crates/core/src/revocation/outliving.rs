@@ -10,7 +10,7 @@
 //! | a denial takes the place of its row if it was revoked | [`leave_denial`] |
 //! | no new login gets its id | [`is_taken`] |
 
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::context::{Context, clock, expiry};
 use crate::ids::{Position, TenantId, UnixMs};
 use crate::reply::RevokedBy;
@@ -96,7 +96,7 @@ pub(crate) fn denial(
     root: Root<'_>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<Denial>> {
-    let counts_late_ones = Level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
+    let counts_late_ones = level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
     let issued_at = if counts_late_ones { last_issue(ended_at) } else { ended_at };
     if !clock::lasts(rows.tables, rows.now, rows.tenant.tokens_end(issued_at))? {
         return Ok(None);

@@ -24,7 +24,7 @@ use super::sweep;
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, RevokeWhere};
 use crate::context::Context;
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::context::subject_index::NameDigest;
 use crate::error::Error;
 use crate::family::{FamilyRow, index};
@@ -87,41 +87,37 @@ impl MatchedFields<'_> {
     }
 }
 
-impl Criteria {
-    /// Whether all criteria match, for a revocation that is made now.
-    pub(crate) fn matches_now(
-        &self,
-        rows: TenantRows<'_>,
-        facts: &MatchedFields<'_>,
-    ) -> RowsResult<bool> {
-        let ignores_ports = self.ip.is_some()
-            && unmetered(rows.tables, Level::in_force)? >= Level::OF_IGNORED_PORTS;
-        Ok(self.matches(facts, ignores_ports))
-    }
+/// Whether all criteria match, for a revocation that is made now.
+pub(crate) fn matches_now(
+    criteria: &Criteria,
+    rows: TenantRows<'_>,
+    facts: &MatchedFields<'_>,
+) -> RowsResult<bool> {
+    let ignores_ports = criteria.ip.is_some()
+        && unmetered(rows.tables, level::in_force)? >= Level::OF_IGNORED_PORTS;
+    Ok(matches(criteria, facts, ignores_ports))
+}
 
-    /// Whether all criteria match.
-    fn matches(&self, facts: &MatchedFields<'_>, ignores_ports: bool) -> bool {
-        let fits = |named: &Option<_>, known| named.as_ref().is_none_or(|name| known == Some(name));
-        self.subject.as_ref().is_none_or(|subject| subject == facts.subject)
-            && self.client.as_ref().is_none_or(|client| facts.client == Some(client))
-            && self.device.as_ref().is_none_or(|device| facts.device == Some(device))
-            && fits(&self.session, facts.session)
-            && self.created_before.is_none_or(|before| facts.created_at < before)
-            && self.region.as_deref().is_none_or(|is| facts.attribute("region") == Some(is))
-            && self.attributes.iter().all(|pair| facts.attributes.contains(pair))
-            && self.ip.is_none_or(|range| {
-                let ip = facts.ip.or_else(|| facts.attribute("ip"));
-                ip.is_some_and(|ip| {
-                    range.contains(if ignores_ports { without_port(ip) } else { ip })
-                })
-            })
-    }
+/// Whether all criteria match.
+fn matches(criteria: &Criteria, facts: &MatchedFields<'_>, ignores_ports: bool) -> bool {
+    let fits = |named: &Option<_>, known| named.as_ref().is_none_or(|name| known == Some(name));
+    criteria.subject.as_ref().is_none_or(|subject| subject == facts.subject)
+        && criteria.client.as_ref().is_none_or(|client| facts.client == Some(client))
+        && criteria.device.as_ref().is_none_or(|device| facts.device == Some(device))
+        && fits(&criteria.session, facts.session)
+        && criteria.created_before.is_none_or(|before| facts.created_at < before)
+        && criteria.region.as_deref().is_none_or(|is| facts.attribute("region") == Some(is))
+        && criteria.attributes.iter().all(|pair| facts.attributes.contains(pair))
+        && criteria.ip.is_none_or(|range| {
+            let ip = facts.ip.or_else(|| facts.attribute("ip"));
+            ip.is_some_and(|ip| range.contains(if ignores_ports { without_port(ip) } else { ip }))
+        })
 }
 
 impl Predicate {
     fn hits(&self, facts: &MatchedFields<'_>, roots: &Roots<'_>) -> bool {
         facts.written < self.position
-            && self.matching.matches(facts, self.ignores_ports)
+            && matches(&self.matching, facts, self.ignores_ports)
             && !self.spared.spares(roots)
     }
 
@@ -179,7 +175,7 @@ pub(crate) fn hit_since(
 ) -> Result<Option<RevokedBy>, Error> {
     let hits = |predicate: &Predicate| {
         facts.created_at <= predicate.at
-            && predicate.matching.matches(facts, predicate.ignores_ports)
+            && matches(&predicate.matching, facts, predicate.ignores_ports)
     };
     find(rows, Position::default(), &hits)
 }

@@ -225,6 +225,7 @@ fn stays_suspended(tables: &dyn ReadTables, id: &TenantId, change: &Change) -> R
 }
 
 /// The lists that contain the exchanged families whose ancestors a change can affect.
+#[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
 fn descendants_of(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
     let root = match change {
         Change::FamilyRevoked { family, .. } => AncestorRoot::Family(*family),
@@ -251,6 +252,7 @@ fn descendants_of(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
         | Change::Signal(_)
         | Change::Ended(_)
         | Change::WasOver { .. } => return Vec::new(),
+        _ => return Vec::new(),
     };
     vec![root.prefix(id)]
 }

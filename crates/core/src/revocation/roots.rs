@@ -19,7 +19,7 @@
 //! A tenant's row contains the kinds of revocations that were ever made in it. Only those are
 //! looked up, in memory.
 
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::ids::{ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, UnixMs};
 use crate::reply::{Refusal, RevocationCause, RevokedBy};
 use crate::revocation::{self, suspension};
@@ -100,7 +100,7 @@ pub(crate) fn dead_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Opt
         // A record may name a session without its subject.
         if roots.subject.is_none()
             && let Some(by) = session::dead_by(rows, session)?.filter(|by| !by.is_for_ever())
-            && Level::in_force(rows.tables)? >= Level::OF_SESSION_ROOTS
+            && level::in_force(rows.tables)? >= Level::OF_SESSION_ROOTS
         {
             dead = first(dead, Some(by));
         }

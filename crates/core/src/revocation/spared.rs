@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use super::{Cutoff, mask_of};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::family::{FamilyRow, LoadedFamily};
 use crate::ids::{FamilyId, Position, SessionId};
 use crate::revocation::access::Claims;
 use crate::revocation::liveness::Liveness;
+use crate::revocation::predicate::matches_now;
 use crate::revocation::roots::{Roots, RootsOwner};
 use crate::rows::keys;
 use crate::tables::RowsResult;
@@ -24,7 +25,7 @@ use crate::{family, limits, session};
 /// The cutoff that a new one with the same keys replaces, if it is in force. Earlier releases
 /// ignore it.
 fn earlier(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutoff>> {
-    if !matching.is_exact() || Level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
+    if !matching.is_exact() || level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
         return Ok(None);
     }
     let names = matching.keys();
@@ -85,7 +86,7 @@ impl Spared {
             if let Some(earlier) = &earlier
                 && loaded.row.origin < earlier.position
                 && !earlier.spared.spares(&loaded.row.roots(*family))
-                && Level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS
+                && level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS
             {
                 continue;
             }
@@ -93,7 +94,7 @@ impl Spared {
                 spared.families.push((*family, loaded.row.created));
             }
         }
-        if Level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS {
+        if level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS {
             for (family, _) in spared.families.clone() {
                 if spared.loses_ancestor(rows, matching, family)? {
                     spared.families.retain(|(other, _)| *other != family);
@@ -114,7 +115,7 @@ impl Spared {
             return Ok(false);
         };
         let Some(session) = session::load(rows, bound)? else { return Ok(false) };
-        matching.matches_now(rows, &session.row.facts(bound))
+        matches_now(matching, rows, &session.row.facts(bound))
     }
 
     /// Whether `matching` ends a family from which an active one was exchanged.
@@ -129,7 +130,7 @@ impl Spared {
             && let Some(LoadedFamily { row, .. }) = family::load(rows, parent)?
         {
             let is_hit =
-                matching.matches_now(rows, &row.facts())? && !self.spares(&row.roots(parent));
+                matches_now(matching, rows, &row.facts())? && !self.spares(&row.roots(parent));
             if is_hit || self.loses_session(rows, matching, &row)? {
                 return Ok(true);
             }

@@ -1,6 +1,6 @@
 //! Reads about revocations: the state of one, and how much it matches.
 
-use super::predicate::Predicate;
+use super::predicate::{Predicate, matches_now};
 use super::spared::Spared;
 use super::sweep::{Candidates, hits_sessions};
 use super::{created, mask_of, replaced, report};
@@ -271,7 +271,7 @@ impl LoginWalk {
             let Some(loaded) = family::load(rows, family)? else { continue };
             let row = &loaded.row;
             let another = created.is_some_and(|created| created != row.created);
-            if another || !self.matching.matches_now(rows, &row.facts())? {
+            if another || !matches_now(&self.matching, rows, &row.facts())? {
                 continue;
             }
             let liveness = loaded.liveness(rows.now, rows.now);
@@ -301,7 +301,7 @@ impl LoginWalk {
         for name in names {
             let Some(loaded) = session::load(rows, &name)? else { continue };
             let row = &loaded.row;
-            if self.matching.matches_now(rows, &row.facts(&name))? {
+            if matches_now(&self.matching, rows, &row.facts(&name))? {
                 let lives = loaded.ended(rows.now).is_none();
                 self.add(&row.roots(&name), lives, loaded.revoked.as_ref(), row.idle_expires_at);
             }

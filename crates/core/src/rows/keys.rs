@@ -16,8 +16,9 @@ pub(crate) mod subject;
 
 use crate::command::admin::audit::ChainId;
 use crate::ids::{
-    ClientId, FamilyId, Generation, IdentityName, KeyDigest, LeaseMs, LockName, Position,
-    RequestId, SecretDigest, SessionId, StreamId, SubjectId, TenantId, UnixMs,
+    ClientId, FamilyId, Generation, GrantId, IdentityName, IssuerId, Jti, KeyDigest, LeaseMs,
+    LockName, Position, RecordKind, RequestId, SecretDigest, SessionId, StreamId, SubjectId,
+    TenantId, UnixMs,
 };
 use crate::rows::kinds::every_kind;
 use crate::tables::{COLD_KINDS, EXPIRY_KIND, LOGIN_KINDS, PINNED_END};
@@ -60,11 +61,23 @@ pub(crate) trait KeyPart {
     fn push(self, key: &mut Vec<u8>);
 }
 
-impl<T: AsRef<str> + ?Sized> KeyPart for &T {
+impl KeyPart for &str {
     fn push(self, key: &mut Vec<u8>) {
-        push_text(key, self.as_ref().as_bytes());
+        push_text(key, self.as_bytes());
     }
 }
+
+/// Implements [`KeyPart`] for identifiers that are text.
+macro_rules! text_parts {
+    ($($id:ty),*) => {$(
+        impl KeyPart for &$id {
+            fn push(self, key: &mut Vec<u8>) {
+                self.as_str().push(key);
+            }
+        }
+    )*};
+}
+text_parts!(ClientId, GrantId, IssuerId, Jti, LockName, RecordKind, SessionId, StreamId, SubjectId);
 
 impl KeyPart for &KeyDigest {
     fn push(self, key: &mut Vec<u8>) {
@@ -482,15 +495,15 @@ pub(crate) fn reply(tenant: &TenantId, request: RequestId) -> Vec<u8> {
 
 /// The key of a denial of all access tokens of a family. No client has an empty name.
 pub(crate) fn denied_family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {
-    denied(tenant, &family.to_string(), "")
+    denied(tenant, family.to_string().as_str(), "")
 }
 
 /// The key of a denial of all access tokens of a family or session that has ended, and of which no
 /// other row remains. No `jti` and no id of a family that was never created looks like this.
 pub(crate) fn denied_root(tenant: &TenantId, root: Root<'_>) -> Vec<u8> {
     match root {
-        Root::Family(family) => denied(tenant, &format!("family {family}"), ""),
-        Root::Session(session) => denied(tenant, &format!("session {session}"), ""),
+        Root::Family(family) => denied(tenant, format!("family {family}").as_str(), ""),
+        Root::Session(session) => denied(tenant, format!("session {session}").as_str(), ""),
     }
 }
 

@@ -8,8 +8,6 @@
 //!            (key sets are cached)                  (signatures are still verified)
 //! ```
 
-use serde::{Deserialize, Serialize};
-
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
 use crate::error::Outcome;
@@ -19,7 +17,7 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 
-pub use crate::command::signals::issuer::{Hidden, Issuer, SetIssuer, SigningKey};
+pub use crate::command::signals::issuer::{Hidden, Issuer, KeptIssuer, SetIssuer, SigningKey};
 
 /// Escapes a text for use as one segment of a path (RFC 3986 §3.3).
 #[must_use]
@@ -34,15 +32,6 @@ pub fn escaped(text: &str) -> String {
         }
     }
     path
-}
-
-/// A stored issuer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptIssuer {
-    /// The issuer.
-    pub issuer: Issuer,
-    /// The number of its changes, from 1.
-    pub version: u64,
 }
 
 /// Returns the issuer of a tenant.

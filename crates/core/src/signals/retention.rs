@@ -9,7 +9,7 @@ use super::stream::{self, Acknowledged, Status};
 use crate::codec::{decode_row, read_row};
 use crate::context::Context;
 use crate::context::expiry::VisitResult;
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
 use crate::revocation::feed::{self, Change, FeedRow};
 use crate::revocation::horizon::FeedStart;
@@ -95,7 +95,7 @@ pub fn has_missed_events(
         return Ok(false);
     }
     let start = FeedStart::load(tables, tenant)?;
-    Ok(Level::in_force(tables)? < Level::OF_COMPLETE_FEED
+    Ok(level::in_force(tables)? < Level::OF_COMPLETE_FEED
         || feed::is_undone(progress.at, now)
         || progress.at <= start.recorded_since
         || progress.through.before_it() < start.removed)

@@ -285,6 +285,7 @@ impl ChangedNames {
         !self.all && self.numbers.iter().all(HashSet::is_empty)
     }
 
+    #[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
     fn add(&mut self, entry: &FeedEntry) {
         for change in &entry.changes {
             let name = match change {
@@ -305,6 +306,7 @@ impl ChangedNames {
                 },
                 Change::Cutoff { .. } => return self.all = true,
                 Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
+                _ => return self.all = true,
             };
             let (kind, number) = name.number();
             self.numbers[kind].insert(number);

@@ -10,8 +10,6 @@
 //! receiver's progress. This is part of the replicated state, so any node can continue the
 //! delivery. The feed is kept longer for a receiver that is away: see `retention`.
 
-use serde::{Deserialize, Serialize};
-
 use crate::codec::{decode_row, encode, read_row, read_rows};
 use crate::command::Suspendable;
 use crate::context::Context;
@@ -25,17 +23,8 @@ use crate::tables::{ReadTables, TablesError};
 
 pub use super::retention::has_missed_events;
 pub use crate::command::signals::stream::{
-    AcknowledgeEvents, Acknowledged, Delivery, EventPosition, SetStream, Status, Stream,
+    AcknowledgeEvents, Acknowledged, Delivery, EventPosition, KeptStream, SetStream, Status, Stream,
 };
-
-/// A stored stream.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptStream {
-    /// The stream.
-    pub stream: Stream,
-    /// The number of its changes, from 1.
-    pub version: u64,
-}
 
 /// Returns a stream of a tenant, and its delivery progress.
 ///

@@ -18,7 +18,7 @@ use jeton_core::codec;
 use jeton_core::command::*;
 use jeton_core::error::Error;
 use jeton_core::ids::*;
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::limits;
 use jeton_core::machine::Machine;
 use jeton_core::read::{self, DecodedTenants, FamilyView, RotationRead};
@@ -416,7 +416,7 @@ impl World {
     fn judge_and_enter(&mut self, step: &Step, command: &Arc<Command>) -> Reply {
         // A pause counts as an outage, which the next entry records, whatever else it does.
         if matches!(command.operation, Operation::Rotate(_))
-            && Level::in_force(&self.tables).unwrap() >= Level::OF_INTERRUPTED_GRACE
+            && level::in_force(&self.tables).unwrap() >= Level::OF_INTERRUPTED_GRACE
         {
             self.maintain(Operation::DigestAt);
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::command::{EraseSubject, Operation};
 use jeton_core::ids::{SubjectId, TenantId};
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::limits::SWEEP_ROWS_MAX;
 use jeton_core::personal_data::{self, SubjectCursor};
 use jeton_core::reply::{Done, Refusal};
@@ -96,7 +96,7 @@ async fn erase_subject(
     let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.asked;
     let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
     let suspension = call.read_rows(|rows, _| {
-        Ok((personal_data::is_suspended(rows, &tenant, &subject)?, Level::in_force(rows)?))
+        Ok((personal_data::is_suspended(rows, &tenant, &subject)?, level::in_force(rows)?))
     });
     let (still_suspended, level) = suspension.await?;
     if still_suspended && level < Level::OF_LASTING_SUSPENSIONS && place.is_none() {

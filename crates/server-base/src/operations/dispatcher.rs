@@ -18,7 +18,7 @@ use std::task::{Context, Waker};
 
 use jeton_core::command::{Command, Operation, Presented, RevokeToken};
 use jeton_core::ids::{Position, TenantId};
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::read;
 use jeton_core::reply::{Done, Refusal, Reply};
 use jeton_raft::ReplySink;
@@ -226,7 +226,7 @@ impl Dispatcher {
             CheckedRequest::Write(mut write) => {
                 // Client libraries always send these times, also while the cluster is upgraded.
                 if write.command.operation.has_proof_times()
-                    && read_state(&self.services.node, |rows, _| Level::in_force(rows))?
+                    && read_state(&self.services.node, |rows, _| level::in_force(rows))?
                         < Level::OF_PROOF_TIMES
                 {
                     write.command.operation = write.command.operation.without_proof_times();

@@ -1,7 +1,7 @@
 //! `Acquire`.
 
-use jeton_core::command::Acquire;
-use jeton_core::reply::{Done, Granted};
+use jeton_types::command::Acquire;
+use jeton_types::reply::{Done, Granted};
 
 use crate::field::message;
 use crate::pb::v1::acquire_response::Outcome;

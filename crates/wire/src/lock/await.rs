@@ -1,8 +1,8 @@
 //! `Await`: returns the result of a single flight, and may wait for it.
 
-use jeton_core::ids::{DurationMs, Fence, TenantId};
-use jeton_core::limits;
-use jeton_core::reply::Flight;
+use jeton_types::ids::{DurationMs, Fence, TenantId};
+use jeton_types::limits;
+use jeton_types::reply::Flight;
 
 use crate::answer::ReadOutcome;
 use crate::check::Violation;

@@ -1,7 +1,7 @@
 //! `GetLock`: returns a lock's holder, and how many callers wait for it.
 
-use jeton_core::ids::LockName;
-use jeton_core::reply::LockView;
+use jeton_types::ids::LockName;
+use jeton_types::reply::LockView;
 
 use crate::field::{Wire as _, message};
 use crate::pb::v1::get_lock_response::Outcome;

@@ -1,7 +1,7 @@
 //! `Publish`: sends the result of a single flight to the callers that wait for it.
 
-use jeton_core::command::Publish;
-use jeton_core::reply::Done;
+use jeton_types::command::Publish;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

@@ -1,7 +1,7 @@
 //! `Release`.
 
-use jeton_core::command::Release;
-use jeton_core::reply::Done;
+use jeton_types::command::Release;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

@@ -1,7 +1,7 @@
 //! `Renew`: renews many leases at once.
 
-use jeton_core::command::Renew;
-use jeton_core::reply::Done;
+use jeton_types::command::Renew;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

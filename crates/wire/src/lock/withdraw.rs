@@ -1,8 +1,8 @@
 //! `Withdraw`: withdraws an `Acquire` by its request id. Only nodes can name the place in the queue
 //! to give up. A client always withdraws the whole request.
 
-use jeton_core::command::Withdraw;
-use jeton_core::reply::Done;
+use jeton_types::command::Withdraw;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

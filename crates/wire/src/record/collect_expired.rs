@@ -1,9 +1,9 @@
 //! `CollectExpired`: deletes records that were kept after they expired.
 
-use jeton_core::command::{CollectExpired, Operation};
-use jeton_core::ids::Mac;
-use jeton_core::limits;
-use jeton_core::reply::Done;
+use jeton_types::command::{CollectExpired, Operation};
+use jeton_types::ids::Mac;
+use jeton_types::limits;
+use jeton_types::reply::Done;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, unless_refused};

@@ -1,7 +1,7 @@
 //! `Consume`: returns a record's value once. Creating a family may also consume a record.
 
-use jeton_core::command::Consume;
-use jeton_core::reply::{ConsumedRecord, Done};
+use jeton_types::command::Consume;
+use jeton_types::reply::{ConsumedRecord, Done};
 
 use crate::check::{self, Violation};
 use crate::decode::Write;

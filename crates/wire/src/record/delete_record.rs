@@ -1,7 +1,7 @@
 //! `DeleteRecord`.
 
-use jeton_core::command::DeleteRecord;
-use jeton_core::reply::Done;
+use jeton_types::command::DeleteRecord;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

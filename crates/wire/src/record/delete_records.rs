@@ -1,7 +1,7 @@
 //! `DeleteRecords`: deletes all records with an index key.
 
-use jeton_core::command::DeleteRecords;
-use jeton_core::reply::Done;
+use jeton_types::command::DeleteRecords;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

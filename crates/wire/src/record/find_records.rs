@@ -1,8 +1,8 @@
 //! `FindRecords`: lists the records with an index key, page by page.
 
-use jeton_core::ids::{KeyDigest, RecordKind, TenantId};
-use jeton_core::reply::{RecordPage, RecordView};
-use jeton_core::text::hex;
+use jeton_types::ids::{KeyDigest, RecordKind, TenantId};
+use jeton_types::reply::{RecordPage, RecordView};
+use jeton_types::text::hex;
 
 use super::view;
 use crate::answer::{Page, ReadOutcome, page};

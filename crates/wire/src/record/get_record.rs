@@ -1,9 +1,9 @@
 //! `GetRecord`.
 
 use bytes::Bytes;
-use jeton_core::command::RecordName;
-use jeton_core::ids::{RecordKind, TenantId};
-use jeton_core::reply::RecordView;
+use jeton_types::command::RecordName;
+use jeton_types::ids::{RecordKind, TenantId};
+use jeton_types::reply::RecordView;
 
 use super::view;
 use crate::answer::ReadOutcome;

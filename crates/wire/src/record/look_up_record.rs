@@ -1,7 +1,7 @@
 //! `LookUpRecord`: returns a record, and counts misses. So it is a mutation.
 
-use jeton_core::command::{LookUpRecord, RecordName};
-use jeton_core::reply::{Done, RecordView};
+use jeton_types::command::{LookUpRecord, RecordName};
+use jeton_types::reply::{Done, RecordView};
 
 use crate::check::Violation;
 use crate::field::{Wire, read};

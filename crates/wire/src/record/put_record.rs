@@ -1,7 +1,7 @@
 //! `PutRecord`.
 
-use jeton_core::command::{PutRecord, PutWhen, RecordKey};
-use jeton_core::reply::Done;
+use jeton_types::command::{PutRecord, PutWhen, RecordKey};
+use jeton_types::reply::Done;
 
 use crate::check::Violation;
 use crate::field::{Wire, message};

@@ -1,7 +1,7 @@
 //! `SeenOnce`: checks whether a proof is presented for the first time.
 
-use jeton_core::command::SeenOnce;
-use jeton_core::reply::Done;
+use jeton_types::command::SeenOnce;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

@@ -1,8 +1,8 @@
 //! `UpdateRecord`: changes the named parts of a record. Everything else stays as it is.
 
-use jeton_core::command::UpdateRecord;
-use jeton_core::ids::KeyDigest;
-use jeton_core::reply::Done;
+use jeton_types::command::UpdateRecord;
+use jeton_types::ids::KeyDigest;
+use jeton_types::reply::Done;
 
 use crate::check::Violation;
 use crate::field::{Wire, read};

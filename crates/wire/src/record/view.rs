@@ -1,6 +1,6 @@
 //! Converts visible records between messages and core types.
 
-use jeton_core::reply::RecordView;
+use jeton_types::reply::RecordView;
 
 use crate::check::Violation;
 use crate::field::{message, read};

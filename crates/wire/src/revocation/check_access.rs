@@ -1,8 +1,8 @@
 //! `CheckAccess`: checks by their claims whether access tokens may be used.
 
-use jeton_core::access::{Access, AccessClaims, Basis, Denied};
-use jeton_core::ids::{Position, TenantId, UnixMs};
-use jeton_core::limits;
+use jeton_types::access::{Access, AccessClaims, Basis, Denied};
+use jeton_types::ids::{Position, TenantId, UnixMs};
+use jeton_types::limits;
 
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};

@@ -1,7 +1,7 @@
 //! `GetRevocation`: returns the state of a revocation.
 
-use jeton_core::ids::{Position, UnixMs};
-use jeton_core::reply::{RevocationView, SweepProgress};
+use jeton_types::ids::{Position, UnixMs};
+use jeton_types::reply::{RevocationView, SweepProgress};
 
 use super::{criteria_of, excepted, kept};
 use crate::answer::ReadOutcome;

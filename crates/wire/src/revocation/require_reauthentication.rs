@@ -1,7 +1,7 @@
 //! `RequireReauthentication`: requires a subject to log in again.
 
-use jeton_core::command::RequireReauthentication;
-use jeton_core::reply::Done;
+use jeton_types::command::RequireReauthentication;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

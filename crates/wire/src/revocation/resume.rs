@@ -1,7 +1,7 @@
 //! `Resume`.
 
-use jeton_core::command::Resume;
-use jeton_core::reply::Done;
+use jeton_types::command::Resume;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

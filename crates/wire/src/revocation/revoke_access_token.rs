@@ -1,6 +1,6 @@
 //! `RevokeAccessToken`: revokes an access token by its `jti` (RFC 7009).
 
-use jeton_core::command::RevokeAccessToken;
+use jeton_types::command::RevokeAccessToken;
 
 use super::revoked;
 use crate::answer::Revocation;

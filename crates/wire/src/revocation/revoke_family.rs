@@ -1,6 +1,6 @@
 //! `RevokeFamily`.
 
-use jeton_core::command::RevokeFamily;
+use jeton_types::command::RevokeFamily;
 
 use super::revoked;
 use crate::answer::Revocation;

@@ -1,6 +1,6 @@
 //! `RevokeToken`: revokes a refresh token's family (RFC 7009).
 
-use jeton_core::command::{Operation, RevokeToken};
+use jeton_types::command::{Operation, RevokeToken};
 
 use super::revoked;
 use crate::answer::Revocation;

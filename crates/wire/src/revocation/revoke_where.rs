@@ -1,8 +1,8 @@
 //! `RevokeWhere`: revokes everything that matches. Its dry run is a read.
 
-use jeton_core::command::{Criteria, Operation, RevokeGrant, RevokeWhere};
-use jeton_core::ids::{GrantId, Mac, TenantId};
-use jeton_core::reply::{Done, MatchCount, RevokedWhere};
+use jeton_types::command::{Criteria, Operation, RevokeGrant, RevokeWhere};
+use jeton_types::ids::{GrantId, Mac, TenantId};
+use jeton_types::reply::{Done, MatchCount, RevokedWhere};
 
 use super::{criteria_of, except, excepted, kept};
 use crate::Failure;

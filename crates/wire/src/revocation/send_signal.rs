@@ -1,9 +1,9 @@
 //! `SendSignal`: sends OpenID CAEP events that are not revocations.
 
-use jeton_core::command::{Operation, Signal};
-use jeton_core::ids::SubjectId;
-use jeton_core::reply::Done;
-use jeton_core::signal;
+use jeton_types::command::{Operation, Signal};
+use jeton_types::ids::SubjectId;
+use jeton_types::reply::Done;
+use jeton_types::signal;
 
 use crate::check::Violation;
 use crate::decode::Write;

@@ -1,7 +1,7 @@
 //! `Suspend`.
 
-use jeton_core::command::Suspend;
-use jeton_core::reply::Done;
+use jeton_types::command::Suspend;
+use jeton_types::reply::Done;
 
 use crate::request::request;
 use crate::response::response;

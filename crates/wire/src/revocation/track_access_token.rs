@@ -1,9 +1,9 @@
 //! `TrackAccessToken`: reserves a place in a status list for an access token.
 
-use jeton_core::access::AccessClaims;
-use jeton_core::command::{Operation, TrackAccessToken};
-use jeton_core::reply::Done;
-use jeton_core::tracked::StatusPlace;
+use jeton_types::access::AccessClaims;
+use jeton_types::access::StatusPlace;
+use jeton_types::command::{Operation, TrackAccessToken};
+use jeton_types::reply::Done;
 
 use crate::check::{self, Violation};
 use crate::decode::Write;

@@ -1,7 +1,7 @@
 //! `CreateSession`.
 
-use jeton_core::command::CreateSession;
-use jeton_core::reply::{Done, SessionCreated};
+use jeton_types::command::CreateSession;
+use jeton_types::reply::{Done, SessionCreated};
 
 use crate::field::message;
 use crate::pb::v1::create_session_response::Outcome;

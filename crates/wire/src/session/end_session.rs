@@ -1,8 +1,8 @@
 //! `EndSession`.
 
-use jeton_core::command::EndSession;
-use jeton_core::ids::{ClientId, Mac};
-use jeton_core::reply::Done;
+use jeton_types::command::EndSession;
+use jeton_types::ids::{ClientId, Mac};
+use jeton_types::reply::Done;
 
 use super::{clients, token};
 use crate::Failure;

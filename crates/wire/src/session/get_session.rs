@@ -1,7 +1,7 @@
 //! `GetSession`.
 
-use jeton_core::ids::SessionId;
-use jeton_core::reply::SessionView;
+use jeton_types::ids::SessionId;
+use jeton_types::reply::SessionView;
 
 use super::view;
 use crate::Failure;

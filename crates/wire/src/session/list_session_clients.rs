@@ -1,7 +1,7 @@
 //! `ListSessionClients`: lists the clients for which families were bound to a session.
 
-use jeton_core::ids::{ClientId, SessionId, TenantId};
-use jeton_core::reply::Page as Rows;
+use jeton_types::ids::{ClientId, SessionId, TenantId};
+use jeton_types::reply::Page as Rows;
 
 use super::{after, client, token};
 use crate::answer::{Page, ReadOutcome, page};

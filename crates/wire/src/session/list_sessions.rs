@@ -1,7 +1,7 @@
 //! `ListSessions`: lists a subject's sessions.
 
-use jeton_core::ids::{SessionId, SubjectId, TenantId};
-use jeton_core::reply::{Page as Rows, SessionView};
+use jeton_types::ids::{SessionId, SubjectId, TenantId};
+use jeton_types::reply::{Page as Rows, SessionView};
 
 use super::{after, token, view};
 use crate::answer::{Page, ReadOutcome, page};

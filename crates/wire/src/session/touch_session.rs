@@ -1,7 +1,7 @@
 //! `TouchSession`.
 
-use jeton_core::command::TouchSession;
-use jeton_core::reply::{Done, SessionTouched};
+use jeton_types::command::TouchSession;
+use jeton_types::reply::{Done, SessionTouched};
 
 use crate::field::message;
 use crate::pb::v1::touch_session_response::Outcome;

@@ -2,7 +2,7 @@
 
 use std::mem::take;
 
-use jeton_core::reply::SessionView;
+use jeton_types::reply::SessionView;
 
 use crate::check::Violation;
 use crate::field::{Wire as _, message, stored_attributes};

@@ -1,6 +1,6 @@
 //! `CountFamilies`.
 
-use jeton_core::read::FamilyQuery;
+use jeton_types::read::FamilyQuery;
 
 use crate::field::{Wire as _, message};
 use crate::pb::v1::count_families_response::Outcome;

@@ -1,8 +1,8 @@
 //! `CreateFamily`.
 
-use jeton_core::command::CreateFamily;
-use jeton_core::ids::{FamilyId, Mac};
-use jeton_core::reply::Done;
+use jeton_types::command::CreateFamily;
+use jeton_types::ids::{FamilyId, Mac};
+use jeton_types::reply::Done;
 
 use crate::Failure;
 use crate::answer::{Issued, WriteOutcome, issued};

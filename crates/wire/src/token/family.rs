@@ -3,8 +3,8 @@
 
 use std::mem::take;
 
-use jeton_core::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
-use jeton_core::read::FamilyView;
+use jeton_types::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
+use jeton_types::read::FamilyView;
 
 use crate::check::Violation;
 use crate::field::{Wire as _, choice, message, stored, stored_attributes};

@@ -1,7 +1,7 @@
 //! The criteria for families in a listing or a count.
 
-use jeton_core::command;
-use jeton_core::read::FamilyQuery;
+use jeton_types::command;
+use jeton_types::read::FamilyQuery;
 
 use crate::check::{self, Violation};
 use crate::field::{Wire, message};

@@ -1,8 +1,8 @@
 //! `GetFamily`: returns a family by its id, or by one of its tokens.
 
 use bytes::Bytes;
-use jeton_core::ids::{FamilyId, TenantId};
-use jeton_core::read::FamilyView;
+use jeton_types::ids::{FamilyId, TenantId};
+use jeton_types::read::FamilyView;
 
 use super::family;
 use crate::answer::ReadOutcome;

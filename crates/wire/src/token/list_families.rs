@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use jeton_core::ids::{FamilyId, Position, TenantId};
-use jeton_core::read::{FamilyCursor, FamilyQuery, FamilyView};
+use jeton_types::ids::{FamilyId, Position, TenantId};
+use jeton_types::read::{FamilyCursor, FamilyQuery, FamilyView};
 
 use super::family;
 use crate::answer::{Page, ReadOutcome, page};

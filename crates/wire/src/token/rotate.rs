@@ -1,9 +1,9 @@
 //! `Rotate`.
 
 use bytes::Bytes;
-use jeton_core::command::{Losers, Operation, Rotate};
-use jeton_core::ids::{Generation, Mac};
-use jeton_core::reply::Done;
+use jeton_types::command::{Losers, Operation, Rotate};
+use jeton_types::ids::{Generation, Mac};
+use jeton_types::reply::Done;
 
 use crate::Failure;
 use crate::answer::{Issued, WriteOutcome, issued};

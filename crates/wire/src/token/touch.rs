@@ -1,8 +1,8 @@
 //! `Touch`.
 
-use jeton_core::command::{Operation, Touch};
-use jeton_core::ids::Mac;
-use jeton_core::reply::{Done, Refusal};
+use jeton_types::command::{Operation, Touch};
+use jeton_types::ids::Mac;
+use jeton_types::reply::{Done, Refusal};
 
 use crate::answer::{WriteOutcome, unless_refused};
 use crate::check::Violation;

@@ -1,7 +1,7 @@
 //! `UpdateFamily`.
 
-use jeton_core::command::UpdateFamily;
-use jeton_core::reply::Done;
+use jeton_types::command::UpdateFamily;
+use jeton_types::reply::Done;
 
 use crate::check::Violation;
 use crate::pb::v1;

@@ -1,8 +1,8 @@
 //! `Validate`.
 
-use jeton_core::command::Binding;
-use jeton_core::ids::{ClientId, TenantId};
-use jeton_core::read::FamilyView;
+use jeton_types::command::Binding;
+use jeton_types::ids::{ClientId, TenantId};
+use jeton_types::read::FamilyView;
 
 use super::family;
 use crate::answer::ReadOutcome;

@@ -1,8 +1,8 @@
 //! What a client receives of what a server sends: everything goes through bytes.
 
 use bytes::Bytes;
-use jeton_core::ids::{Mac, Position, UnixMs};
-use jeton_core::reply::{Done, Reply};
+use jeton_types::ids::{Mac, Position, UnixMs};
+use jeton_types::reply::{Done, Reply};
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;

@@ -268,7 +268,7 @@ table! { a_bad_listing_of_clients_is_refused_by_field:
 }
 
 table! { a_bad_suspension_is_refused_by_field:
-    Suspend of samples::suspend(jeton_core::command::Suspendable::Tenant);
+    Suspend of samples::suspend(jeton_types::command::Suspendable::Tenant);
     |r| r.what = None => "what", "missing";
     |r| r.what = Some(v1::Suspendable::default()) => "what.root", "missing";
     |r| r.what = root(v1::suspendable::Root::Subject(String::new()))
@@ -299,7 +299,7 @@ fn what_is_at_a_limit_is_taken() {
     r.session = long(256);
     r.payload = zeros(65_536);
     r.attributes = attributes((0..16).map(|i| (format!("{i:064}"), long(256))));
-    r.lifetime_ms = Some(jeton_core::limits::FAMILY_LIFETIME_MAX.0);
+    r.lifetime_ms = Some(jeton_types::limits::FAMILY_LIFETIME_MAX.0);
     operation::decode(Some(Request::CreateSession(r))).expect("at the limits");
     let Request::ListSessions(mut r) = samples::request(&samples::list_sessions()) else {
         panic!("the sample is of another kind")
@@ -320,7 +320,7 @@ fn an_operation_must_be_one_and_have_time() {
 
 #[test]
 fn bad_tenants_are_refused_by_setting() {
-    use jeton_core::command::KeyMaterial;
+    use jeton_types::command::KeyMaterial;
     use jeton_wire::pb::admin_v1::{CreateTenantRequest, TenantSettings};
     let bad = |changes: TenantSettings| admin::settings_change(&changes).expect_err("out of range");
     let none = TenantSettings::default();

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::ids::DurationMs;
-use jeton_core::reply::Refusal;
+use jeton_types::ids::DurationMs;
+use jeton_types::reply::Refusal;
 use jeton_wire::failure::{LEADER, reason};
 use jeton_wire::pb::v1;
 use jeton_wire::{Failure, Violation, codec, refusal};

@@ -1,7 +1,7 @@
 //! Whatever bytes come in: an error or a request, never a panic.
 
 use bytes::Bytes;
-use jeton_core::command::KeyMaterial;
+use jeton_types::command::KeyMaterial;
 use jeton_wire::failure::reason;
 use jeton_wire::parts::PARTS_MAX;
 use jeton_wire::pb::{admin_v1, v1};

@@ -1,8 +1,8 @@
 //! Listings, counts and caps: what arrives, and every bound with one above it.
 
-use jeton_core::ids::{FamilyId, Position, TenantId};
-use jeton_core::limits;
-use jeton_core::read::{FamilyCursor, FamilyQuery};
+use jeton_types::ids::{FamilyId, Position, TenantId};
+use jeton_types::limits;
+use jeton_types::read::{FamilyCursor, FamilyQuery};
 use jeton_wire::answer::Page;
 use jeton_wire::check::Violation;
 use jeton_wire::decode::CheckedRequest;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::command::{
+use jeton_types::command::{
     Acquire, Command, LeaseName, Operation, Publish, Release, Renew, RequestName, Withdraw,
 };
-use jeton_core::ids::{DurationMs, Fence, HolderId, LockName, Position, RequestId};
-use jeton_core::limits;
-use jeton_core::reply::{Done, Flight, Granted, HeldView, LockView};
+use jeton_types::ids::{DurationMs, Fence, HolderId, LockName, Position, RequestId};
+use jeton_types::limits;
+use jeton_types::reply::{Done, Flight, Granted, HeldView, LockView};
 use jeton_wire::answer::WriteOutcome;
 use jeton_wire::check::Violation;
 use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};

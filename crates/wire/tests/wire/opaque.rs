@@ -1,8 +1,8 @@
 //! Opaque tokens: what is wrong with how one is shown, or with what is asked of it.
 
 use bytes::Bytes;
-use jeton_core::command::Operation;
-use jeton_core::limits;
+use jeton_types::command::Operation;
+use jeton_types::limits;
 use jeton_wire::check::Violation;
 use jeton_wire::decode::CheckedRequest;
 use jeton_wire::pb::v1;
@@ -93,7 +93,7 @@ fn how_much_is_remembered_has_bounds() {
             settings: Some(settings),
             ..Default::default()
         };
-        let made = admin::create_tenant(&request, jeton_core::command::KeyMaterial([7; 32]));
+        let made = admin::create_tenant(&request, jeton_types::command::KeyMaterial([7; 32]));
         made.map(|command| match command.operation {
             Operation::CreateTenant(operation) => operation.settings.ancestors_max,
             other => panic!("another operation: {other:?}"),

@@ -2,10 +2,10 @@
 //! bound is refused with the field that is wrong.
 
 use bytes::Bytes;
-use jeton_core::command::*;
-use jeton_core::ids::*;
-use jeton_core::limits;
-use jeton_core::reply::{ConsumedRecord, Done, RecordPage, RecordView};
+use jeton_types::command::*;
+use jeton_types::ids::*;
+use jeton_types::limits;
+use jeton_types::reply::{ConsumedRecord, Done, RecordPage, RecordView};
 use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
 use jeton_wire::operation::{self, mark};
 use jeton_wire::pb::v1;

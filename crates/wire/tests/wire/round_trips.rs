@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::access::{Access, Basis, Denied};
-use jeton_core::command::{Criteria, Except, TenantSettings};
-use jeton_core::ids::{
+use jeton_types::access::StatusPlace;
+use jeton_types::access::{Access, Basis, Denied};
+use jeton_types::command::{Criteria, Except, TenantSettings};
+use jeton_types::ids::{
     ClientId, DurationMs, FamilyId, Generation, GrantId, HolderId, Kid, Mac, Position, UnixMs,
 };
-use jeton_core::read::FamilyView;
-use jeton_core::reply::{
+use jeton_types::read::FamilyView;
+use jeton_types::reply::{
     ActiveLogins, Adopted, CodeRefusal, Done, FamilyCreated, MatchCount, OriginMatch, Refusal,
     Replayed, Reuse, ReuseClass, RevocationCause, RevocationView, RevokedBy, RevokedWhere, Rotated,
     SweepProgress, TenantView,
 };
-use jeton_core::tracked::StatusPlace;
 use jeton_wire::answer::{Issued, MacKey, Revocation};
 use jeton_wire::operation::{self, Kind, mark};
 use jeton_wire::pb::v1;
@@ -190,7 +190,7 @@ fn rotations_arrive_with_mac_and_seal() {
     assert_eq!(first, Ok(RotateOutcome::Rotated(token)));
 
     let seal = Bytes::from_static(b"sealed");
-    let successor = jeton_core::ids::SecretDigest([1; 16]);
+    let successor = jeton_types::ids::SecretDigest([1; 16]);
     let origin_match = OriginMatch::default();
     let replayed =
         Replayed { rotated: rotated.clone(), successor, seal: seal.clone(), origin_match };

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::access::AccessClaims;
-use jeton_core::command::{
+use jeton_types::access::AccessClaims;
+use jeton_types::command::{
     Binding, CapPolicy, CapScope, Command, Consume, CreateFamily, CreateSession, Criteria,
     EndSession, Except, FamilyCap, Grace, Losers, Operation, Origin, Presented, PresentedToken,
     Proof, RequestName, RequireReauthentication, Resume, RevokeAccessToken, RevokeFamily,
     RevokeGrant, RevokeToken, RevokeWhere, Rotate, Signal, Suspend, Suspendable, Touch,
     TouchSession, TrackAccessToken, UpdateFamily,
 };
-use jeton_core::ids::{
+use jeton_types::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Jti, KeyDigest, Kid, Mac,
     Position, RecordKind, RequestId, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
-use jeton_core::read::{FamilyCursor, FamilyQuery};
-use jeton_core::reply::Refusal;
-use jeton_core::signal;
+use jeton_types::read::{FamilyCursor, FamilyQuery};
+use jeton_types::reply::Refusal;
+use jeton_types::signal;
 use jeton_wire::check::Violation;
 use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
 use jeton_wire::encode::{self, Header};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::ids::{DurationMs, Position, UnixMs};
-use jeton_core::reply::{
+use jeton_types::ids::{DurationMs, Position, UnixMs};
+use jeton_types::reply::{
     Done, Page as Rows, Refusal, RevocationCause, RevokedBy, SessionCreated, SessionEnded,
     SessionTouched, SessionView,
 };

@@ -2,10 +2,10 @@
 //! arrive in their place, and what is wrong is named with its way there.
 
 use bytes::Bytes;
-use jeton_core::command::*;
-use jeton_core::ids::*;
-use jeton_core::limits;
-use jeton_core::reply::{self, Done, Refusal, Reply, Rotated};
+use jeton_types::command::*;
+use jeton_types::ids::*;
+use jeton_types::limits;
+use jeton_types::reply::{self, Done, Refusal, Reply, Rotated};
 use jeton_wire::Violation;
 use jeton_wire::answer::WriteOutcome;
 use jeton_wire::decode::{CheckedRequest, Write};

@@ -17,7 +17,7 @@ use super::step::{RowCursor, Step};
 use crate::codec::{FORMAT, decode_row, encode};
 use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::{family, limits};
@@ -42,7 +42,7 @@ pub(crate) struct Backfill {
 
 /// Whether the index lists all rows.
 pub(crate) fn is_complete(tables: &dyn ReadTables) -> RowsResult<bool> {
-    let has_index = Level::in_force(tables)? >= Level::OF_SUBJECT_INDEX;
+    let has_index = level::in_force(tables)? >= Level::OF_SUBJECT_INDEX;
     Ok(has_index && tables.get(&keys::subject::backfill())?.is_none())
 }
 

@@ -9,7 +9,7 @@ use crate::codec::{decode_row, encode, read_row};
 use crate::command::Binding;
 use crate::context::Context;
 use crate::context::expiry::LED_TO;
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::context::subject_index::{self, NameDigest};
 use crate::family::{FamilyRow, index};
 use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId};
@@ -128,7 +128,7 @@ pub(super) fn first_root(
     let (record, Candidate { id, subject, .. }) = (decode_row::<RecordRow>(row.bytes)?, row);
     let (roots, mut family) = (&record.roots, record.owning_family());
     // Earlier releases only know a record's roots.
-    if family != roots.family && Level::in_force(tables)? < Level::OF_SUBJECT_INDEX {
+    if family != roots.family && level::in_force(tables)? < Level::OF_SUBJECT_INDEX {
         family = None;
     }
     Ok(if roots.subject.as_ref() == Some(subject) {

@@ -12,7 +12,7 @@ use super::rows::first_root;
 use super::sources::{self, RowSource};
 use super::step::{RowCursor, Step};
 use super::{Candidate, SubjectCursor, SubjectRow, backfill};
-use crate::context::level::Level;
+use crate::context::level;
 use crate::context::subject_index::NameDigest;
 use crate::ids::{SubjectId, TenantId};
 use crate::maintenance::dispatch;
@@ -73,7 +73,7 @@ impl<'a> SubjectWalk<'a> {
         let sources = if place.source >= FIRST_INDEXED {
             sources::indexed(id, subject, false)
         } else {
-            let ranges = sources::unindexed(id, subject, false, Level::in_force(tables)?);
+            let ranges = sources::unindexed(id, subject, false, level::in_force(tables)?);
             ranges.into_iter().map(RowSource::Rows).collect()
         };
         Ok(Self { id, subject, erases: false, sources, place, cursor: None, root: None })

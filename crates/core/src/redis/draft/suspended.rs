@@ -16,6 +16,7 @@ use crate::command::{
     TextCommand,
 };
 use crate::ids::UnixMs;
+use crate::redis::any::replaces_end;
 use crate::redis::collection::Member;
 use crate::redis::key::Key;
 use crate::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
@@ -198,5 +199,5 @@ impl Draft<'_> {
 
 /// Whether a command with the condition `when` moves an expiry to an earlier time.
 fn shortens(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
-    when.sets(old, new) && EndWhen::Earlier.sets(old, new)
+    replaces_end(when, old, new) && replaces_end(EndWhen::Earlier, old, new)
 }

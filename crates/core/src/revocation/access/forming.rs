@@ -5,7 +5,7 @@
 //! forming, so its earliest plausible time counts.
 
 use super::{Access, Basis, Claims, Mark};
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::RevocationCause;
@@ -27,7 +27,7 @@ pub fn horizon(
     formed_at: UnixMs,
     host_now: UnixMs,
 ) -> Result<UnixMs, TablesError> {
-    if meta.base != 0 || Level::in_force(tables)? < Level::OF_FORMING_TIME {
+    if meta.base != 0 || level::in_force(tables)? < Level::OF_FORMING_TIME {
         return Ok(UnixMs(0));
     }
     // The id keeps a wrong time for ever. The tenant's time is corrected with the cluster's clock.

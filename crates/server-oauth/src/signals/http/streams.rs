@@ -8,7 +8,7 @@ use jeton_core::command::{Operation, SetStream};
 use jeton_core::identity;
 use jeton_core::ids::{StreamId, TenantId};
 use jeton_core::issuer::{Hidden, Issuer, escaped};
-use jeton_core::level::Level;
+use jeton_core::level::{self, Level};
 use jeton_core::limits::STREAM_ABANDONED_AFTER;
 use jeton_core::stream::{self, Delivery, KeptStream, Status, Stream};
 use jeton_core::text::hex;
@@ -256,7 +256,7 @@ pub(super) async fn change(receiver: Receiver, whole: bool) -> HttpResult {
         {
             // Older members can't store this.
             let node = &receiver.transmitter.services.node;
-            let level = read_state(node, |rows, _| Level::in_force(rows))?;
+            let level = read_state(node, |rows, _| level::in_force(rows))?;
             stream.redirected = level >= Level::OF_REDIRECTED_STREAMS;
         }
         stream.delivery = delivery;

@@ -1,8 +1,8 @@
 //! The operations that can be part of a transaction.
 
-use jeton_core::command::Part;
-use jeton_core::ids::Mac;
-use jeton_core::reply::Reply;
+use jeton_types::command::Part;
+use jeton_types::ids::Mac;
+use jeton_types::reply::Reply;
 
 use crate::check::Violation;
 use crate::decode::Write;

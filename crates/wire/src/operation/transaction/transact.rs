@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
-use jeton_core::command::{Comparison, Operation, Part, RecordKey, Transact};
-use jeton_core::ids::{Fence, Mac, Position};
-use jeton_core::reply::{self, Done};
+use jeton_types::command::{Comparison, Operation, Part, RecordKey, Transact};
+use jeton_types::ids::{Fence, Mac, Position};
+use jeton_types::reply::{self, Done};
 
 use super::part::{self, PartAnswer};
 use crate::answer::WriteOutcome;

@@ -1,0 +1,140 @@
+//! Access tokens: revoking them, and checking whether they may still be used.
+
+use std::sync::Once;
+
+use jeton_types::access::StatusPlace;
+use jeton_types::access::{Access, AccessClaims, Claims};
+use jeton_types::command::{RevokeAccessToken, Signal, TrackAccessToken};
+use jeton_types::ids::{ClientId, Jti, Position, SubjectId, UnixMs};
+use jeton_types::limits;
+use jeton_wire::decode::Consistency;
+use jeton_wire::revocation::check_access;
+
+use crate::answer::{Read, Revoked};
+use crate::builder::Checks;
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, done, positioned, read, revoked};
+use crate::error::Error;
+use crate::id::{IntoId, checked};
+use crate::operations::revocation::TIME_MIN;
+
+impl Tenant {
+    /// Revokes an access token (RFC 7009) by its `jti` and the client that it was issued to.
+    /// Another client's token with the same `jti` stays valid. The token is denied until five
+    /// seconds after `expires_at`, its `exp` claim. Without `expires_at`, it is denied until the
+    /// tenant's `access_ttl_max` has passed. An expired token is no error: the result is `Unknown`.
+    /// An expiry before 2001 has the wrong unit: it counts as none, or is rejected if
+    /// [strict](Tenant::strict).
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if `expires_at` is further ahead than `access_ttl_max`, and the
+    /// errors of any call.
+    pub async fn revoke_access_token(
+        &self,
+        jti: impl IntoId<Jti>,
+        client: impl IntoId<ClientId>,
+        expires_at: Option<UnixMs>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Revoked, Error> {
+        let (jti, client) = (checked("jti", jti)?, checked("client", client)?);
+        if expires_at.is_some_and(|end| end < TIME_MIN) {
+            static LOGGED: Once = Once::new();
+            let problem = "is before 2001: give milliseconds".to_owned();
+            self.fail_if_strict(Error::violation("expires_at", problem), &LOGGED)?;
+        }
+        let expires_at = expires_at.filter(|end| *end >= TIME_MIN);
+        let revoke = RevokeAccessToken { jti, client, expires_at };
+        revoked(self.change(self.header(None)?, &revoke, deadline).await?)
+    }
+
+    /// Reserves a place in a status list (OAuth's Token Status List) for an access token. Call it
+    /// when you issue the token, and put the place into the token as `status.status_list`. `claims`
+    /// are the claims that the token will have; leave out those that its family already names.
+    /// `expires_at` is its `exp` claim; by default, the tenant's `access_ttl_max` from now.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the tenant has no issuer, and the errors of any call.
+    pub async fn track_access_token(
+        &self,
+        claims: &Claims<'_>,
+        expires_at: Option<UnixMs>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<StatusPlace>, Error> {
+        let track = TrackAccessToken { claims: owned("claims", claims)?, expires_at };
+        let (value, position) = done(self.change(self.header(None)?, &track, deadline).await?)?;
+        Ok(Read { value, position, age: None })
+    }
+
+    /// Sends another event about a subject to all receivers of revocation events, for example a
+    /// changed password: `credential-change`, or another event of OpenID CAEP. `details` is a JSON
+    /// object with the event's CAEP fields. Returns the event's position among the revocations.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the event is unknown or lacks details, and the errors of any
+    /// call.
+    pub async fn send_signal(
+        &self,
+        subject: impl IntoId<SubjectId>,
+        event: &str,
+        details: &str,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let subject = checked("subject", subject)?;
+        let (event, details) = (event.into(), details.into());
+        let signal = Signal { subject: Some(subject), stream: None, event, details };
+        positioned(self.change(self.header(None)?, &signal, deadline).await?)
+    }
+
+    /// Checks by their claims whether access tokens may still be used, 1 to 256 at once. Returns
+    /// one answer for each, in the same order. The caller must check signature and expiry.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the errors of any
+    /// read.
+    pub async fn check_access(
+        &self,
+        tokens: &[Claims<'_>],
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<Vec<Access>>, Error> {
+        if tokens.is_empty() || tokens.len() > limits::ACCESS_CHECKS_MAX {
+            let (len, max) = (tokens.len(), limits::ACCESS_CHECKS_MAX);
+            return Err(Error::violation("tokens", format!("has {len} entries: give 1 to {max}")));
+        }
+        let owned = tokens
+            .iter()
+            .enumerate()
+            .map(|(place, claims)| owned(&format!("tokens[{place}]"), claims));
+        let owned = owned.collect::<Result<Vec<_>, _>>()?;
+        let read = read!(self, CheckAccess by check_access(&owned, consistency), deadline)?;
+        if read.value.len() != tokens.len() {
+            return Err(Error::protocol("there is not one answer for each access token"));
+        }
+        Ok(read)
+    }
+
+    /// Returns the cluster's current position. Read it before you check a user's credentials, and
+    /// pass it to [`crate::NewFamily::authenticated_at`].
+    ///
+    /// # Errors
+    /// As [`Tenant::check_access`].
+    pub async fn position(&self, deadline: impl Into<Deadline>) -> Result<Position, Error> {
+        let nothing = [Claims::default()];
+        Ok(self.check_access(&nothing, Consistency::Linearizable, deadline).await?.position)
+    }
+}
+
+fn owned(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Error> {
+    let mut checks = Checks::default();
+    let owned = AccessClaims {
+        jti: claims.jti.and_then(|id| checks.id("jti", id)),
+        subject: claims.subject.and_then(|id| checks.id("subject", id)),
+        client: claims.client.and_then(|id| checks.id("client", id)),
+        device: claims.device.and_then(|id| checks.id("device", id)),
+        session: claims.session.and_then(|id| checks.id("session", id)),
+        family: claims.family,
+        position: claims.position,
+        issued_at: claims.issued_at,
+    };
+    checks.done().map(|()| owned).map_err(|error| error.inside(field))
+}

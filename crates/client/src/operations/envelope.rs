@@ -1,0 +1,253 @@
+//! The format in which a record's value is sealed, so that the store can't read it.
+//!
+//! A random data key seals the value. That key is wrapped once for each key that must open the
+//! value: the record's own key, or the plain text of an index key. Anyone with one of these keys
+//! can open the value. The cluster has only their digests.
+//!
+//! ```text
+//! context = u16 len(tenant) ‖ tenant ‖ u16 len(kind) ‖ kind ‖ key digest (16)
+//! lock    = HKDF-SHA256(ikm = secret, salt = context, info = "jeton/record/1") (32)
+//! wrap    = nonce (24) ‖ XChaCha20-Poly1305(lock, nonce, aad = context, data key (32))    72 bytes
+//! value   = 0x01 ‖ u8 count ‖ wrap × count
+//!           ‖ nonce (24) ‖ XChaCha20-Poly1305(data key, nonce, aad = context, plain value)
+//! ```
+//!
+//! If nobody can guess a key, the key itself is the secret. If it could be guessed, the secret is
+//! its HMAC under a pepper, so that nobody can search a dump for it. Nonces and data keys are
+//! random, and each data key seals one value.
+
+use bytes::Bytes;
+use jeton_seal::{KEY_BYTES, NONCE_BYTES, Sealer, TAG_BYTES, named};
+use jeton_types::ids::{KeyDigest, RecordKind, TenantId};
+use zeroize::Zeroizing;
+
+use crate::client::tenant::Tenant;
+use crate::error::Error;
+use crate::operations::records::types::Pepper;
+
+/// First byte of every value in this layout.
+const VERSION: u8 = 1;
+/// Identifies the purpose and the layout to HKDF.
+const INFO: &[u8] = b"jeton/record/1";
+/// Size of one wrap in bytes.
+const WRAP_BYTES: usize = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
+/// Most keys that can open a value: a record's own key and its index keys.
+const OPENERS_MAX: usize = 9;
+
+/// A secret that opens a sealed value. It can't be printed, and is erased from memory when dropped.
+#[derive(Clone)]
+pub struct RecordSecret(Zeroizing<Vec<u8>>);
+
+impl RecordSecret {
+    /// Wraps a key that nobody can guess: 128 random bits or more.
+    #[must_use]
+    pub fn new(key: impl AsRef<[u8]>) -> Self {
+        Self(Zeroizing::new(key.as_ref().to_vec()))
+    }
+
+    /// Wraps a key that could be guessed, like the `user_code` of a device.
+    #[must_use]
+    pub fn peppered(pepper: &Pepper, key: impl AsRef<[u8]>) -> Self {
+        // Don't use the digest's own bytes: the cluster has half of them.
+        let mac = pepper.mac(&[b"open:", key.as_ref()].concat());
+        Self(Zeroizing::new(mac.to_vec()))
+    }
+}
+
+crate::debug::debug_shows!(RecordSecret: nothing);
+
+/// Why a value could not be opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecordSealError {
+    /// The value is too short for its layout.
+    #[error("this is not a sealed value: it has {len} bytes")]
+    Length {
+        /// The value's length in bytes.
+        len: usize,
+    },
+    /// The value was sealed by a newer client, or not at all.
+    #[error("the value has version {version}, this client knows {VERSION}: upgrade it")]
+    Version {
+        /// The value's version.
+        version: u8,
+    },
+    /// The value was changed on its way, or sealed for other keys or another record.
+    #[error("the value can't be opened with this key: it was altered, or sealed with another key")]
+    Authentication,
+}
+
+/// Returns the place of a value, which is part of the seal: the value opens nowhere else.
+fn context(tenant: &TenantId, kind: &RecordKind, key: &KeyDigest) -> Vec<u8> {
+    [&named(&[tenant.as_str(), kind.as_str()]), &key.0[..]].concat()
+}
+
+fn lock(secret: &RecordSecret, context: &[u8]) -> Sealer {
+    Sealer::new(&secret.0, INFO, context.to_vec(), &[])
+}
+
+/// Seals a value for every holder of one of `openers`. `random` contains a data key and nonces.
+fn seal(context: &[u8], value: &[u8], openers: &[RecordSecret], random: &[u8]) -> Bytes {
+    let (data_key, random) = random.split_first_chunk().expect("enough randomness was drawn");
+    let (mut nonces, _) = random.as_chunks();
+    let mut next = || nonces.split_off_first().expect("enough randomness was drawn");
+    let count = u8::try_from(openers.len()).expect("there are few openers");
+    let mut sealed = vec![VERSION, count];
+    for opener in openers {
+        sealed.extend(lock(opener, context).seal(next(), data_key));
+    }
+    sealed.extend(Sealer::under(data_key, context.to_vec()).seal(next(), value));
+    sealed.into()
+}
+
+/// Opens a value that [`seal`] made.
+fn open(
+    context: &[u8],
+    sealed: &[u8],
+    secret: &RecordSecret,
+) -> Result<Zeroizing<Vec<u8>>, RecordSealError> {
+    let length = RecordSealError::Length { len: sealed.len() };
+    let ([version, count], rest) = sealed.split_first_chunk::<2>().ok_or(length)?;
+    if *version != VERSION {
+        return Err(RecordSealError::Version { version: *version });
+    }
+    let wraps = usize::from(*count) * WRAP_BYTES;
+    let (wraps, value) = rest.split_at_checked(wraps).ok_or(length)?;
+    if value.len() < NONCE_BYTES + TAG_BYTES {
+        return Err(length);
+    }
+    let lock = lock(secret, context);
+    let data_key = wraps.chunks_exact(WRAP_BYTES).find_map(|wrap| lock.open(wrap));
+    let data_key = data_key.and_then(|key| Some(Zeroizing::new(*key.first_chunk()?)));
+    let data_key = data_key.ok_or(RecordSealError::Authentication)?;
+    let opened = Sealer::under(&data_key, context.to_vec()).open(value);
+    opened.ok_or(RecordSealError::Authentication)
+}
+
+impl Tenant {
+    /// Seals a value for the record of this kind under this key. Only a holder of one of `openers`
+    /// can open it. The value grows by 42 bytes, and by 72 for each opener.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] for no opener or more than 9, and [`Error::Entropy`] if the
+    /// system provides no randomness.
+    pub fn seal_value(
+        &self,
+        kind: &RecordKind,
+        key: KeyDigest,
+        value: impl AsRef<[u8]>,
+        openers: &[RecordSecret],
+    ) -> Result<Bytes, Error> {
+        if openers.is_empty() || openers.len() > OPENERS_MAX {
+            let problem = format!("has {} entries: give 1 to {OPENERS_MAX}", openers.len());
+            return Err(Error::violation("openers", problem));
+        }
+        let len = KEY_BYTES + (openers.len() + 1) * NONCE_BYTES;
+        let mut random = Zeroizing::new(vec![0; len]);
+        self.client.fill(&mut random)?;
+        Ok(seal(&context(self.id(), kind, &key), value.as_ref(), openers, &random))
+    }
+
+    /// Opens a value that [`Tenant::seal_value`] sealed for this record.
+    ///
+    /// # Errors
+    /// [`RecordSealError`] if the value isn't sealed for this secret and this record.
+    pub fn open_value(
+        &self,
+        kind: &RecordKind,
+        key: KeyDigest,
+        sealed: &[u8],
+        secret: &RecordSecret,
+    ) -> Result<Zeroizing<Vec<u8>>, RecordSealError> {
+        open(&context(self.id(), kind, &key), sealed, secret)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operations::records::types::digest;
+
+    fn place(tenant: &str, kind: &str, key: &str) -> Vec<u8> {
+        let (tenant, kind) = (TenantId::new(tenant).unwrap(), RecordKind::new(kind).unwrap());
+        context(&tenant, &kind, &digest(key))
+    }
+
+    fn openers() -> [RecordSecret; 2] {
+        let pepper = Pepper::new([7; 16]).unwrap();
+        [RecordSecret::new("device code"), RecordSecret::peppered(&pepper, "WDJB-MJHT")]
+    }
+
+    fn sealed() -> Bytes {
+        seal(&place("acme", "device", "d"), b"grant", &openers(), &[5; 32 + 3 * 24])
+    }
+
+    #[test]
+    fn each_opener_opens_it_and_nobody_else() {
+        let place = place("acme", "device", "d");
+        for opener in &openers() {
+            assert_eq!(open(&place, &sealed(), opener).unwrap()[..], b"grant"[..]);
+        }
+        let bare = RecordSecret::new("WDJB-MJHT");
+        let other_pepper = Pepper::new([8; 16]).unwrap();
+        let other = RecordSecret::peppered(&other_pepper, "WDJB-MJHT");
+        for wrong in [bare, other, RecordSecret::new("device cod")] {
+            assert_eq!(open(&place, &sealed(), &wrong), Err(RecordSealError::Authentication));
+        }
+        assert!(!sealed().windows(5).any(|part| part == b"grant"), "the value is not in it");
+        assert_eq!(sealed().len(), 5 + 42 + 2 * WRAP_BYTES);
+    }
+
+    #[test]
+    fn it_opens_in_no_other_place() {
+        let [opener, _] = openers();
+        for place in [
+            place("acmf", "device", "d"),
+            place("acme", "devicf", "d"),
+            place("acme", "device", "e"),
+            place("acm", "edevice", "d"),
+        ] {
+            assert_eq!(open(&place, &sealed(), &opener), Err(RecordSealError::Authentication));
+        }
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_truncation_is_found() {
+        let (place, [opener, _]) = (place("acme", "device", "d"), openers());
+        let sealed = sealed();
+        // Changes to the other opener's wrap don't affect this one.
+        let others = (2 + WRAP_BYTES) * 8..(2 + 2 * WRAP_BYTES) * 8;
+        for bit in (0..sealed.len() * 8).filter(|bit| !others.contains(bit)) {
+            let mut bytes = sealed.to_vec();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(open(&place, &bytes, &opener).is_err(), "bit {bit}");
+        }
+        for len in 0..sealed.len() {
+            assert!(open(&place, &sealed[..len], &opener).is_err(), "{len} bytes");
+        }
+    }
+
+    #[test]
+    fn a_pepper_makes_other_digests_and_no_digest_opens_anything() {
+        let pepper = Pepper::new([7; 16]).unwrap();
+        assert_ne!(pepper.digest("WDJB"), digest("WDJB"));
+        assert_ne!(pepper.digest("WDJB").0[..], RecordSecret::peppered(&pepper, "WDJB").0[..16]);
+        assert!(Pepper::new([7; 15]).is_err());
+    }
+
+    /// The test vector in `docs/reference/records.md`, which another program made.
+    #[test]
+    fn the_documented_vector_is_what_is_made() {
+        let page = include_str!("../../../../docs/reference/records.md");
+        let (_, from) = page.split_once("<!-- envelope vector -->").unwrap();
+        let block = from.split("```").nth(1).unwrap();
+        let hex: String = block.split_whitespace().collect();
+        let place = place("acme", "device", "device code");
+        let random: Vec<u8> = (0..KEY_BYTES as u8 + 3 * NONCE_BYTES as u8).collect();
+        let made = seal(&place, b"grant", &openers(), &random);
+        assert_eq!(jeton_types::text::hex::encode(&made), hex);
+        for opener in &openers() {
+            assert_eq!(open(&place, &made, opener).unwrap()[..], b"grant"[..]);
+        }
+    }
+}

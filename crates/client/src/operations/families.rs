@@ -1,0 +1,265 @@
+//! The operations on families and refresh tokens of one tenant.
+
+pub(crate) mod types;
+
+use jeton_seal as seal;
+use jeton_seal::{NONCE_BYTES, SECRET_BYTES, SealContext};
+use jeton_types::command::{CreateFamily, Losers, RevokeFamily, RevokeToken, Rotate, Touch};
+use jeton_types::ids::{ClientId, FamilyId, Mac, Position, RequestId};
+use jeton_types::read::FamilyView;
+use jeton_types::token::{NativeToken, Secret};
+use jeton_wire::answer::{self, WriteOutcome};
+use jeton_wire::decode::Consistency;
+use jeton_wire::encode;
+use jeton_wire::token::{get_family, rotate, validate};
+use zeroize::Zeroizing;
+
+use crate::answer::{Read, Revoked, Rotation, Updated, Validation};
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, positioned, read, revoked, split, updated};
+use crate::error::Error;
+use crate::id::{IntoId, checked};
+use crate::operations::families::types::{Check, FamilyUpdate, NewFamily, RotateContext};
+use crate::operations::opaque::Token;
+use crate::token::{Issued, RefreshToken};
+
+impl Tenant {
+    /// Creates a family and issues its first token.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `Revoked` (a cutoff
+    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the errors
+    /// of any call.
+    pub async fn create_family(
+        &self,
+        new: NewFamily,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Issued, Error> {
+        let (create, secret) = self.native_family(new)?;
+        let answered = self.change(self.header(None)?, &create, deadline).await?;
+        Issued::first(create.family, answered, |it, at| Issued::new(self.id(), secret, it, at))
+    }
+
+    /// Builds the command that creates a family of native tokens, and the secret of its first
+    /// token.
+    pub(crate) fn native_family(&self, new: NewFamily) -> Result<(CreateFamily, Secret), Error> {
+        let mut random = Zeroizing::new([0; SECRET_BYTES + 16]);
+        match &self.repeated {
+            Some(write) => random.copy_from_slice(&write.family[..]),
+            None => self.client.fill(&mut random[..])?,
+        }
+        let (secret, random) = mint(&random[..]);
+        let create = new.command(FamilyId(split(random).0), secret.digest(), false)?;
+        Ok((create, secret))
+    }
+
+    /// Exchanges a token for its successor. If several callers present the same token at once, one
+    /// of them rotates it, and all get the identical successor.
+    ///
+    /// # Errors
+    /// The errors of any call. Refusals are answers: see [`Rotation`].
+    pub async fn rotate(
+        &self,
+        token: &RefreshToken,
+        context: RotateContext,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Rotation, Error> {
+        let asked = self.native_rotation(token, context)?;
+        let header = self.header(Some(asked.request))?.mac(Some(&asked.mac));
+        let answered = self.change(header, &asked.rotate, deadline).await?;
+        self.rotation(asked.minted, answered)
+    }
+
+    /// Builds a rotation command, with its successor.
+    pub(crate) fn native_rotation(
+        &self,
+        token: &RefreshToken,
+        context: RotateContext,
+    ) -> Result<NativeRotation, Error> {
+        let client = context.checked()?.clone();
+        if context.losers == Losers::Adopt {
+            let problem = "adopt: the losers of a native token get the winner's successor";
+            return Err(Error::violation("losers", problem.to_owned()));
+        }
+        let native = token.native();
+        let place = self.seal_place(native, &client);
+        let mut random = Zeroizing::new([0; SECRET_BYTES + NONCE_BYTES + 16]);
+        self.client.fill(&mut random[..])?;
+        let (successor, random) = mint(&random[..]);
+        let (nonce, random) = split(random);
+        let seal = seal::seal(&native.secret, place, &successor, &nonce);
+        let request = self.chosen_id(context.request)?.unwrap_or(RequestId(split(random).0));
+
+        let (presented, mac) = native.presented();
+        let rotate = Rotate {
+            token: presented.into(),
+            successor: successor.digest(),
+            seal,
+            losers: Losers::Replay,
+            client: client.clone(),
+            binding: context.binding,
+            origin: context.origin,
+        };
+        let minted = NativeRotationParts { token: token.clone(), client, successor };
+        Ok(NativeRotation { rotate, mac, request, minted })
+    }
+
+    fn seal_place<'a>(&'a self, token: &NativeToken, client: &'a ClientId) -> SealContext<'a> {
+        let NativeToken { family, generation, .. } = *token;
+        SealContext { tenant: &self.tenant, family, generation, client }
+    }
+
+    /// Builds the result of a rotation from the answer.
+    pub(crate) fn rotation(
+        &self,
+        minted: NativeRotationParts,
+        answered: WriteOutcome<rotate::Rotated>,
+    ) -> Result<Rotation, Error> {
+        let WriteOutcome { position, outcome } = answered;
+        let NativeRotationParts { token, client, successor } = minted;
+        let native = token.native();
+        let place = self.seal_place(native, &client);
+        let issued = |secret: Secret, issued: &answer::Issued| {
+            if (issued.family, issued.generation) != (native.family, native.generation.next()) {
+                return Err(Error::protocol("the successor is not of the next generation"));
+            }
+            Issued::new(&self.tenant, secret, issued, position)
+        };
+        Ok(match outcome {
+            Ok(rotate::Rotated::Rotated(token)) => Rotation::Rotated(issued(successor, &token)?),
+            Ok(rotate::Rotated::Replayed { token, seal }) => {
+                let opened = seal::open(&native.secret, place, &seal)?;
+                // An earlier attempt of this very call may have rotated: that counts as this call's
+                // rotation.
+                let own = opened == successor;
+                let issued = issued(opened, &token)?;
+                if own { Rotation::Rotated(issued) } else { Rotation::Replayed(issued) }
+            }
+            Ok(rotate::Rotated::Superseded { head }) => Rotation::Superseded { head, position },
+            Ok(rotate::Rotated::Adopted(_)) => {
+                return Err(Error::protocol("a native token's successor was adopted"));
+            }
+            Err(refusal) => Rotation::Refused(refusal),
+        })
+    }
+
+    /// Checks whether a token is the current head of an active family. Changes nothing, and never
+    /// counts as reuse.
+    ///
+    /// # Errors
+    /// The errors of any read. Refusals are answers: see [`Validation`].
+    pub async fn validate(
+        &self,
+        token: &impl Token,
+        check: Check,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Validation, Error> {
+        check.checks.done()?;
+        let (token, mac) = token.shown();
+        let token = || encode::presented(&token, mac.as_ref());
+        let (client, binding, fresh) = (check.client.as_ref(), &check.binding, check.consistency);
+        match read!(self, Validate by validate(token(), client, binding, fresh), deadline) {
+            Ok(read) => Ok(Validation::Active(Box::new(read))),
+            Err(Error::Refused(refusal)) => Ok(Validation::Refused(refusal)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Confirms that the OAuth client received a token. After `settle` (5 s), the cluster no longer
+    /// answers the predecessor with this token. Only the head of a family can be confirmed.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the token isn't the head of an active family, and the errors of any
+    /// call.
+    pub async fn touch(
+        &self,
+        token: &impl Token,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let (token, mac) = token.shown();
+        let header = self.header(None)?.mac(mac.as_ref());
+        positioned(self.change(header, &Touch { token }, deadline).await?)
+    }
+
+    /// Returns a family, whether it is active, revoked or expired. The answer never contains a
+    /// secret, digest or seal.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the errors of any read.
+    pub async fn get_family(
+        &self,
+        family: FamilyId,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<FamilyView>, Error> {
+        read!(self, GetFamily by get_family(family, consistency), deadline)
+    }
+
+    /// Changes a family if it is still at the version that was read.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `VersionMismatch`, `NotFound`, `Revoked` or `Expired`, and the
+    /// errors of any call.
+    pub async fn update_family(
+        &self,
+        family: FamilyId,
+        update: FamilyUpdate,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Updated, Error> {
+        let header = self.header(update.request)?;
+        updated(self.change(header, &update.of(family), deadline).await?)
+    }
+
+    /// Revokes the family of a token (RFC 7009). Any genuine token of the family will do, the
+    /// newest or an old one. An unknown token is no error: [`Revoked`] reports it.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `ClientMismatch` if the token belongs to another client, and the
+    /// errors of any call.
+    pub async fn revoke_token(
+        &self,
+        token: &impl Token,
+        client: impl IntoId<ClientId>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Revoked, Error> {
+        let client = checked("client", client)?;
+        let (token, mac) = token.shown();
+        let header = self.header(None)?.mac(mac.as_ref());
+        revoked(self.change(header, &RevokeToken { token, client }, deadline).await?)
+    }
+
+    /// Revokes one family. Events and refusals contain the reason, at most 256 bytes.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn revoke_family(
+        &self,
+        family: FamilyId,
+        reason: Option<&str>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Revoked, Error> {
+        let revoke = RevokeFamily { family, reason: reason.map(Into::into) };
+        revoked(self.change(self.header(None)?, &revoke, deadline).await?)
+    }
+}
+
+/// A rotation of a native token, ready to send.
+pub(crate) struct NativeRotation {
+    pub(crate) rotate: Rotate,
+    pub(crate) mac: Mac,
+    pub(crate) request: RequestId,
+    pub(crate) minted: NativeRotationParts,
+}
+
+/// What the client keeps during a rotation, to build a token from the answer.
+pub(crate) struct NativeRotationParts {
+    token: RefreshToken,
+    client: ClientId,
+    successor: Secret,
+}
+
+/// Splits off a secret. Returns it with the remaining random bytes.
+fn mint(random: &[u8]) -> (Secret, &[u8]) {
+    let (bytes, rest) = split::<SECRET_BYTES>(random);
+    (Secret::new(bytes), rest)
+}

@@ -1,0 +1,213 @@
+//! A lock that is held. The client renews it. If the lock is lost, its holder learns of that before
+//! another caller can get it.
+//!
+//! ```text
+//!  sent ──────────────── ttl × (1 − 2ε) ─────────────▶ own deadline: lost() fires
+//!    └─▶ cluster: granted or renewed ─────────── ttl ───────────────▶ the next one may have it
+//! ```
+//!
+//! The holder counts from the moment it *sent* the request that was granted, by its own monotonic
+//! clock. It stops a little early: ε = 2 % for the error of its own clock and ε for the leader's.
+//! The cluster counts from a later moment, by lease time, which is never faster than real time. So
+//! the holder's deadline always comes first, whatever happens to messages, nodes and wall clocks.
+//!
+//! A holder that was paused finds on waking that its deadline has passed. Check [`Lease::is_held`]
+//! just before any step that must not happen twice. Send the fence along, so that the guarded
+//! resource can reject a late request all the same.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use jeton_types::command::LeaseName;
+use jeton_types::ids::Fence;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::client::Deadline;
+use crate::client::hold::Hold;
+use crate::client::tenant::Tenant;
+use crate::error::Error;
+
+/// Time limit for releasing a lock whose lease was dropped.
+const DROP_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The lease was lost before the work was done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the lease was lost: another holder may have the lock")]
+pub struct LeaseLost;
+
+/// A lock that is held. The client renews it together with all its other leases, and releases it
+/// when this is dropped. [`Lease::release`] also releases it, and returns whether that succeeded.
+pub struct Lease {
+    hold: Arc<Hold>,
+    /// Whether dropping the lease releases the lock.
+    releases: AtomicBool,
+}
+
+impl std::fmt::Debug for Lease {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let LeaseName { lock, holder, fence } = &self.hold.name;
+        let left = self.hold.until().saturating_duration_since(Instant::now());
+        f.debug_struct("Lease")
+            .field("lock", lock)
+            .field("holder", holder)
+            .field("fence", fence)
+            .field("left", &left)
+            .finish()
+    }
+}
+
+impl Lease {
+    /// A grant that was requested at `sent`. It isn't renewed before [`Lease::keep`].
+    pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent: Instant) -> Self {
+        let hold = Hold::new(tenant, name, ttl, sent);
+        Self { hold: Arc::new(hold), releases: AtomicBool::new(true) }
+    }
+
+    /// Renews the lease now. Returns `false` if it is lost.
+    pub(crate) async fn renew(&self, deadline: Deadline) -> Result<bool, Error> {
+        let hold = &self.hold;
+        let sent = Instant::now();
+        let names = std::slice::from_ref(&hold.name);
+        let lost = hold.tenant.renew_leases(names, deadline).await?;
+        if !lost.is_empty() {
+            self.releases.store(false, Ordering::Release);
+            hold.lose();
+            return Ok(false);
+        }
+        // The renewal sets the deadline anew, whatever was left of the grant.
+        hold.restart(sent);
+        Ok(self.is_held())
+    }
+
+    /// Has the client renew the lease from now on.
+    pub(crate) fn keep(&self) {
+        self.hold.tenant.client.renewer.take_in(&self.hold);
+    }
+
+    /// Returns the lease's name: lock, holder and fence.
+    #[must_use]
+    pub fn name(&self) -> &LeaseName {
+        &self.hold.name
+    }
+
+    /// Returns the fence, which is larger than that of every earlier grant of this lock. Send it
+    /// along with every request that must not arrive late. The receiver should reject a request if
+    /// it has seen a larger fence.
+    #[must_use]
+    pub fn fence(&self) -> Fence {
+        self.hold.name.fence
+    }
+
+    /// Returns until when the holder may act on the lease, by this process's clock. Each renewal
+    /// moves it.
+    #[must_use]
+    pub fn until(&self) -> Instant {
+        self.hold.until()
+    }
+
+    /// Returns whether the holder may act on the lease now.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        Instant::now() < self.hold.until()
+    }
+
+    /// Waits until the holder must stop acting on the lease: its deadline has passed, or the
+    /// cluster reports that it is lost.
+    pub async fn lost(&self) {
+        self.watch().lost().await;
+    }
+
+    /// Returns a watch on this lease for other tasks.
+    #[must_use]
+    pub fn watch(&self) -> LeaseWatch {
+        LeaseWatch { until: self.hold.until.subscribe() }
+    }
+
+    /// Runs `work` as long as the lease is held. If the lease is lost first, the work is dropped at
+    /// the point that it has reached.
+    ///
+    /// # Errors
+    /// [`LeaseLost`] if the lease was lost first.
+    pub async fn while_held<T>(&self, work: impl Future<Output = T>) -> Result<T, LeaseLost> {
+        tokio::select! {
+            biased;
+            () = self.lost() => Err(LeaseLost),
+            done = work => Ok(done),
+        }
+    }
+
+    /// Releases the lock. Returns `false` if the lease had ended before.
+    ///
+    /// # Errors
+    /// The errors of any call. The lease then ends by itself.
+    pub async fn release(self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
+        // From here on nobody may act on the lease, however long the release takes.
+        self.hold.lose();
+        let released = self.hold.tenant.release_lease(self.hold.name.clone(), deadline).await;
+        // Only now: if the caller stops waiting, dropping the lease releases the lock.
+        self.releases.store(false, Ordering::Release);
+        released
+    }
+
+    /// Gives up the lease without releasing the lock, for callers that continue with its name. The
+    /// client no longer renews it, and it ends when its time is over.
+    #[must_use]
+    pub fn into_name(self) -> LeaseName {
+        self.releases.store(false, Ordering::Release);
+        self.hold.lose();
+        self.hold.name.clone()
+    }
+}
+
+impl Drop for Lease {
+    /// Best effort. Without a runtime or without the cluster, the lease ends by itself.
+    fn drop(&mut self) {
+        self.hold.lose();
+        let Ok(runtime) = Handle::try_current() else { return };
+        if !self.releases.load(Ordering::Acquire) {
+            return;
+        }
+        let hold = Arc::clone(&self.hold);
+        runtime.spawn(async move {
+            let released = hold.tenant.release_lease(hold.name.clone(), DROP_DEADLINE).await;
+            if let Err(error) = released {
+                tracing::debug!(%error, "a dropped lease was not released");
+            }
+        });
+    }
+}
+
+/// Reports when a lease ends. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct LeaseWatch {
+    until: watch::Receiver<Instant>,
+}
+
+impl LeaseWatch {
+    /// Returns whether the holder may act on the lease now.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        Instant::now() < *self.until.borrow()
+    }
+
+    /// Waits until the holder must stop acting on the lease.
+    pub async fn lost(&mut self) {
+        loop {
+            let until = *self.until.borrow_and_update();
+            tokio::select! {
+                biased;
+                changed = self.until.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep_until(until) => {
+                    // A renewal may have arrived at the same moment.
+                    if !self.is_held() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+}

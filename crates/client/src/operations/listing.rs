@@ -1,0 +1,162 @@
+//! Lists families page by page, and counts them.
+
+use jeton_types::ids::{ClientId, DeviceId, GrantId, SessionId, SubjectId};
+use jeton_types::read::{FamilyQuery, FamilyView};
+use jeton_wire::decode::{Consistency, PAGE_DEFAULT};
+use jeton_wire::token::count_families::{self, Count};
+use jeton_wire::token::list_families;
+
+use crate::answer::Read;
+use crate::builder::{Checks, setters};
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, read};
+use crate::error::Error;
+use crate::id::IntoId;
+
+/// A query for families that match *all* criteria: only active ones, unless
+/// [`Families::include_dead`] is set.
+#[derive(Debug, Clone)]
+pub struct Families {
+    checks: Checks,
+    query: FamilyQuery,
+    page_size: u32,
+    consistency: Consistency,
+}
+
+impl Families {
+    fn new() -> Self {
+        Self {
+            checks: Checks::default(),
+            query: FamilyQuery::default(),
+            page_size: PAGE_DEFAULT,
+            consistency: Consistency::Linearizable,
+        }
+    }
+
+    /// Families of a subject.
+    pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
+        Self::new().subject(subject)
+    }
+
+    /// Families of a client.
+    pub fn of_client(client: impl IntoId<ClientId>) -> Self {
+        Self::new().client(client)
+    }
+
+    /// Families on a device.
+    pub fn on_device(device: impl IntoId<DeviceId>) -> Self {
+        Self::new().device(device)
+    }
+
+    /// Families that are bound to a session.
+    pub fn of_session(session: impl IntoId<SessionId>) -> Self {
+        Self::new().session(session)
+    }
+
+    /// Families that belong to a grant.
+    pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
+        Self::new().grant(grant)
+    }
+}
+
+setters!(self: Families {
+    /// Only families that belong to this grant.
+    pub fn grant(grant: impl IntoId<GrantId>) =>
+        self.query.grant = self.checks.id("filter.grant", grant);
+
+    /// Only families of this subject.
+    pub fn subject(subject: impl IntoId<SubjectId>) =>
+        self.query.subject = self.checks.id("filter.subject", subject);
+
+    /// Only families of this client.
+    pub fn client(client: impl IntoId<ClientId>) =>
+        self.query.client = self.checks.id("filter.client", client);
+
+    /// Only families on this device.
+    pub fn device(device: impl IntoId<DeviceId>) =>
+        self.query.device = self.checks.id("filter.device", device);
+
+    /// Only families that are bound to this session.
+    pub fn session(session: impl IntoId<SessionId>) =>
+        self.query.session = self.checks.id("filter.session", session);
+
+    /// Includes revoked, expired and suspended families, for the 24 hours in which answers name
+    /// their cause.
+    pub fn include_dead() => self.query.include_dead = true;
+
+    /// Sets the page size, 1 to 1,000. Default 100.
+    pub fn page_size(families: u32) => self.page_size = families;
+
+    /// Sets how fresh the answer must be. Default: linearizable.
+    pub fn consistency(consistency: Consistency) => self.consistency = consistency;
+    /// Only families whose attribute has exactly this value. Can be used up to 16 times.
+    pub fn attribute(name: &str, value: &str) => {
+        self.query.attributes.push((name.into(), value.into()));
+        self.query.attributes.sort();
+    };
+});
+
+/// A page of families, in the order of their creation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FamilyPage {
+    /// The families, without their payloads. May be fewer than requested, or none, although more
+    /// follow.
+    pub families: Vec<FamilyView>,
+    /// For the next page; `None` on the last one.
+    pub next: Option<String>,
+}
+
+/// How many families there are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FamilyCount {
+    /// The number of families. Exact up to 10,000, unless `at_least` is set.
+    pub families: u64,
+    /// Whether counting stopped early, so that there are at least this many.
+    pub at_least: bool,
+}
+
+impl Tenant {
+    /// Returns a page of the families that match: the first page, or the one after `page` (see
+    /// [`FamilyPage::next`]). A family that matches during the whole listing appears exactly once;
+    /// others may appear.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if there are no criteria or `page` belongs to another listing,
+    /// [`Error::Refused`] with `TenantUnknown`, and the errors of any read.
+    pub async fn list_families(
+        &self,
+        families: &Families,
+        page: Option<&str>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<FamilyPage>, Error> {
+        families.checks.done()?;
+        let page = page.unwrap_or_default();
+        if families.page_size == 0 {
+            return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 families"));
+        }
+        let Families { query, page_size, consistency, .. } = families;
+        let page = read!(
+            self,
+            ListFamilies by list_families(query, *page_size, page, *consistency),
+            deadline
+        )?;
+        Ok(page.map(|page| FamilyPage { families: page.rows, next: page.next }))
+    }
+
+    /// Counts the families that match. It looks at each family once, while others are created and
+    /// end.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if there are no criteria, [`Error::Refused`] with
+    /// `TenantUnknown`, and the errors of any read.
+    pub async fn count_families(
+        &self,
+        families: &Families,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<FamilyCount>, Error> {
+        families.checks.done()?;
+        let Families { query, consistency, .. } = families;
+        let count = read!(self, CountFamilies by count_families(query, *consistency), deadline)?;
+        Ok(count.map(|Count { families, at_least }| FamilyCount { families, at_least }))
+    }
+}

@@ -1,0 +1,302 @@
+//! Locks, with one call for each step: acquire, renew, release. [`crate::Lease`] renews by itself.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_types::command::{Acquire, LeaseName, Publish, Release, Withdraw};
+use jeton_types::ids::{Fence, HolderId, LockName, RequestId};
+use jeton_types::reply::{Flight, LockView, Refusal};
+use jeton_wire::answer::WriteOutcome;
+use jeton_wire::decode::Consistency;
+use jeton_wire::encode::Header;
+use jeton_wire::lock::{r#await, get_lock};
+use jeton_wire::operation::Mutation as _;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::query::FlightQuery;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use crate::answer::Read;
+use crate::builder::{Checks, millis, setters};
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, answer_to, decoded, read, unless_refused};
+use crate::error::Error;
+use crate::id::{IntoId, checked};
+use crate::operations::lease::Lease;
+use crate::transport::retry::Repeat;
+
+/// Default duration of a lease.
+const TTL_DEFAULT: Duration = Duration::from_secs(15);
+/// Time limit for withdrawing an acquisition whose caller has gone.
+const WITHDRAW_DEADLINE: Duration = Duration::from_secs(5);
+/// If a grant took longer than this fraction (1/n) of its lease, it is renewed before it is used.
+const OLD_PART: u32 = 10;
+
+/// A request for a lock.
+#[derive(Debug, Clone)]
+pub struct NewLease {
+    checks: Checks,
+    pub(crate) lock: LockName,
+    holder: Option<HolderId>,
+    ttl: Duration,
+    wait: Duration,
+}
+
+impl NewLease {
+    /// Requests this lock. Its name has 1 to 256 bytes, which the callers agree on.
+    pub fn new(lock: impl IntoId<LockName>) -> Self {
+        let mut checks = Checks::default();
+        let lock = checks.required("lock", lock);
+        Self { checks, lock, holder: None, ttl: TTL_DEFAULT, wait: Duration::ZERO }
+    }
+}
+
+setters!(self: NewLease {
+    /// Sets the holder's name, which others see when they read the lock: for example a host and a
+    /// process. Default: random. A lock is not reentrant, whatever its holder's name is.
+    pub fn holder(holder: impl IntoId<HolderId>) => self.holder = self.checks.id("holder", holder);
+
+    /// Sets how long the lease lasts if it isn't renewed, 100 ms to 1 h. That is how long the lock
+    /// stays taken after its holder has crashed. Default 15 s.
+    pub fn ttl(ttl: Duration) => self.ttl = ttl;
+
+    /// Sets how long to wait while others hold the lock, at most 10 min. Default: not at all.
+    pub fn wait(wait: Duration) => self.wait = wait;
+});
+
+/// The result of [`Tenant::acquire`].
+#[derive(Debug)]
+pub enum Acquisition {
+    /// The caller holds the lock as long as the lease is kept.
+    Granted(Lease),
+    /// Another holder still has the lock, and the wait is over.
+    Held {
+        /// The lock's current holder.
+        holder: HolderId,
+        /// How much longer the hold lasts if it isn't renewed.
+        remaining: Duration,
+    },
+}
+
+/// The result of [`Tenant::await_result`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Awaited {
+    /// The result was published.
+    Landed {
+        /// The grant under which it was made.
+        fence: Fence,
+        /// The result, as its publisher sealed it.
+        sealed: Bytes,
+    },
+    /// Another holder is still working, and the wait is over.
+    Flying {
+        /// The holder that does the work.
+        holder: HolderId,
+    },
+    /// Nobody holds the lock, and there is no result: acquire the lock.
+    Grounded,
+}
+
+/// Withdraws an acquisition when its caller has gone.
+struct Withdrawal {
+    armed: Option<(Tenant, LockName, RequestId)>,
+}
+
+impl Drop for Withdrawal {
+    /// Best effort. If this fails, the wait or the lease ends by itself.
+    fn drop(&mut self) {
+        let (Some((tenant, lock, acquire)), Ok(runtime)) =
+            (self.armed.take(), Handle::try_current())
+        else {
+            return;
+        };
+        runtime.spawn(async move {
+            if let Err(error) = tenant.withdraw(lock, acquire).await {
+                tracing::debug!(%error, "a cancelled request for a lock was not withdrawn");
+            }
+        });
+    }
+}
+
+impl Tenant {
+    /// Acquires a lock, waiting as long as `new` allows. Waiting callers stand in a queue, first
+    /// come, first served. `deadline` is the time that the call may take beyond that wait.
+    ///
+    /// The client renews the lease until you release or drop it. Dropping the call's future gives
+    /// up the place in the queue.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `TenantUnknown`, `LimitReached` (10,000 callers wait already) or
+    /// `Lost` (the lock was granted, but the answer took longer than the lease), and the errors of
+    /// any call.
+    pub async fn acquire(
+        &self,
+        new: NewLease,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Acquisition, Error> {
+        new.checks.done()?;
+        let lock = new.lock;
+        let holder = match new.holder {
+            Some(holder) => holder,
+            None => checked("holder", self.client.new_request_id()?.to_string())?,
+        };
+        let ends = Instant::now() + new.wait;
+        let deadline = Deadline::from(deadline.into().at() + new.wait);
+        loop {
+            let asked = Instant::now();
+            let wait = ends.saturating_duration_since(asked);
+            let acquire = Acquire {
+                lock: lock.clone(),
+                holder: holder.clone(),
+                ttl: millis(new.ttl),
+                wait: millis(wait),
+            };
+            let answered = self.ask_for_lock(&acquire, wait, deadline).await?;
+            let granted = match answered.outcome {
+                Ok(granted) => granted,
+                Err(Refusal::Held { holder, remaining }) => {
+                    let remaining = Duration::from_millis(remaining.0);
+                    return Ok(Acquisition::Held { holder, remaining });
+                }
+                Err(Refusal::Lost) if Instant::now() < ends => continue,
+                Err(refusal) => return Err(Error::Refused(refusal)),
+            };
+            let name =
+                LeaseName { lock: lock.clone(), holder: holder.clone(), fence: granted.fence };
+            let ttl = Duration::from_millis(granted.ttl.0);
+            let lease = Lease::new(self.clone(), name, ttl, asked);
+            // After a wait, the client doesn't know how much of the lease is left.
+            let old = granted.waited || asked.elapsed() > ttl / OLD_PART;
+            if !old || lease.renew(deadline).await? {
+                lease.keep();
+                return Ok(Acquisition::Granted(lease));
+            }
+            if Instant::now() >= ends {
+                return Err(Error::Refused(Refusal::Lost));
+            }
+        }
+    }
+
+    async fn ask_for_lock(
+        &self,
+        acquire: &Acquire,
+        wait: Duration,
+        deadline: Deadline,
+    ) -> Result<WriteOutcome<jeton_types::reply::Granted>, Error> {
+        let name = self.name(None)?;
+        let armed = Some((self.clone(), acquire.lock.clone(), name.id));
+        let mut withdrawal = Withdrawal { armed };
+        let make = Box::new(|| acquire.request(Header::new(self.id(), name)));
+        // An attempt lasts as long as the wait: a repetition would only find the same place in the
+        // queue.
+        let pace = wait + self.client.config().attempt_timeout;
+        let response = self.call_paced(Repeat::Named, pace, deadline, make).await;
+        if !response.as_ref().is_err_and(Error::outcome_unknown) {
+            withdrawal.armed = None;
+        }
+        answer_to::<Acquire>(response?)
+    }
+
+    /// Renews leases for another full duration from now, at most 256 at once. Returns the indexes
+    /// of those that were lost.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn renew_leases(
+        &self,
+        leases: &[LeaseName],
+        deadline: impl Into<Deadline>,
+    ) -> Result<Vec<usize>, Error> {
+        let pace = self.client.config().attempt_timeout;
+        self.renew_paced(leases, pace, deadline.into()).await
+    }
+
+    /// Releases a lock. Returns `false` if its lease had ended before; then nothing changed.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn release_lease(
+        &self,
+        lease: LeaseName,
+        deadline: impl Into<Deadline>,
+    ) -> Result<bool, Error> {
+        unless_lost(self.change(self.new_header()?, &Release { lease }, deadline).await?)
+    }
+
+    /// Withdraws an acquisition by its request id.
+    async fn withdraw(&self, lock: LockName, acquire: RequestId) -> Result<(), Error> {
+        let withdraw = Withdraw { lock, acquire, asked: None };
+        unless_refused(self.change(self.new_header()?, &withdraw, WITHDRAW_DEADLINE).await?)
+    }
+
+    /// Publishes a sealed result, at most 64 KiB, to all callers that wait for it, for `ttl` (at
+    /// most 1 h). With `release`, the same step releases the lock. Returns `false` if the lease had
+    /// ended before; then nothing changed.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn publish_result(
+        &self,
+        lease: LeaseName,
+        sealed: Bytes,
+        ttl: Duration,
+        release: bool,
+        deadline: impl Into<Deadline>,
+    ) -> Result<bool, Error> {
+        let publish = Publish { lease, sealed, ttl: millis(ttl), release };
+        unless_lost(self.change(self.new_header()?, &publish, deadline).await?)
+    }
+
+    /// Waits up to `wait` for the result of a grant later than `after`, as long as a caller holds
+    /// the lock. `deadline` is the time that the call may take beyond that wait.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `TenantUnknown`, and the errors of any read.
+    pub async fn await_result(
+        &self,
+        lock: impl IntoId<LockName>,
+        after: Fence,
+        wait: Duration,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Awaited, Error> {
+        let lock = checked("lock", lock)?;
+        let ends = Instant::now() + wait;
+        let deadline = Deadline::from(deadline.into().at() + wait);
+        let make = || {
+            let wait = millis(ends.saturating_duration_since(Instant::now()));
+            let asked = FlightQuery { lock: lock.clone(), after, wait };
+            Request::Await(r#await::encode(self.id(), &asked, Consistency::Linearizable))
+        };
+        let pace = wait + self.client.config().attempt_timeout;
+        let response = self.call_paced(Repeat::Read, pace, deadline, Box::new(make)).await?;
+        let seen = decoded!(response, Await, r#await::answer)?;
+        Ok(match seen.outcome.map_err(Error::Refused)? {
+            Flight::Landed { fence, sealed } => Awaited::Landed { fence, sealed },
+            Flight::Flying(held) => Awaited::Flying { holder: held.holder },
+            Flight::Grounded => Awaited::Grounded,
+        })
+    }
+
+    /// Returns a lock's holder, and how many callers wait for it.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `TenantUnknown`, and the errors of any read.
+    pub async fn get_lock(
+        &self,
+        lock: impl IntoId<LockName>,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<LockView>, Error> {
+        let lock = checked("lock", lock)?;
+        read!(self, GetLock by get_lock(&lock, consistency), deadline)
+    }
+}
+
+/// Returns `false` if the lease had ended before.
+fn unless_lost(answered: WriteOutcome<()>) -> Result<bool, Error> {
+    match answered.outcome {
+        Ok(()) => Ok(true),
+        Err(Refusal::Lost) => Ok(false),
+        Err(refusal) => Err(Error::Refused(refusal)),
+    }
+}

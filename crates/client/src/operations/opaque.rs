@@ -1,0 +1,382 @@
+//! Opaque refresh tokens. The authorization server mints them, and the cluster stores only the
+//! digest of their text.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_seal as seal;
+use jeton_seal::NONCE_BYTES;
+use jeton_types::command::{CreateFamily, Losers, Presented, Rotate};
+use jeton_types::ids::{ClientId, FamilyId, Generation, Mac, Position, SecretDigest};
+use jeton_types::read::FamilyView;
+use jeton_types::reply::Refusal;
+use jeton_types::token::{PREFIX, opaque_digest};
+use jeton_wire::answer::{self, WriteOutcome};
+use jeton_wire::decode::Consistency;
+use jeton_wire::encode;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::token::{get_family, rotate};
+use zeroize::Zeroizing;
+
+use crate::answer::Read;
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, decoded};
+use crate::error::Error;
+use crate::operations::families::types::{NewFamily, RotateContext};
+use crate::token::{Issued, RefreshToken};
+use crate::transport::retry::Repeat;
+
+pub use jeton_types::token::{OPAQUE_BYTES_MAX, OPAQUE_BYTES_MIN};
+
+/// Why a text can't be an opaque token. The error never contains any part of the text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpaqueTokenError {
+    /// The text is too short to hold 128 bits.
+    #[error("an opaque token has at least {OPAQUE_BYTES_MIN} bytes, this text has {bytes}")]
+    Short {
+        /// How many bytes the text has.
+        bytes: usize,
+    },
+    /// The text is longer than the longest token that can be sealed.
+    #[error("an opaque token has at most {OPAQUE_BYTES_MAX} bytes, this text has {bytes}")]
+    Long {
+        /// How many bytes the text has.
+        bytes: usize,
+    },
+    /// The text looks like a native token, which is presented in another way.
+    #[error("it begins with {PREFIX} like a native token: parse it as a RefreshToken")]
+    Native,
+}
+
+/// A refresh token that an authorization server minted: any text with at least 128 bits of
+/// randomness. The cluster receives only its digest.
+///
+/// The token can't be printed. [`OpaqueToken::expose`] returns its text, to be sent to the OAuth
+/// client. Comparisons take constant time. The text is erased from memory when the last clone is
+/// dropped.
+///
+/// ```
+/// # use jeton_client::OpaqueToken;
+/// assert!(OpaqueToken::new("too short").is_err());
+/// assert!(OpaqueToken::new("tGzv3JOkF0XG5Qx2TlKWIA").is_ok());
+/// ```
+///
+/// ```compile_fail
+/// # use jeton_client::OpaqueToken;
+/// fn print(token: &OpaqueToken) {
+///     println!("{token}"); // it has no text of its own
+/// }
+/// ```
+#[derive(Clone)]
+pub struct OpaqueToken(Arc<Zeroizing<String>>);
+
+impl OpaqueToken {
+    /// Wraps a text. The randomness can't be checked: draw at least 128 bits.
+    ///
+    /// # Errors
+    /// [`OpaqueTokenError`] if the text can't be an opaque token.
+    pub fn new(text: &str) -> Result<Self, OpaqueTokenError> {
+        let bytes = text.len();
+        if text.starts_with(PREFIX) {
+            return Err(OpaqueTokenError::Native);
+        }
+        match bytes {
+            0..OPAQUE_BYTES_MIN => Err(OpaqueTokenError::Short { bytes }),
+            OPAQUE_BYTES_MIN..=OPAQUE_BYTES_MAX => {
+                Ok(Self(Arc::new(Zeroizing::new(text.to_owned()))))
+            }
+            _ => Err(OpaqueTokenError::Long { bytes }),
+        }
+    }
+
+    /// Returns the text. Send it to the OAuth client that it is for, and store it nowhere else.
+    #[must_use]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the first 16 bytes of the text's SHA-256, by which the cluster finds the token.
+    pub(crate) fn digest(&self) -> SecretDigest {
+        opaque_digest(&self.0).expect("its length was checked")
+    }
+
+    /// Combines the token with the cluster's answer.
+    pub(crate) fn issued(&self, it: &answer::Issued, at: Position) -> Result<Issued<Self>, Error> {
+        if it.key.is_some() {
+            return Err(Error::protocol("an opaque token has a mac"));
+        }
+        Ok(Issued::of(self.clone(), it, at))
+    }
+}
+
+impl PartialEq for OpaqueToken {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest() == other.digest()
+    }
+}
+
+impl Eq for OpaqueToken {}
+
+crate::debug::debug_shows!(OpaqueToken: nothing);
+
+/// The digest by which the cluster finds an opaque token: the first 16 bytes of the SHA-256 of its
+/// text. Use it to import a token of which another store kept only the hash. It can't be printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpaqueDigest(SecretDigest);
+
+impl OpaqueDigest {
+    /// Wraps the first 16 bytes of a SHA-256.
+    #[must_use]
+    pub fn new(first: [u8; 16]) -> Self {
+        Self(SecretDigest(first))
+    }
+
+    /// Returns the bytes.
+    #[must_use]
+    pub fn expose(&self) -> &[u8; 16] {
+        &self.0.0
+    }
+}
+
+impl From<&OpaqueToken> for OpaqueDigest {
+    fn from(token: &OpaqueToken) -> Self {
+        Self(token.digest())
+    }
+}
+
+/// What the client keeps during a rotation, to build a token from the answer.
+pub(crate) struct OpaqueRotationParts {
+    token: OpaqueToken,
+    successor: OpaqueToken,
+    client: ClientId,
+    losers: Losers,
+}
+
+pub(crate) mod sealed {
+    use super::{Mac, Presented};
+
+    /// How a token is presented to the cluster.
+    pub trait Shown {
+        fn shown(&self) -> (Presented, Option<Mac>);
+    }
+}
+
+/// A native or an opaque token.
+pub trait Token: sealed::Shown {}
+
+impl sealed::Shown for RefreshToken {
+    fn shown(&self) -> (Presented, Option<Mac>) {
+        let (token, mac) = self.native().presented();
+        (token.into(), Some(mac))
+    }
+}
+
+impl sealed::Shown for OpaqueToken {
+    fn shown(&self) -> (Presented, Option<Mac>) {
+        (Presented::Opaque(self.digest()), None)
+    }
+}
+
+impl Token for RefreshToken {}
+impl Token for OpaqueToken {}
+
+/// The result of [`Tenant::rotate_opaque`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OpaqueRotation {
+    /// This call rotated the token. Its successor is now the head of the family.
+    Rotated(Issued<OpaqueToken>),
+    /// Another call with the same token rotated first. This is the successor of that call; the
+    /// successor that this call sent is not valid.
+    Replayed(Issued<OpaqueToken>),
+    /// Another call rotated first, and the successor that this call sent is valid as well. Only
+    /// with [`RotateContext::adopt`].
+    Adopted(Issued<OpaqueToken>),
+    /// A sibling already holds a newer token: use that one. The family stays active, and this
+    /// doesn't count as reuse.
+    Superseded {
+        /// Generation of the newest token.
+        head: Generation,
+        /// Position of that decision.
+        position: Position,
+    },
+    /// The token was refused. This is an answer, not a failure: don't retry.
+    Refused(Refusal),
+}
+
+impl Tenant {
+    /// Creates a family of opaque tokens, with `first` as its first token. All its tokens are
+    /// opaque.
+    ///
+    /// # Errors
+    /// As [`Tenant::create_family`], and [`Error::Refused`] with `DigestInUse`.
+    pub async fn create_opaque_family(
+        &self,
+        new: NewFamily,
+        first: &OpaqueToken,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Issued<OpaqueToken>, Error> {
+        let create = self.opaque_family(new, first.into())?;
+        let answered = self.change(self.header(None)?, &create, deadline).await?;
+        Issued::first(create.family, answered, |it, at| first.issued(it, at))
+    }
+
+    /// Creates a family of opaque tokens whose first token another store has issued. The OAuth
+    /// client keeps using that token. Derive the family's id from the token
+    /// ([`NewFamily::family`]): then a repeated import finds the existing family. Set
+    /// [`NewFamily::issued_at`], so that the import undoes no logout.
+    ///
+    /// # Errors
+    /// As [`Tenant::create_opaque_family`].
+    pub async fn import_opaque_family(
+        &self,
+        new: NewFamily,
+        first: OpaqueDigest,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Issued<()>, Error> {
+        let create = self.opaque_family(new, first)?;
+        let answered = self.change(self.header(None)?, &create, deadline).await?;
+        Issued::first(create.family, answered, |it, at| Ok(Issued::of((), it, at)))
+    }
+
+    /// Builds the command that creates a family of opaque tokens.
+    pub(crate) fn opaque_family(
+        &self,
+        new: NewFamily,
+        first: OpaqueDigest,
+    ) -> Result<CreateFamily, Error> {
+        let repeated = self.repeated.as_ref().and_then(|write| write.family.last_chunk().copied());
+        let id: [u8; 16] = repeated.map_or_else(|| self.client.random(), Ok)?;
+        new.command(FamilyId(id), first.0, true)
+    }
+
+    /// Exchanges an opaque token for `successor`, which the caller has minted. If several callers
+    /// present the same token at once, one of them rotates it. The others get its successor, or
+    /// keep their own with [`RotateContext::adopt`].
+    ///
+    /// # Errors
+    /// The errors of any call. Refusals are answers: see [`OpaqueRotation`].
+    pub async fn rotate_opaque(
+        &self,
+        token: &OpaqueToken,
+        successor: &OpaqueToken,
+        context: RotateContext,
+        deadline: impl Into<Deadline>,
+    ) -> Result<OpaqueRotation, Error> {
+        let header = self.header(context.request)?;
+        let (rotate, brought) = self.opaque_rotation_asked(token, successor, context)?;
+        self.opaque_rotation(&brought, self.change(header, &rotate, deadline).await?)
+    }
+
+    /// Builds the rotation command, and what is needed to read its answer.
+    pub(crate) fn opaque_rotation_asked(
+        &self,
+        token: &OpaqueToken,
+        successor: &OpaqueToken,
+        context: RotateContext,
+    ) -> Result<(Rotate, OpaqueRotationParts), Error> {
+        let client = context.checked()?.clone();
+        let nonce: [u8; NONCE_BYTES] = self.client.random()?;
+        let text = successor.expose().as_bytes();
+        let seal: Bytes = seal::seal_text(self.text_place(token, &client), text, &nonce);
+        let rotate = Rotate {
+            token: Presented::Opaque(token.digest()),
+            successor: successor.digest(),
+            seal,
+            losers: context.losers,
+            client: client.clone(),
+            binding: context.binding,
+            origin: context.origin,
+        };
+        let losers = context.losers;
+        let (token, successor) = (token.clone(), successor.clone());
+        Ok((rotate, OpaqueRotationParts { token, successor, client, losers }))
+    }
+
+    /// Builds the result of a rotation from the answer.
+    pub(crate) fn opaque_rotation(
+        &self,
+        brought: &OpaqueRotationParts,
+        answered: WriteOutcome<rotate::Rotated>,
+    ) -> Result<OpaqueRotation, Error> {
+        let WriteOutcome { position, outcome } = answered;
+        let OpaqueRotationParts { token, successor, client, losers } = brought;
+        let issued = |token: &OpaqueToken, issued| token.issued(issued, position);
+        Ok(match outcome {
+            Ok(rotate::Rotated::Rotated(it)) => OpaqueRotation::Rotated(issued(successor, &it)?),
+            Ok(rotate::Rotated::Adopted(it)) if *losers == Losers::Adopt => {
+                OpaqueRotation::Adopted(issued(successor, &it)?)
+            }
+            Ok(rotate::Rotated::Adopted(_)) => {
+                return Err(Error::protocol("the node adopted a successor without a request"));
+            }
+            Ok(rotate::Rotated::Replayed { token: it, seal }) => {
+                let opened = seal::open_text(self.text_place(token, client), &seal)?;
+                let opened = OpaqueToken::new(&opened).map_err(Error::protocol)?;
+                // An earlier attempt of this very call may have rotated: that counts as this call's
+                // rotation.
+                let own = opened == *successor;
+                let issued = issued(&opened, &it)?;
+                if own { OpaqueRotation::Rotated(issued) } else { OpaqueRotation::Replayed(issued) }
+            }
+            Ok(rotate::Rotated::Superseded { head }) => {
+                OpaqueRotation::Superseded { head, position }
+            }
+            Err(refusal) => OpaqueRotation::Refused(refusal),
+        })
+    }
+
+    /// Returns the family of a token, which may be the newest or an old one. The family may be
+    /// active, revoked or expired. The answer doesn't say whether the token itself is valid.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the errors of any read.
+    pub async fn get_family_of(
+        &self,
+        token: &impl Token,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<FamilyView>, Error> {
+        let (token, mac) = token.shown();
+        let make = || {
+            let token = encode::presented(&token, mac.as_ref());
+            Request::GetFamily(get_family::encode_of(self.id(), token, consistency))
+        };
+        let response = self.call(Repeat::Read, deadline.into(), make).await?;
+        Read::of(decoded!(response, GetFamily, get_family::answer)?)
+    }
+
+    fn text_place<'a>(
+        &'a self,
+        token: &'a OpaqueToken,
+        client: &'a ClientId,
+    ) -> seal::TextSealContext<'a> {
+        let presented = token.expose().as_bytes();
+        seal::TextSealContext { tenant: self.id(), presented, digest: token.digest(), client }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_of_the_wrong_length_is_none_and_not_repeated() {
+        for (len, good) in [(0, false), (21, false), (22, true), (4_096, true), (4_097, false)] {
+            let text = "x".repeat(len);
+            let made = OpaqueToken::new(&text);
+            assert_eq!(made.is_ok(), good, "{len}");
+            assert!(made.err().is_none_or(|error| !error.to_string().contains("xx")));
+        }
+        let native = format!("{PREFIX}{}", "x".repeat(40));
+        assert_eq!(OpaqueToken::new(&native), Err(OpaqueTokenError::Native));
+    }
+
+    #[test]
+    fn debugging_shows_nothing_of_it_and_equal_texts_are_equal() {
+        let token = OpaqueToken::new("secret-secret-secret-secret").unwrap();
+        assert!(!format!("{token:?}").contains("secret"));
+        assert_eq!(token, OpaqueToken::new("secret-secret-secret-secret").unwrap());
+        assert_ne!(token, OpaqueToken::new("secret-secret-secret-secrex").unwrap());
+    }
+}

@@ -1,0 +1,315 @@
+//! The operations on records of one tenant.
+
+pub(crate) mod types;
+
+use jeton_types::command::{
+    CollectExpired, DeleteRecord, DeleteRecords, LookUpRecord, RecordName, SeenOnce,
+};
+use jeton_types::ids::{IssuerId, KeyDigest, Position, RecordKind, UnixMs};
+use jeton_types::limits;
+use jeton_types::reply::{RecordView, Refusal};
+use jeton_wire::decode::Consistency;
+use jeton_wire::record::{find_records, get_record};
+
+use crate::answer::{Read, Updated};
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, positioned, read, unless_refused, updated};
+use crate::error::Error;
+use crate::id::{IntoId, checked};
+use crate::operations::records::types::{
+    Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest,
+};
+
+impl Tenant {
+    /// Creates or replaces a record.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `Already` (it was consumed), `AlreadyExists`, `NotFound`,
+    /// `VersionMismatch`, `Revoked`, `Suspended` or `LimitReached`, and the errors of any call.
+    pub async fn put_record(
+        &self,
+        new: NewRecord,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Updated, Error> {
+        let header = self.header(new.request)?;
+        updated(self.change(header, &new.checked()?, deadline).await?)
+    }
+
+    /// Returns a record.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, [`Error::InvalidArgument`] in kinds
+    /// that count misses (see [`Tenant::look_up_record`]), and the errors of any read.
+    pub async fn get_record(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RecordView>, Error> {
+        let (kind, by) = (checked("kind", kind_of)?, RecordName::Key(key));
+        read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
+    }
+
+    /// Returns a record even if a suspension hides it, and doesn't renew its idle lifetime. Use it
+    /// only to find what a logout must end, never to grant access.
+    ///
+    /// # Errors
+    /// As [`Tenant::get_record`].
+    pub async fn get_record_including_suspended(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RecordView>, Error> {
+        let kind = checked("kind", kind_of)?;
+        let by = RecordName::Key(key);
+        read!(self, GetRecord by get_record(&kind, &by, true, consistency), deadline)
+    }
+
+    /// Returns the newest record that has an index key, among at most 1,000.
+    ///
+    /// # Errors
+    /// As [`Tenant::get_record`], and [`Error::Refused`] with `LimitReached` if more records have
+    /// the key.
+    pub async fn newest_record(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        index_key: KeyDigest,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RecordView>, Error> {
+        let (kind, by) = (checked("kind", kind_of)?, RecordName::Index(index_key));
+        read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
+    }
+
+    /// Changes a record. Everything that the update doesn't name stays as it is.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NotFound`, `Already` (it was consumed), `VersionMismatch`,
+    /// `Expired` or `Suspended`, and the errors of any call.
+    pub async fn update_record(
+        &self,
+        update: RecordUpdate,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Updated, Error> {
+        let header = self.header(update.request)?;
+        updated(self.change(header, &update.checked()?, deadline).await?)
+    }
+
+    /// Returns a page of at most `records_max` records (1 to 1,000) that have an index key. `page`
+    /// is the `next` of the page before. A record that has the key during the whole listing appears
+    /// exactly once; others may appear.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] in kinds that count misses, and the errors of any read.
+    pub async fn find_records(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        index_key: KeyDigest,
+        page: Option<&str>,
+        records_max: u32,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RecordPage>, Error> {
+        let (kind, page) = (checked("kind", kind_of)?, page.unwrap_or_default());
+        let fresh = Consistency::Linearizable;
+        let found = read!(
+            self,
+            FindRecords by find_records(&kind, &index_key, records_max, page, false, fresh),
+            deadline
+        )?;
+        Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
+    }
+
+    /// Returns a page like [`Tenant::find_records`], with the records that a suspension hides. Use
+    /// it only to find what a logout must end, never to grant access.
+    ///
+    /// # Errors
+    /// As [`Tenant::find_records`].
+    pub async fn find_records_including_suspended(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        index_key: KeyDigest,
+        page: Option<&str>,
+        records_max: u32,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RecordPage>, Error> {
+        let kind = checked("kind", kind_of)?;
+        let page = page.unwrap_or_default();
+        let fresh = Consistency::Linearizable;
+        let found = read!(
+            self,
+            FindRecords by find_records(&kind, &index_key, records_max, page, true, fresh),
+            deadline
+        )?;
+        Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
+    }
+
+    /// Returns a record of a kind that counts misses. `guesser` identifies who asks: a session or
+    /// an address. Each look-up is an entry of the log, so that every one is counted, even a
+    /// thousand at once.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NotFound` (which counts as a miss) or `AttemptsExceeded`, and the
+    /// errors of any call.
+    pub async fn look_up_record(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        by: RecordName,
+        guesser: impl AsRef<[u8]>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<RecordView, Error> {
+        let look_up =
+            LookUpRecord { kind: checked("kind", kind_of)?, by, guesser: digest(guesser) };
+        unless_refused(self.change(self.header(None)?, &look_up, deadline).await?)
+    }
+
+    /// Deletes a record. Returns whether it existed. The cluster still remembers that a record was
+    /// consumed.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `VersionMismatch`, or `NotFound` if a version was named, and the
+    /// errors of any call.
+    pub async fn delete_record(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        version: Option<u64>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<bool, Error> {
+        let delete = DeleteRecord { kind: checked("kind", kind_of)?, key, version, created: None };
+        unless_refused(self.change(self.header(None)?, &delete, deadline).await?)
+    }
+
+    /// Deletes the record that was created at this position (see [`RecordView::created`]). A later
+    /// record under the same key stays. So if you use a record as a lock, only its holder can
+    /// release it.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NotFound` if the record is gone, and the errors of any call.
+    pub async fn delete_record_created_at(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        created: Position,
+        deadline: impl Into<Deadline>,
+    ) -> Result<(), Error> {
+        let (kind, version, created) = (checked("kind", kind_of)?, None, Some(created));
+        let delete = DeleteRecord { kind, key, version, created };
+        unless_refused(self.change(self.header(None)?, &delete, deadline).await?).map(drop)
+    }
+
+    /// Deletes all records that have an index key, however many there are. They are gone from the
+    /// returned position on.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn delete_records(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        index_key: KeyDigest,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let delete = DeleteRecords { kind: checked("kind", kind_of)?, index: index_key };
+        positioned(self.change(self.header(None)?, &delete, deadline).await?)
+    }
+
+    /// Deletes records that were kept after they expired; if `before` is given, only those that
+    /// expired before it. Deletes some with each command, until all are gone or the deadline
+    /// passes.
+    ///
+    /// # Errors
+    /// The errors of any call, if it failed before any record was deleted.
+    pub async fn collect_expired(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        before: Option<UnixMs>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Collected, Error> {
+        let (kind, deadline) = (checked("kind", kind_of)?, deadline.into());
+        let before = before.unwrap_or(UnixMs(u64::MAX));
+        let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
+        let mut count = 0;
+        loop {
+            let some = match self.change(self.new_header()?, &collect, deadline).await {
+                Err(_) if count > 0 => return Ok(Collected { count, more: true }),
+                answered => unless_refused(answered?)?,
+            };
+            count += u64::from(some.count);
+            if !some.more {
+                return Ok(Collected { count, more: false });
+            }
+        }
+    }
+
+    /// Consumes a record and returns its value. Only one caller ever gets it. A call that is
+    /// repeated under the same request id gets it again.
+    ///
+    /// # Errors
+    /// The errors of any call. Refusals are answers: see [`Consumed`].
+    pub async fn consume(
+        &self,
+        consumption: Consumption,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Consumed, Error> {
+        let header = self.header(consumption.request)?;
+        let answered = self.change(header, &consumption.checked()?, deadline).await?;
+        let position = answered.position;
+        Ok(match answered.outcome {
+            Ok(record) => Consumed::First { record: Box::new(record), position },
+            Err(refusal) => Consumed::Refused(refusal),
+        })
+    }
+
+    /// Checks whether a proof is presented for the first time: a client assertion or a DPoP proof.
+    /// `id` is its `jti`, `expires_at` its `exp`. If it has an `iat`, use
+    /// [`Self::seen_once_issued`].
+    ///
+    /// # Errors
+    /// [`Error::Refused`] for every refusal that [`Seen`] has no value for, and the errors of any
+    /// call.
+    pub async fn seen_once(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        id: impl AsRef<[u8]>,
+        expires_at: UnixMs,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Seen, Error> {
+        let issuer = checked("issuer", issuer)?;
+        let kind = checked("kind", kind_of)?;
+        let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at: None };
+        self.present_proof(&proof, deadline.into()).await
+    }
+
+    /// Checks whether a proof is presented for the first time. By `issued_at`, its `iat`, a
+    /// restored cluster knows that the proof is new. Refuse an `iat` that is over a minute ahead.
+    ///
+    /// # Errors
+    /// As for [`Self::seen_once`].
+    pub async fn seen_once_issued(
+        &self,
+        kind_of: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        id: impl AsRef<[u8]>,
+        issued_at: UnixMs,
+        expires_at: UnixMs,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Seen, Error> {
+        let issuer = checked("issuer", issuer)?;
+        let kind = checked("kind", kind_of)?;
+        let issued_at = Some(issued_at);
+        let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at };
+        self.present_proof(&proof, deadline.into()).await
+    }
+
+    async fn present_proof(&self, proof: &SeenOnce, deadline: Deadline) -> Result<Seen, Error> {
+        match self.change(self.header(None)?, proof, deadline).await?.outcome {
+            Ok(()) => Ok(Seen::Fresh),
+            Err(Refusal::Replay) => Ok(Seen::Replay),
+            Err(Refusal::Expired { .. }) => Ok(Seen::Expired),
+            Err(refusal) => Err(Error::Refused(refusal)),
+        }
+    }
+}

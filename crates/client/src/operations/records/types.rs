@@ -1,0 +1,346 @@
+//! Types that describe records: new ones, updates, consumptions and their results.
+//!
+//! The client sends keys, index keys, preconditions and guessers to the cluster as digests only.
+//! Use [`digest`] for values that nobody can guess (128 random bits or more). Use
+//! [`Pepper::digest`] for values that could be guessed, like the `user_code` of a device.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hkdf::Hkdf;
+use jeton_types::command::{
+    Consume, Precondition, PutRecord, PutWhen, RecordKey, RecordRoots, UpdateRecord,
+};
+use jeton_types::ids::{
+    ClientId, DeviceId, FamilyId, GrantId, KeyDigest, Position, RecordKind, RequestId, SessionId,
+    SubjectId, UnixMs,
+};
+use jeton_types::reply::{ConsumedRecord, RecordView, Refusal};
+use sha2::{Digest as _, Sha256};
+use zeroize::Zeroizing;
+
+use crate::builder::{Checks, millis, request_id, setters};
+use crate::error::Error;
+use crate::id::IntoId;
+
+/// Returns the digest of a key that nobody can guess: the first 16 bytes of its SHA-256.
+#[must_use]
+pub fn digest(key: impl AsRef<[u8]>) -> KeyDigest {
+    first_half(&Sha256::digest(key))
+}
+
+fn first_half(bytes: &[u8]) -> KeyDigest {
+    let half = bytes.first_chunk::<16>().expect("a SHA-256 has 32 bytes");
+    KeyDigest(*half)
+}
+
+/// A secret that all authorization servers share and that the cluster never sees. It goes into the
+/// digests of keys that could be guessed, so that nobody can search a dump of the store for them.
+#[derive(Clone)]
+pub struct Pepper(Zeroizing<Vec<u8>>);
+
+impl Pepper {
+    /// Wraps a secret of at least 16 random bytes. All servers of a tenant must use the same one.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the secret is shorter.
+    pub fn new(secret: impl AsRef<[u8]>) -> Result<Self, Error> {
+        let secret = secret.as_ref();
+        if secret.len() < 16 {
+            let problem = format!("has {} bytes: give at least 16 random ones", secret.len());
+            return Err(Error::violation("pepper", problem));
+        }
+        Ok(Self(Zeroizing::new(secret.to_vec())))
+    }
+
+    /// Returns the digest of a key that could be guessed: the first 16 bytes of its HMAC-SHA-256.
+    #[must_use]
+    pub fn digest(&self, key: impl AsRef<[u8]>) -> KeyDigest {
+        first_half(&self.mac(key.as_ref())[..])
+    }
+
+    /// Returns the HMAC-SHA-256 of `key`, which is what HKDF-Extract computes (RFC 5869 §2.2).
+    pub(crate) fn mac(&self, key: &[u8]) -> Zeroizing<[u8; 32]> {
+        let (mac, _) = Hkdf::<Sha256>::extract(Some(&self.0), key);
+        Zeroizing::new(mac.into())
+    }
+}
+
+crate::debug::debug_shows!(Pepper: nothing);
+
+/// A record to put. It replaces an existing record under the same key, unless
+/// [`NewRecord::create_only`] or [`NewRecord::at_version`] is set.
+#[derive(Debug, Clone)]
+pub struct NewRecord {
+    checks: Checks,
+    put: PutRecord,
+    pub(crate) request: Option<RequestId>,
+}
+
+impl NewRecord {
+    /// A new record of this kind under this key.
+    pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
+        let mut checks = Checks::default();
+        let put = PutRecord {
+            kind: checks.required("kind", kind),
+            key,
+            when: PutWhen::Always,
+            value: Bytes::new(),
+            lifetime: None,
+            index: Vec::new(),
+            roots: RecordRoots::default(),
+            family: None,
+            preconditions: Vec::new(),
+            authenticated_at: None,
+            ends_at: None,
+            idle: None,
+            made_from: None,
+            created: None,
+        };
+        Self { checks, put, request: None }
+    }
+
+    pub(crate) fn checked(mut self) -> Result<PutRecord, Error> {
+        self.checks.done()?;
+        self.put.index.sort();
+        sort(&mut self.put.preconditions);
+        Ok(self.put)
+    }
+}
+
+setters!(self: NewRecord {
+    /// Fails if the record exists already.
+    pub fn create_only() => self.put.when = PutWhen::Absent;
+
+    /// Replaces the record only if it is still at the version that was read.
+    pub fn at_version(version: u64) => self.put.when = PutWhen::Version(version);
+
+    /// Replaces the record only if it was created at this position (see
+    /// [`crate::RecordView::created`]). A later record under the same key is another one, whatever
+    /// its version is.
+    pub fn created_at(position: Position) => self.put.created = Some(position);
+
+    /// Sets the value, at most 256 KiB. Seal it first: see [`crate::Tenant::seal_value`].
+    pub fn value(value: impl Into<Bytes>) => self.put.value = value.into();
+
+    /// Sets the lifetime, at most 400 days. Default: unlimited, which only records without roots
+    /// may have.
+    pub fn lifetime(lifetime: Duration) => self.put.lifetime = Some(millis(lifetime));
+
+    /// Sets when the record expires, instead of [`Self::lifetime`]: at most 400 days ahead.
+    pub fn expires_at(at: UnixMs) => self.put.ends_at = Some(at);
+
+    /// Ends the record earlier if it is neither read by its key nor updated for this long: 1 s or
+    /// more.
+    pub fn idle(idle: Duration) => self.put.idle = Some(millis(idle));
+
+    /// Adds a key to find the record by, besides its own: at most 8.
+    pub fn index_key(key: KeyDigest) => self.put.index.push(key);
+
+    /// Names the record's grant: a name of your own, which needs no row. The record ends when the
+    /// grant is revoked ([`crate::Cut::of_grant`]).
+    pub fn grant(grant: impl IntoId<GrantId>) =>
+        self.put.roots.grant = self.checks.id("roots.grant", grant);
+
+    /// Names the record's user. The record ends when everything of this user is revoked.
+    pub fn subject(subject: impl IntoId<SubjectId>) =>
+        self.put.roots.subject = self.checks.id("roots.subject", subject);
+
+    /// Names the record's OAuth client. The record ends when everything of this client is revoked.
+    pub fn client(client: impl IntoId<ClientId>) =>
+        self.put.roots.client = self.checks.id("roots.client", client);
+
+    /// Names the record's session. The record ends with it.
+    pub fn session(session: impl IntoId<SessionId>) =>
+        self.put.roots.session = self.checks.id("roots.session", session);
+
+    /// Names the record's device. The record ends when everything on this device is revoked.
+    pub fn device(device: impl IntoId<DeviceId>) =>
+        self.put.roots.device = self.checks.id("roots.device", device);
+
+    /// Names the family that the record depends on. The record ends when that family is revoked or
+    /// ends.
+    pub fn family_root(family: FamilyId) => self.put.roots.family = Some(family);
+
+    /// Names the family that the record is about.
+    pub fn family(family: FamilyId) => self.put.family = Some(family);
+
+    /// Adds a value that the consumer must present: the client, the redirect URI, the PKCE
+    /// challenge. At most 8.
+    pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
+        self.put.preconditions.push(precondition(name, value.as_ref()));
+
+    /// Names the position that was read when the user's credentials were checked. Revocations since
+    /// then apply to the record.
+    pub fn authenticated_at(position: Position) => self.put.authenticated_at = Some(position);
+    /// Names the record that this one is made from, for example a code; it may be consumed already.
+    /// Revocations since that record was made apply to the new one, too. The new record takes over
+    /// the other's grant unless it names one itself.
+    pub fn made_from(kind: impl IntoId<RecordKind>, key: KeyDigest) => {
+        let kind = self.checks.id("made_from.kind", kind);
+        self.put.made_from = kind.map(|kind| RecordKey { kind, key });
+    };
+});
+
+request_id!(NewRecord, "change");
+
+/// A change to a record. Everything that it doesn't name stays as it is, including the expiry, the
+/// index keys and the roots.
+#[derive(Debug, Clone)]
+pub struct RecordUpdate {
+    checks: Checks,
+    update: UpdateRecord,
+    pub(crate) request: Option<RequestId>,
+}
+
+impl RecordUpdate {
+    /// An update of the record of this kind under this key. Without further settings it only
+    /// reports that the record is in use, which restarts its idle lifetime.
+    pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
+        let mut checks = Checks::default();
+        let update = UpdateRecord::touch(checks.required("kind", kind), key);
+        Self { checks, update, request: None }
+    }
+
+    pub(crate) fn checked(mut self) -> Result<UpdateRecord, Error> {
+        self.checks.done()?;
+        if let Some(index) = &mut self.update.index {
+            index.sort();
+        }
+        Ok(self.update)
+    }
+}
+
+setters!(self: RecordUpdate {
+    /// Changes the record only if it is still at the version that was read.
+    pub fn at_version(version: u64) => self.update.version = Some(version);
+
+    /// Changes the record only if it was created at this position (see
+    /// [`crate::RecordView::created`]). A later record under the same key is another one, whatever
+    /// its version is.
+    pub fn created_at(position: Position) => self.update.created = Some(position);
+
+    /// Replaces the value; at most 256 KiB.
+    pub fn value(value: impl Into<Bytes>) => self.update.value = Some(value.into());
+
+    /// Sets the lifetime, counted from now.
+    pub fn lifetime(lifetime: Duration) => self.update.lifetime = Some(millis(lifetime));
+
+    /// Sets when the record expires, instead of [`Self::lifetime`].
+    pub fn expires_at(at: UnixMs) => self.update.ends_at = Some(at);
+
+    /// Replaces all index keys.
+    pub fn index_keys(keys: impl IntoIterator<Item = KeyDigest>) =>
+        self.update.index = Some(keys.into_iter().collect());
+});
+
+request_id!(RecordUpdate, "change");
+
+fn precondition(name: &str, value: &[u8]) -> Precondition {
+    Precondition { name: name.into(), digest: digest(value) }
+}
+
+fn sort(preconditions: &mut [Precondition]) {
+    preconditions.sort_by(|a, b| a.name.cmp(&b.name));
+}
+
+/// A request to consume a record, with the preconditions that the caller presents.
+#[derive(Debug, Clone)]
+pub struct Consumption {
+    checks: Checks,
+    consume: Consume,
+    pub(crate) request: Option<RequestId>,
+}
+
+impl Consumption {
+    /// Consumes the record of this kind under this key.
+    pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
+        let mut checks = Checks::default();
+        let consume = Consume {
+            kind: checks.required("kind", kind),
+            key,
+            preconditions: Vec::new(),
+            guesser: None,
+            family: None,
+            revoke_on_replay: false,
+            keep_value: false,
+        };
+        Self { checks, consume, request: None }
+    }
+
+    pub(crate) fn checked(mut self) -> Result<Consume, Error> {
+        self.checks.done()?;
+        sort(&mut self.consume.preconditions);
+        Ok(self.consume)
+    }
+}
+
+setters!(self: Consumption {
+    /// Presents a value for a precondition. All preconditions of the record must be met, and no
+    /// others presented.
+    pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
+        self.consume.preconditions.push(precondition(name, value.as_ref()));
+
+    /// Names who asks, in kinds that count misses: a session or an address.
+    pub fn guesser(guesser: impl AsRef<[u8]>) => self.consume.guesser = Some(digest(guesser));
+
+    /// Names the family that will be made from the record. The cluster stores it with the
+    /// consumption.
+    pub fn family(family: FamilyId) => self.consume.family = Some(family);
+
+    /// If the record was consumed before, revokes in the same command what was made from it: its
+    /// family, access tokens that name that family even if it was never created, and everything
+    /// that belongs to the record's grant.
+    pub fn revoke_on_replay() => self.consume.revoke_on_replay = true;
+
+    /// Keeps the value readable after the consumption, together with its time.
+    pub fn keep_value() => self.consume.keep_value = true;
+
+    /// Sets the request id. Use the same one to continue a call with an unknown outcome: then the
+    /// winner gets the value again. By default the client draws one and keeps it for its own
+    /// retries.
+    pub fn request_id(id: RequestId) => self.request = Some(id);
+});
+
+/// The result of a consumption.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Consumed {
+    /// This call was first. Only this caller gets the value.
+    First {
+        /// The record as it was put.
+        record: Box<ConsumedRecord>,
+        /// Position of the consumption.
+        position: Position,
+    },
+    /// The caller gets nothing. This is an answer, not a failure: don't retry.
+    Refused(Refusal),
+}
+
+/// Whether a proof was presented for the first time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Seen {
+    /// The proof was never presented before.
+    Fresh,
+    /// The proof was presented before.
+    Replay,
+    /// The proof has expired.
+    Expired,
+}
+
+/// A page of records.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RecordPage {
+    /// The records, in the order of their keys. May be empty although another page follows.
+    pub records: Vec<RecordView>,
+    /// The token for the next page; `None` on the last one.
+    pub next: Option<String>,
+}
+
+/// The result of [`Tenant::collect_expired`](crate::Tenant::collect_expired).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Collected {
+    /// How many records were deleted.
+    pub count: u64,
+    /// Whether the deadline passed before all were deleted.
+    pub more: bool,
+}

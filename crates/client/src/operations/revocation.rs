@@ -1,0 +1,364 @@
+//! Revocations by criteria: what to revoke, how much matched, and how far the sweep is.
+
+use std::sync::Once;
+
+use jeton_types::command::{Except, RevokeGrant, RevokeWhere};
+use jeton_types::ids::{
+    ClientId, DeviceId, FamilyId, GrantId, Position, RequestId, SessionId, SubjectId, UnixMs,
+};
+use jeton_types::ip::IpRange;
+use jeton_types::reply::{
+    MatchCount as FullMatchCount, RevocationView as RevocationProgress, RevokedWhere,
+};
+use jeton_wire::Violation;
+use jeton_wire::decode::Consistency;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::revocation::get_revocation;
+use jeton_wire::revocation::revoke_where::{self, Hit};
+
+use crate::answer::Read;
+use crate::builder::{Checks, request_id, setters};
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, answer_to, done, read, unless_refused};
+use crate::error::Error;
+use crate::id::IntoId;
+use crate::transport::retry::Repeat;
+
+/// The beginning of 2001. An earlier time was given in another unit.
+pub(crate) const TIME_MIN: UnixMs = UnixMs(978_307_200_000);
+
+/// Whether a criterion has replaced another value, which the caller probably meant to revoke, too.
+#[derive(Debug, Clone)]
+struct Replaced(bool);
+
+impl Replaced {
+    fn set<T: PartialEq>(&mut self, criterion: &mut Option<T>, value: Option<T>) {
+        self.0 |= criterion.is_some() && *criterion != value;
+        *criterion = value;
+    }
+}
+
+/// Selects everything that matches *all* criteria and was made before the revocation. The
+/// revocation is in force at once, however much matches.
+#[derive(Debug, Clone)]
+pub struct Cut {
+    checks: Checks,
+    pub(crate) revoke: RevokeWhere,
+    grant: Option<GrantId>,
+    replaced: Replaced,
+    pub(crate) request: Option<RequestId>,
+}
+
+impl Cut {
+    fn new() -> Self {
+        let (checks, revoke) = (Checks::default(), RevokeWhere::default());
+        Self { checks, revoke, grant: None, replaced: Replaced(false), request: None }
+    }
+
+    /// Everything of a subject: "log out everywhere".
+    pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
+        Self::new().subject(subject)
+    }
+
+    /// Everything of a client.
+    pub fn of_client(client: impl IntoId<ClientId>) -> Self {
+        Self::new().client(client)
+    }
+
+    /// Everything on a device.
+    pub fn of_device(device: impl IntoId<DeviceId>) -> Self {
+        Self::new().device(device)
+    }
+
+    /// A session, and everything that is bound to it.
+    pub fn of_session(session: impl IntoId<SessionId>) -> Self {
+        Self::new().session(session)
+    }
+
+    /// Everything that belongs to a grant. Can't be combined with other criteria or exceptions.
+    pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
+        let mut cut = Self::new();
+        cut.grant = cut.checks.id("grant", grant);
+        cut
+    }
+
+    /// Every login of the tenant. Records that are no logins stay, such as registered clients,
+    /// consents and lockouts. Can be combined with exceptions, but not with criteria.
+    #[must_use]
+    pub fn of_all_users() -> Self {
+        let mut cut = Self::new();
+        cut.revoke.all_users = true;
+        cut
+    }
+
+    /// Everything of the tenant, including all records. To end only the logins, use
+    /// [`Cut::of_all_users`].
+    #[must_use]
+    pub fn of_whole_tenant() -> Self {
+        Self::new()
+    }
+
+    fn check(&self, tenant: &Tenant) -> Result<(), Error> {
+        static LOGGED: Once = Once::new();
+        self.checks.done()?;
+        if self.revoke.all_users && self.revoke.matching.names_any() {
+            let problem = "can't be combined with criteria";
+            return Err(Error::violation("all_users", problem.to_owned()));
+        }
+        let problem = match self.revoke.matching.created_before {
+            _ if self.replaced.0 => "has two values for one criterion: revoke once for each",
+            Some(before) if before < TIME_MIN => "has a time before 2001: give milliseconds",
+            _ => return Ok(()),
+        };
+        tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &LOGGED)
+    }
+
+    /// Replaces the error of a node that doesn't know `all_users`. Such a node advises
+    /// `whole_tenant`, which would destroy the records that the caller wants to keep.
+    fn explain(&self, error: Error) -> Error {
+        if self.revoke.all_users
+            && let Error::InvalidArgument { violations } = &error
+            && violations.iter().any(|violation| violation.field == "whole_tenant")
+        {
+            return Error::violation("all_users", "needs release 0.4.0: upgrade all nodes first");
+        }
+        error
+    }
+
+    /// Returns the revocation of a grant, if the cut names one.
+    fn of_grant_alone(&self) -> Result<Option<RevokeGrant>, Error> {
+        let Some(grant) = &self.grant else { return Ok(None) };
+        let RevokeWhere { matching, except, reason, .. } = &self.revoke;
+        if matching.names_any() || *except != Except::default() {
+            let problem = "can't be combined with other criteria or exceptions";
+            return Err(Error::violation("grant", problem.to_owned()));
+        }
+        Ok(Some(RevokeGrant { grant: grant.clone(), reason: reason.clone() }))
+    }
+}
+
+setters!(self: Cut {
+    /// Only what belongs to this subject.
+    pub fn subject(subject: impl IntoId<SubjectId>) =>
+        self.replaced.set(&mut self.revoke.matching.subject, self.checks.id("subject", subject));
+
+    /// Only what belongs to this client.
+    pub fn client(client: impl IntoId<ClientId>) =>
+        self.replaced.set(&mut self.revoke.matching.client, self.checks.id("client", client));
+
+    /// Only what is on this device.
+    pub fn device(device: impl IntoId<DeviceId>) =>
+        self.replaced.set(&mut self.revoke.matching.device, self.checks.id("device", device));
+
+    /// Only this session, and everything bound to it.
+    pub fn session(session: impl IntoId<SessionId>) =>
+        self.replaced.set(&mut self.revoke.matching.session, self.checks.id("session", session));
+
+    /// Only what was created before this time, which must not be in the future.
+    pub fn created_before(before: UnixMs) =>
+        self.replaced.set(&mut self.revoke.matching.created_before, Some(before));
+
+    /// Spares this family, if it is active. If it is bound to a revoked session, it ends with that
+    /// session. At most 16 families and sessions together.
+    pub fn except_family(family: FamilyId) => self.revoke.except.families.push(family);
+
+    /// Spares this session, if it is active, and everything bound to it.
+    pub fn except_session(session: impl IntoId<SessionId>) =>
+        self.revoke.except.sessions.extend(self.checks.id("except_sessions", session));
+
+    /// Sets the reason, which events and refusals contain; at most 256 bytes.
+    pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
+    /// Only what has this value of the attribute `region`. The value must not be empty, since an
+    /// empty one would mean any region in the request.
+    pub fn region(region: &str) => {
+        if region.is_empty() {
+            self.checks.0.push(Violation::new("region", "is empty: name one, or leave it out"));
+        }
+        self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
+    };
+    /// Only what was last seen at one of these addresses: `10.0.0.0/8`, `2001:db8::/32`, or a
+    /// single address.
+    pub fn ip(range: &str) => {
+        match range.parse::<IpRange>() {
+            Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
+            Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
+        }
+    };
+    /// Only what also has this attribute. At most 16.
+    pub fn attribute(name: &str, value: &str) => {
+        let attributes = &mut self.revoke.matching.attributes;
+        match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
+            Ok(at) => {
+                self.replaced.0 |= *attributes[at].1 != *value;
+                attributes[at].1 = value.into();
+            }
+            Err(at) => attributes.insert(at, (name.into(), value.into())),
+        }
+    };
+});
+
+request_id!(Cut, "cut");
+
+/// How many families and sessions a revocation matches. [`FullMatchCount`] also has records and
+/// Redis keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MatchCount {
+    /// The number of families.
+    pub families: u64,
+    /// The number of sessions.
+    pub sessions: u64,
+    /// Whether all were counted. Otherwise the number of families is an estimate, and the number of
+    /// sessions is a lower bound.
+    pub exact: bool,
+}
+
+impl From<FullMatchCount> for MatchCount {
+    fn from(count: FullMatchCount) -> Self {
+        Self { families: count.families, sessions: count.sessions, exact: count.exact }
+    }
+}
+
+/// The result of a revocation by criteria. It is in force from its position on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RevokedMatching {
+    /// The revocation's position, which identifies it.
+    pub revocation: Position,
+    /// Whether it uses more than exact keys. Then a sweep will mark everything that matched.
+    pub predicate: bool,
+    /// The exceptions that were active and stay so.
+    pub kept: Except,
+    /// How much matched; `None` if the count wasn't ready in time.
+    pub matched: Option<MatchCount>,
+}
+
+impl Tenant {
+    /// Logs a user out everywhere: revokes everything of the subject. Events and refusals contain
+    /// the reason, at most 256 bytes. Returns the position from which the logout is in force.
+    ///
+    /// # Errors
+    /// The errors of any call on a [strict](Tenant::strict) tenant.
+    pub async fn log_out(
+        &self,
+        subject: impl IntoId<SubjectId>,
+        reason: Option<&str>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let mut cut = Cut::of_subject(subject);
+        cut.revoke.reason = reason.map(Into::into);
+        self.strict().revoke_where(cut, deadline).await
+    }
+
+    /// Logs all users of the tenant out. Records that are no logins stay, such as registered
+    /// clients, consents and lockouts. Returns the position from which the logout is in force.
+    ///
+    /// # Errors
+    /// The errors of any call on a [strict](Tenant::strict) tenant. The cluster refuses the call
+    /// until all of its nodes run release 0.4.0 or later.
+    pub async fn log_out_all_users(
+        &self,
+        reason: Option<&str>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let mut cut = Cut::of_all_users();
+        cut.revoke.reason = reason.map(Into::into);
+        self.strict().revoke_where(cut, deadline).await
+    }
+
+    /// Revokes everything that matches and was made before, in one step, however much it is.
+    /// Returns the position from which the revocation is in force.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn revoke_where(
+        &self,
+        cut: Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        Ok(self.revoke_matching(cut, deadline).await?.revocation)
+    }
+
+    /// Revokes like [`Tenant::revoke_where`], and also returns how much matched.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn revoke_matching(
+        &self,
+        cut: Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<RevokedMatching, Error> {
+        Ok(self.revoke_and_count_all(cut, deadline).await?.0)
+    }
+
+    /// Revokes like [`Tenant::revoke_matching`], and also counts records and Redis keys.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn revoke_and_count_all(
+        &self,
+        cut: Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<(RevokedMatching, Option<FullMatchCount>), Error> {
+        cut.check(self)?;
+        let (header, of_grant) = (self.header(cut.request)?, cut.of_grant_alone()?);
+        let make = || {
+            Request::RevokeWhere(match &of_grant {
+                Some(revoke) => revoke_where::encode_grant(header, revoke),
+                None => revoke_where::encode(header, &cut.revoke),
+            })
+        };
+        let response = self.call(Repeat::Named, deadline.into(), make).await;
+        let response = response.map_err(|error| cut.explain(error))?;
+        let (Hit { revoked, matched }, revocation) = done(answer_to::<RevokeWhere>(response)?)?;
+        let RevokedWhere { predicate, kept } = revoked;
+        let logins = matched.map(MatchCount::from);
+        Ok((RevokedMatching { revocation, predicate, kept, matched: logins }, matched))
+    }
+
+    /// Counts what a revocation would match now. Revokes nothing.
+    ///
+    /// # Errors
+    /// The errors of any read.
+    pub async fn count_matching(
+        &self,
+        cut: &Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<MatchCount, Error> {
+        Ok(self.count_all_matching(cut, deadline).await?.into())
+    }
+
+    /// Counts like [`Tenant::count_matching`], and also records and Redis keys.
+    ///
+    /// # Errors
+    /// The errors of any read.
+    pub async fn count_all_matching(
+        &self,
+        cut: &Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<FullMatchCount, Error> {
+        cut.check(self)?;
+        if cut.grant.is_some() {
+            let problem = "can't be counted before it is revoked: list its families";
+            return Err(Error::violation("grant", problem.to_owned()));
+        }
+        let make = || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), &cut.revoke));
+        let response = self.call(Repeat::Read, deadline.into(), make).await;
+        let response = response.map_err(|error| cut.explain(error))?;
+        let hit = unless_refused(answer_to::<RevokeWhere>(response)?)?;
+        hit.matched.ok_or_else(|| Error::protocol("a dry run was answered without a count"))
+    }
+
+    /// Returns the state of a revocation and the progress of its sweep. `revocation` is the
+    /// position that the revocation returned.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NotFound`, also from one day after the end of its sweep, and the
+    /// errors of any read.
+    pub async fn revocation(
+        &self,
+        revocation: Position,
+        consistency: Consistency,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Read<RevocationProgress>, Error> {
+        read!(self, GetRevocation by get_revocation(revocation, consistency), deadline)
+    }
+}

@@ -1,0 +1,217 @@
+//! Transactions: several operations that take effect together, or not at all.
+//!
+//! ```no_run
+//! # use std::time::Duration;
+//! # use jeton_client::{Consumption, Error, NewFamily, NewRecord, Step, Tenant, digest};
+//! # async fn run(tenant: &Tenant, code: &str) -> Result<(), Error> {
+//! let consent = NewRecord::new("consent", digest("alice/web")).value("openid email");
+//! let code = Consumption::new("code", digest(code)).precondition("client", "web");
+//! let done = tenant
+//!     .transact()
+//!     .then(Step::create_family(NewFamily::new("alice", "web").code(code.revoke_on_replay())))
+//!     .then(Step::put_record(consent))
+//!     .send(Duration::from_secs(5))
+//!     .await?;
+//! match done.outcome {
+//!     Ok(performed) => println!("{} operations at {}", performed.len(), done.position),
+//!     Err(stopped) => println!("operation {} was refused: {:?}", stopped.operation, stopped.why),
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The client mints and seals the tokens, as for single calls. Seal the values of records with
+//! [`Tenant::seal_value`] before you give them to a [`NewRecord`].
+
+mod perform;
+mod step;
+
+use jeton_types::command::{Comparison, Transact};
+use jeton_types::ids::{
+    FamilyId, Fence, Generation, KeyDigest, LockName, Position, RecordKind, RequestId,
+};
+use jeton_types::reply::Refusal;
+use jeton_wire::encode::Header;
+use jeton_wire::transaction::transact::Ran;
+
+pub use perform::Performed;
+pub use step::Step;
+
+use crate::client::Deadline;
+use crate::client::tenant::{Tenant, done};
+use crate::error::Error;
+use crate::id::{IntoId, checked};
+use crate::operations::lease::Lease;
+use step::PreparedStep;
+
+/// A condition of a transaction. If one doesn't hold, the other branch runs. See
+/// `docs/reference/transactions.md`.
+#[derive(Debug, Clone)]
+pub struct When(Result<Comparison, Error>);
+
+impl When {
+    /// The record exists and is at this version.
+    pub fn record_version(kind: impl IntoId<RecordKind>, key: KeyDigest, version: u64) -> Self {
+        Self::record(kind, |kind| Comparison::RecordVersion { kind, key, version, created: None })
+    }
+
+    /// Adds to [`Self::record_version`] that the record must be the one created at `position`, and
+    /// not a later one under the same key.
+    #[must_use]
+    pub fn created_at(mut self, position: Position) -> Self {
+        match &mut self.0 {
+            Ok(Comparison::RecordVersion { created, .. }) => *created = Some(position),
+            Ok(_) => {
+                let problem = "is only for record_version: remove it";
+                self.0 = Err(Error::violation("created_position", problem));
+            }
+            Err(_) => {}
+        }
+        self
+    }
+
+    /// The record exists. It may be consumed already.
+    pub fn record_exists(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
+        Self::record(kind, |kind| Comparison::RecordExists { kind, key })
+    }
+
+    /// The record doesn't exist.
+    pub fn record_absent(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
+        Self::record(kind, |kind| Comparison::RecordAbsent { kind, key })
+    }
+
+    fn record(kind: impl IntoId<RecordKind>, of: impl FnOnce(RecordKind) -> Comparison) -> Self {
+        Self(checked("kind", kind).map(of))
+    }
+
+    /// The family is neither revoked, nor suspended, nor expired.
+    #[must_use]
+    pub fn family_alive(family: FamilyId) -> Self {
+        Self(Ok(Comparison::FamilyAlive { family }))
+    }
+
+    /// This grant of the lock is still held when the cluster applies the transaction.
+    pub fn lock_held(lock: impl IntoId<LockName>, fence: Fence) -> Self {
+        Self(checked("lock", lock).map(|lock| Comparison::LockHeld { lock, fence }))
+    }
+
+    /// This lease is still held when the cluster applies the transaction. So a write that arrives
+    /// too late has no effect, even if its sender still counts on the lease.
+    #[must_use]
+    pub fn held(lease: &Lease) -> Self {
+        let name = lease.name();
+        Self(Ok(Comparison::LockHeld { lock: name.lock.clone(), fence: name.fence }))
+    }
+}
+
+/// A transaction that is being built. See [`Tenant::transact`].
+#[derive(Debug, Clone)]
+pub struct Transaction {
+    tenant: Tenant,
+    compare: Vec<When>,
+    then: Vec<Step>,
+    otherwise: Vec<Step>,
+    request: Option<RequestId>,
+}
+
+/// The result of a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Transacted {
+    /// Position of the transaction and of everything that it did.
+    pub position: Position,
+    /// Index of the first condition that did not hold; then the steps of `otherwise` ran. `None` if
+    /// all conditions held and the steps of `then` ran.
+    pub unmet: Option<usize>,
+    /// What each step did, in order; or the step that was refused, and then no step took effect.
+    pub outcome: Result<Vec<Performed>, Stopped>,
+}
+
+/// Why a transaction had no effect. This is an answer, not a failure: don't retry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stopped {
+    /// Index of the refused step in its branch.
+    pub operation: usize,
+    /// Why the step was refused.
+    pub why: StoppedBy,
+}
+
+/// What stopped a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StoppedBy {
+    /// The step was refused. The refusal's own consequence still took effect: reuse of a spent
+    /// token revokes its family.
+    Refused(Refusal),
+    /// A sibling already holds a newer token than the one that the step presents.
+    Superseded {
+        /// Generation of the newest token.
+        head: Generation,
+    },
+}
+
+impl Tenant {
+    /// Starts a transaction: several operations that take effect at one position, or not at all.
+    /// Add conditions and steps, then call [`Transaction::send`].
+    #[must_use = "nothing happens before it is sent"]
+    pub fn transact(&self) -> Transaction {
+        let (compare, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
+        Transaction { tenant: self.unrepeated(), compare, then, otherwise, request: None }
+    }
+}
+
+crate::builder::setters!(self: Transaction {
+    /// Adds a condition, at most 32. The cluster checks all conditions in order before it changes
+    /// anything.
+    pub fn when(condition: When) => self.compare.push(condition);
+    /// Adds a step that runs if all conditions hold, at most 32.
+    pub fn then(step: Step) => self.then.push(step);
+    /// Adds a step that runs if a condition does not hold, at most 32.
+    pub fn otherwise(step: Step) => self.otherwise.push(step);
+    /// Sets the request id of the transaction. By default the client draws one and keeps it for its
+    /// own retries. Every call mints its tokens anew: if the transaction issues a token, a later
+    /// call is another transaction, even under the same id.
+    pub fn request_id(id: RequestId) => self.request = Some(id);
+});
+
+impl Transaction {
+    /// Sends the transaction and returns its result.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] contains the path of the field (`then[1].kind`).
+    /// [`Error::Refused`] if the transaction as a whole was refused: `NotFound` (it contains a
+    /// forged token), `Revoked`, `NameReused`, `LimitReached` or `TenantUnknown`.
+    /// [`Error::RateLimited`] if a family rotates too fast. And the errors of any call. A refused
+    /// step is an answer, not an error: see [`Transacted`].
+    pub async fn send(self, deadline: impl Into<Deadline>) -> Result<Transacted, Error> {
+        let Self { tenant, compare, then, otherwise, request } = self;
+        let name = tenant.name(request)?;
+        let compare = compare.into_iter().enumerate();
+        let compare =
+            compare.map(|(at, when)| when.0.map_err(|e| e.inside(&format!("compare[{at}]"))));
+        let compare = compare.collect::<Result<Vec<_>, _>>()?;
+        let prepare = |branch: &str, steps: Vec<Step>| {
+            let steps = steps.into_iter().enumerate().map(|(at, step)| {
+                step.prepare(&tenant).map_err(|e| e.inside(&format!("{branch}[{at}]")))
+            });
+            steps.collect::<Result<Vec<PreparedStep>, _>>()
+        };
+        let (then, otherwise) = (prepare("then", then)?, prepare("otherwise", otherwise)?);
+        let parts = |steps: &[PreparedStep]| steps.iter().map(|step| step.part.clone()).collect();
+        let command = Transact { compare, then: parts(&then), otherwise: parts(&otherwise) };
+        if let Err(wrong) = command.check() {
+            return Err(Error::InvalidArgument { violations: vec![wrong] });
+        }
+        let macs: Vec<_> = then.iter().chain(&otherwise).map(|step| step.mac).collect();
+        let header = Header::new(tenant.id(), name).part_macs(&macs);
+        let (done, position) = done(tenant.change(header, &command, deadline).await?)?;
+        let unmet = done.unmet.map(|at| at as usize);
+        let steps = if unmet.is_none() { then } else { otherwise };
+        let outcome = match done.ran {
+            Ran::Through(answers) => Ok(perform::all(&tenant, steps, answers)?),
+            Ran::Stopped { operation, answer } => {
+                Err(Stopped { operation: operation as usize, why: perform::stopped(*answer)? })
+            }
+        };
+        Ok(Transacted { position, unmet, outcome })
+    }
+}

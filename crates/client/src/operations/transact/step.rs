@@ -1,0 +1,263 @@
+//! Steps of a transaction, and what the client keeps for each until its answer arrives.
+
+use jeton_types::command::{
+    DeleteRecord, DeleteRecords, EndSession, Part, RevokeFamily, SeenOnce, Touch,
+};
+use jeton_types::ids::{
+    FamilyId, IssuerId, KeyDigest, Mac, Position, RecordKind, RequestId, SessionId, UnixMs,
+};
+use jeton_types::token::Secret;
+
+use crate::client::tenant::Tenant;
+use crate::error::Error;
+use crate::id::{IntoId, checked};
+use crate::operations::families::NativeRotationParts;
+use crate::operations::families::types::{FamilyUpdate, NewFamily, RotateContext};
+use crate::operations::opaque::{OpaqueRotationParts, OpaqueToken, Token};
+use crate::operations::records::types::{Consumption, NewRecord, RecordUpdate, digest};
+use crate::operations::session::{NewSession, SessionChange};
+use crate::token::RefreshToken;
+
+/// One operation of a transaction. It takes the same arguments as a single call, except for the
+/// request id.
+#[derive(Clone)]
+pub struct Step(Result<Kind, Error>);
+
+#[derive(Clone)]
+enum Kind {
+    /// The step needs no secrets.
+    Plain(Part, Option<Mac>),
+    CreateFamily(Box<NewFamily>),
+    CreateOpaqueFamily(Box<NewFamily>, OpaqueToken),
+    Rotate(RefreshToken, Box<RotateContext>),
+    RotateOpaque(OpaqueToken, OpaqueToken, Box<RotateContext>),
+}
+
+impl std::fmt::Debug for Step {
+    /// Leaves out tokens, keys and values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let name = match &self.0 {
+            Ok(Kind::Plain(part, _)) => part.name(),
+            Ok(Kind::CreateFamily(_) | Kind::CreateOpaqueFamily(..)) => "create_family",
+            Ok(Kind::Rotate(..) | Kind::RotateOpaque(..)) => "rotate",
+            Err(_) => "invalid",
+        };
+        f.debug_tuple("Step").field(&name).finish()
+    }
+}
+
+/// A step together with the secrets that were minted for it.
+pub(super) struct PreparedStep {
+    pub(super) part: Part,
+    /// The mac of the native token that the step presents.
+    pub(super) mac: Option<Mac>,
+    pub(super) expected: AnswerContext,
+}
+
+/// What the client needs to build the result from a step's answer.
+pub(super) enum AnswerContext {
+    /// Nothing: the answer is complete, since nothing was minted.
+    Plain,
+    Family(FamilyId, Secret),
+    OpaqueFamily(FamilyId, OpaqueToken),
+    Rotation(NativeRotationParts),
+    OpaqueRotation(OpaqueRotationParts),
+}
+
+impl Step {
+    fn plain(part: Result<Part, Error>) -> Self {
+        Self(part.map(|part| Kind::Plain(part, None)))
+    }
+
+    /// Creates or replaces a record.
+    #[must_use]
+    pub fn put_record(new: NewRecord) -> Self {
+        let put = unnamed(new.request).and_then(|()| new.checked());
+        Self::plain(put.map(Part::from))
+    }
+
+    /// Changes a record. Everything that the update doesn't name stays as it is.
+    #[must_use]
+    pub fn update_record(update: RecordUpdate) -> Self {
+        let update = unnamed(update.request).and_then(|()| update.checked());
+        Self::plain(update.map(|update| Part::UpdateRecord(Box::new(update))))
+    }
+
+    /// Deletes a record. If `version` is given, the record must still be at it.
+    pub fn delete_record(
+        kind: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        version: Option<u64>,
+    ) -> Self {
+        let delete = |kind| DeleteRecord { kind, key, version, created: None };
+        Self::plain(checked("kind", kind).map(delete).map(Part::DeleteRecord))
+    }
+
+    /// Deletes the record that was created at this position. A later record under the same key
+    /// stays.
+    pub fn delete_record_created_at(
+        kind: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        created: Position,
+    ) -> Self {
+        let delete = |kind| DeleteRecord { kind, key, version: None, created: Some(created) };
+        Self::plain(checked("kind", kind).map(delete).map(Part::DeleteRecord))
+    }
+
+    /// Deletes all records that had an index key before the transaction. Must come before steps
+    /// that put a record with this key.
+    pub fn delete_records(kind: impl IntoId<RecordKind>, index: KeyDigest) -> Self {
+        let kind = checked("kind", kind);
+        Self::plain(kind.map(|kind| Part::DeleteRecords(DeleteRecords { kind, index })))
+    }
+
+    /// Consumes a record and returns its value.
+    #[must_use]
+    pub fn consume(consumption: Consumption) -> Self {
+        let consume = unnamed(consumption.request).and_then(|()| consumption.checked());
+        Self::plain(consume.map(Part::from))
+    }
+
+    /// Stops the transaction if a proof was presented before.
+    pub fn seen_once(
+        kind: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        proof: impl AsRef<[u8]>,
+        expires_at: UnixMs,
+    ) -> Self {
+        Self::present_proof(kind, issuer, proof, None, expires_at)
+    }
+
+    /// Stops the transaction if a proof was presented before. By `issued_at`, its `iat`, a restored
+    /// cluster knows that the proof is new.
+    pub fn seen_once_issued(
+        kind: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        proof: impl AsRef<[u8]>,
+        issued_at: UnixMs,
+        expires_at: UnixMs,
+    ) -> Self {
+        Self::present_proof(kind, issuer, proof, Some(issued_at), expires_at)
+    }
+
+    fn present_proof(
+        kind: impl IntoId<RecordKind>,
+        issuer: impl IntoId<IssuerId>,
+        proof: impl AsRef<[u8]>,
+        issued_at: Option<UnixMs>,
+        expires_at: UnixMs,
+    ) -> Self {
+        let key = digest(proof);
+        let named = checked("kind", kind).and_then(|kind| Ok((kind, checked("issuer", issuer)?)));
+        Self::plain(named.map(|(kind, issuer)| {
+            Part::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at })
+        }))
+    }
+
+    /// Creates a family of native tokens and issues its first token.
+    #[must_use]
+    pub fn create_family(new: NewFamily) -> Self {
+        Self(Ok(Kind::CreateFamily(Box::new(new))))
+    }
+
+    /// Creates a family of opaque tokens, with `first` as its first token.
+    #[must_use]
+    pub fn create_opaque_family(new: NewFamily, first: &OpaqueToken) -> Self {
+        Self(Ok(Kind::CreateOpaqueFamily(Box::new(new), first.clone())))
+    }
+
+    /// Exchanges a token for its successor. At most once for each family.
+    #[must_use]
+    pub fn rotate(token: &RefreshToken, context: RotateContext) -> Self {
+        let asked = unnamed(context.request);
+        Self(asked.map(|()| Kind::Rotate(token.clone(), Box::new(context))))
+    }
+
+    /// Exchanges an opaque token for `successor`. At most once for each family.
+    #[must_use]
+    pub fn rotate_opaque(
+        token: &OpaqueToken,
+        successor: &OpaqueToken,
+        context: RotateContext,
+    ) -> Self {
+        let (token, successor) = (token.clone(), successor.clone());
+        let asked = unnamed(context.request);
+        Self(asked.map(|()| Kind::RotateOpaque(token, successor, Box::new(context))))
+    }
+
+    /// Confirms that the OAuth client received a token.
+    pub fn touch(token: &impl Token) -> Self {
+        let (token, mac) = token.shown();
+        Self(Ok(Kind::Plain(Part::Touch(Touch { token }), mac)))
+    }
+
+    /// Changes a family if it is still at the version that was read.
+    #[must_use]
+    pub fn update_family(family: FamilyId, update: FamilyUpdate) -> Self {
+        let asked = unnamed(update.request);
+        let update = update.of(family);
+        Self::plain(asked.map(|()| Part::UpdateFamily(Box::new(update))))
+    }
+
+    /// Revokes one family. Events and refusals contain the reason, at most 256 bytes.
+    #[must_use]
+    pub fn revoke_family(family: FamilyId, reason: Option<&str>) -> Self {
+        let revoke = RevokeFamily { family, reason: reason.map(Into::into) };
+        Self::plain(Ok(Part::RevokeFamily(revoke)))
+    }
+
+    /// Creates a session.
+    #[must_use]
+    pub fn create_session(new: NewSession) -> Self {
+        let create = unnamed(new.request).and_then(|()| new.checked());
+        Self::plain(create.map(Part::from))
+    }
+
+    /// Reports that a session was used. May also change its data.
+    pub fn touch_session(session: impl IntoId<SessionId>, change: SessionChange) -> Self {
+        let session = unnamed(change.request).and_then(|()| checked("session", session));
+        Self::plain(session.map(|session| change.of(session).into()))
+    }
+
+    /// Ends a session and everything bound to it.
+    pub fn end_session(session: impl IntoId<SessionId>, reason: Option<&str>) -> Self {
+        let end = |session| EndSession { session, reason: reason.map(Into::into) };
+        Self::plain(checked("session", session).map(end).map(Part::EndSession))
+    }
+
+    /// Mints the secrets of the step.
+    pub(super) fn prepare(self, tenant: &Tenant) -> Result<PreparedStep, Error> {
+        Ok(match self.0? {
+            Kind::Plain(part, mac) => PreparedStep { part, mac, expected: AnswerContext::Plain },
+            Kind::CreateFamily(new) => {
+                let (create, secret) = tenant.native_family(*new)?;
+                let expected = AnswerContext::Family(create.family, secret);
+                PreparedStep { part: create.into(), mac: None, expected }
+            }
+            Kind::CreateOpaqueFamily(new, first) => {
+                let create = tenant.opaque_family(*new, (&first).into())?;
+                let expected = AnswerContext::OpaqueFamily(create.family, first);
+                PreparedStep { part: create.into(), mac: None, expected }
+            }
+            Kind::Rotate(token, context) => {
+                let asked = tenant.native_rotation(&token, *context)?;
+                let (part, mac) = (Part::Rotate(Box::new(asked.rotate)), Some(asked.mac));
+                PreparedStep { part, mac, expected: AnswerContext::Rotation(asked.minted) }
+            }
+            Kind::RotateOpaque(token, successor, context) => {
+                let (rotate, brought) =
+                    tenant.opaque_rotation_asked(&token, &successor, *context)?;
+                let expected = AnswerContext::OpaqueRotation(brought);
+                PreparedStep { part: Part::Rotate(Box::new(rotate)), mac: None, expected }
+            }
+        })
+    }
+}
+
+/// Rejects a step with a request id: only the transaction has one.
+fn unnamed(request: Option<RequestId>) -> Result<(), Error> {
+    match request {
+        Some(_) => Err(Error::violation("request_id", "is named: name the transaction instead")),
+        None => Ok(()),
+    }
+}

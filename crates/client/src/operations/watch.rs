@@ -1,0 +1,373 @@
+//! Watches revocations across nodes, without gaps, repetitions or changes of order.
+//!
+//! ```text
+//!  snapshot ─▶ watch from its place ─▶ events …, echoes …  ─▶ (broken, silent) ─▶ another node,
+//!                   ▲──────────────────────── from the last place received ──────────────────┘
+//! ```
+//!
+//! The watcher sends probes as long as the stream is open. An echo proves that the node had applied
+//! everything that was committed when the probe was sent. The watcher's age is the time since then,
+//! by its own monotonic clock. So neither a node that is cut off nor a watcher that was paused can
+//! look fresh.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_types::feed::{FeedEntry, Horizon};
+use jeton_types::ids::{Position, UnixMs};
+use jeton_wire::failure::reason;
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
+use jeton_wire::watch::FeedPlace;
+use jeton_wire::{Failure, Violation, watch as wire};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+use v1::watch_response::Response;
+
+use crate::admin::is_denied;
+use crate::client::tenant::Tenant;
+use crate::entropy;
+use crate::error::Error;
+use crate::transport::headers::KeyedChannel;
+use crate::transport::node;
+
+/// Longest pause after a node that could not be watched. It doubles with every round of all nodes.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Most doublings. Then all nodes refuse the watch, or are down, and would only be kept busy.
+const DOUBLINGS_MAX: u32 = 4;
+/// How long no node can be watched before that is logged, and until it is logged again.
+const WARN_AFTER: Duration = Duration::from_secs(3);
+const WARN_EVERY: Duration = Duration::from_secs(60);
+/// Time limit for a whole snapshot.
+const SNAPSHOT_TIME: Duration = Duration::from_secs(60);
+/// Most probes without an echo. Beyond it the watcher sends none.
+const PROBES_MAX: usize = 32;
+
+/// Where a watcher begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Begin {
+    /// With a snapshot of everything in force.
+    Snapshot,
+    /// With the next event.
+    Now,
+    /// After a place that an earlier watcher reached.
+    At(FeedPlace),
+}
+
+/// What a watcher returns.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Notice {
+    /// Everything in force at a place. It replaces all earlier notices. It comes first with
+    /// [`Begin::Snapshot`]. It is repeated when the watcher's last place is no longer known (more
+    /// than 24 hours ago) or belongs to another cluster.
+    Snapshot {
+        /// The entries, in the order in which to apply them.
+        entries: Vec<FeedEntry>,
+        /// The place that the snapshot reflects.
+        place: FeedPlace,
+    },
+    /// The changes of one command.
+    Changed(FeedEntry),
+    /// The watcher has returned everything that was committed when a probe was sent. This notice
+    /// pauses while the cluster is still writing the events of a large revocation.
+    Fresh {
+        /// When the probe was sent, by this process's monotonic clock.
+        sent: Instant,
+        /// The place to continue from.
+        place: FeedPlace,
+    },
+}
+
+/// Returns every revocation of a tenant once, in order. See [`Tenant::watch`].
+pub struct Watcher {
+    tenant: Tenant,
+    /// Where to continue; `None` for a snapshot or the next event.
+    place: Option<FeedPlace>,
+    snapshot: bool,
+    probe_every: Duration,
+    silence_max: Duration,
+    /// The endpoint that it tried last.
+    uri: Arc<str>,
+    /// The endpoint to try next.
+    next: usize,
+    /// How many nodes it has left since the last message.
+    left: u32,
+    /// When to log that no node can be watched.
+    warn_at: Option<Instant>,
+    open: Option<OpenStream>,
+    why: Option<String>,
+    /// When the newest echoed probe was sent, by [`crate::Config::clock`].
+    pub(crate) confirmed: Duration,
+    /// The horizon in the newest echo.
+    pub(crate) horizon: Horizon,
+    /// The earliest `iat` of a token with a position of this cluster, from the newest echo.
+    pub(crate) formed_at: UnixMs,
+    /// Whether the newest echo has reported that a sweep has yet to write events.
+    pub(crate) is_incomplete: bool,
+}
+
+struct OpenStream {
+    requests: mpsc::Sender<v1::WatchRequest>,
+    responses: Streaming<v1::WatchResponse>,
+    /// Probes without an echo: the nonce, and when each was sent by both clocks.
+    sent: VecDeque<(u64, Instant, Duration)>,
+    nonce: u64,
+    probe_at: Instant,
+    /// When the node last sent anything.
+    last_message_at: Instant,
+}
+
+impl Tenant {
+    /// Watches revocations, starting at `begin`. The client sends a probe every `probe_every`. If a
+    /// node sends nothing for `silence_max`, the client switches to another one.
+    #[must_use]
+    pub fn watch(&self, begin: Begin, probe_every: Duration, silence_max: Duration) -> Watcher {
+        let place = match begin {
+            Begin::At(place) => Some(place),
+            Begin::Snapshot | Begin::Now => None,
+        };
+        Watcher {
+            tenant: self.clone(),
+            place,
+            snapshot: begin == Begin::Snapshot,
+            probe_every,
+            silence_max,
+            uri: Arc::default(),
+            next: 0,
+            left: 0,
+            warn_at: None,
+            open: None,
+            why: None,
+            confirmed: Duration::ZERO,
+            horizon: Horizon::default(),
+            formed_at: UnixMs(0),
+            is_incomplete: false,
+        }
+    }
+}
+
+impl Watcher {
+    /// Returns the watcher's place, for a later [`Begin::At`].
+    #[must_use]
+    pub fn place(&self) -> Option<FeedPlace> {
+        self.place
+    }
+
+    /// Returns why the watcher left the last node, if it left one.
+    #[must_use]
+    pub fn why_left(&self) -> Option<&str> {
+        self.why.as_deref()
+    }
+
+    /// Returns the next notice, like [`Self::try_next`]. But it waits, and only logs a warning,
+    /// while the tenant is unknown or the cluster rejects the client.
+    pub async fn next(&mut self) -> Notice {
+        loop {
+            if let Ok(notice) = self.try_next().await {
+                return notice;
+            }
+        }
+    }
+
+    /// Returns the next notice. While no node can be watched, it tries one after the other.
+    /// Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] with the reason `TENANT_UNKNOWN`, and [`Error::Denied`]. Another call
+    /// tries again.
+    pub async fn try_next(&mut self) -> Result<Notice, Error> {
+        loop {
+            let notice = self.receive().await?;
+            if !(self.is_incomplete && matches!(notice, Notice::Fresh { .. })) {
+                return Ok(notice);
+            }
+        }
+    }
+
+    /// Returns the next notice, with a [`Notice::Fresh`] for an incomplete echo, too.
+    pub(crate) async fn receive(&mut self) -> Result<Notice, Error> {
+        loop {
+            let reached = match self.open {
+                None => self.reopen().await,
+                Some(_) => self.listen().await,
+            };
+            match reached {
+                Ok(Some(notice)) => {
+                    if !matches!(notice, Notice::Snapshot { .. }) {
+                        (self.left, self.warn_at) = (0, None);
+                    }
+                    return Ok(notice);
+                }
+                Ok(None) => {}
+                Err(status) => self.leave(status.into()).await?,
+            }
+        }
+    }
+
+    /// Leaves a node, and pauses before the next one. Fails if other nodes would answer the same.
+    async fn leave(&mut self, failure: Failure) -> Result<(), Error> {
+        let router = &self.tenant.client.router;
+        if self.open.take().is_some() {
+            router.log_leaving(&self.uri, &failure.message);
+        }
+        // Without the watcher's place, the next stream begins with a snapshot.
+        self.snapshot |= [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
+        let node = self.tenant.client.config().with_true_scheme(&self.uri);
+        let why = format!("{node}: {}", failure.message);
+        tracing::debug!(?why, "the watch moves to another node");
+        let now = Instant::now();
+        if now >= *self.warn_at.get_or_insert(now + WARN_AFTER) {
+            tracing::warn!(?why, "no node can be watched for revocations: trying on");
+            self.warn_at = Some(now + WARN_EVERY);
+        }
+        self.why = Some(why);
+        let rounds = self.left / router.hints.endpoints().len() as u32;
+        self.left = self.left.saturating_add(1);
+        let bound = PAUSE * (1 << rounds.min(DOUBLINGS_MAX));
+        // Random, so that the watchers of a failed node don't return together.
+        let part = entropy::below(&*router.config().entropy, bound.as_micros() as u64 / 2);
+        tokio::time::sleep(bound / 2 + Duration::from_micros(part)).await;
+        match failure.code {
+            Code::NotFound => Err(Error::own_trouble("TENANT_UNKNOWN", failure.message.into())),
+            _ if is_denied(&failure) => Err(Error::Denied { message: failure.message.into() }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Tries the next endpoint. Returns a snapshot if one was needed: the watch begins after it, at
+    /// the same node if possible.
+    async fn reopen(&mut self) -> Result<Option<Notice>, Status> {
+        let router = Arc::clone(&self.tenant.client.router);
+        let (config, endpoints) = (router.config(), router.hints.endpoints());
+        let this = self.next % endpoints.len();
+        (self.uri, self.next) = (Arc::clone(&endpoints[this]), this + 1);
+        let channel = timeout(config.connect_timeout, node::channel(&self.uri, config)).await;
+        let channel = channel.map_err(|_| Status::unavailable("it did not answer in time"))?;
+        let mut client = WatchServiceClient::new(channel.map_err(Status::unavailable)?);
+        if self.snapshot {
+            let (entries, place) =
+                timeout(SNAPSHOT_TIME, self.take_snapshot(&mut client))
+                    .await
+                    .map_err(|_| Status::unavailable("the snapshot did not come in time"))??;
+            (self.place, self.snapshot, self.next) = (Some(place), false, this);
+            return Ok(Some(Notice::Snapshot { entries, place }));
+        }
+        let open = timeout(self.silence_max, self.start(&mut client)).await;
+        self.open = Some(open.map_err(|_| Status::unavailable("it did not begin in time"))??);
+        router.start_scout();
+        Ok(None)
+    }
+
+    async fn take_snapshot(
+        &self,
+        client: &mut WatchServiceClient<KeyedChannel>,
+    ) -> Result<(Vec<FeedEntry>, FeedPlace), Status> {
+        let tenant = self.tenant.tenant.as_str().to_owned();
+        let request = v1::SnapshotRevocationsRequest { tenant };
+        let mut parts = client.snapshot_revocations(request).await?.into_inner();
+        let mut entries = Vec::new();
+        while let Some(part) = parts.message().await? {
+            for event in part.events {
+                entries.push(wire::event_from(event).map_err(garbled)?.1);
+            }
+            if let Some(place) = part.complete_at {
+                return Ok((entries, wire::place_from("complete_at", &place).map_err(garbled)?));
+            }
+        }
+        Err(Status::unavailable("the snapshot was cut off"))
+    }
+
+    async fn start(
+        &mut self,
+        client: &mut WatchServiceClient<KeyedChannel>,
+    ) -> Result<OpenStream, Status> {
+        let (requests, queued) = mpsc::channel(PROBES_MAX + 1);
+        let tenant = self.tenant.tenant.as_str().to_owned();
+        let from = self.place.as_ref().map(wire::place);
+        let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
+        // The channel is new, so it has room, and its receiver still exists.
+        let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
+        let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
+        let first = responses.message().await?.and_then(|message| message.response);
+        let Some(Response::Started(place)) = first else {
+            return Err(Status::internal("the node began with something else than a place"));
+        };
+        self.place = Some(wire::place_from("started", &place).map_err(garbled)?);
+        let now = Instant::now();
+        let sent = VecDeque::new();
+        Ok(OpenStream { requests, responses, sent, nonce: 0, probe_at: now, last_message_at: now })
+    }
+
+    /// Waits for the next message, and sends probes meanwhile.
+    async fn listen(&mut self) -> Result<Option<Notice>, Status> {
+        let (probe_every, silence_max) = (self.probe_every, self.silence_max);
+        let Some(open) = self.open.as_mut() else { return Ok(None) };
+        if Instant::now() >= open.probe_at {
+            open.probe(probe_every, (self.tenant.client.config().clock)());
+        }
+        let silent_at = open.last_message_at + silence_max;
+        let message = tokio::select! {
+            biased;
+            message = timeout_at(silent_at, open.responses.message()) => message,
+            () = sleep_until(open.probe_at) => return Ok(None),
+        };
+        let silent = |_| Status::unavailable(format!("it sent nothing for {silence_max:?}"));
+        let message = message.map_err(silent)??;
+        match message.ok_or_else(|| Status::unavailable("it ended the stream"))?.response {
+            Some(Response::Event(event)) => {
+                let (cluster, entry) = wire::event_from(event).map_err(garbled)?;
+                let (position, at) = (entry.position, entry.at);
+                open.last_message_at = Instant::now();
+                self.place = Some(FeedPlace { cluster, position, at });
+                Ok(Some(Notice::Changed(entry)))
+            }
+            Some(Response::Echo(echo)) => {
+                let place = echo.at.ok_or_else(|| Status::internal("an echo without a place"))?;
+                let place = wire::place_from("echo.at", &place).map_err(garbled)?;
+                self.place = Some(place);
+                let Some((_, sent, clock)) = open.echoed(echo.nonce) else { return Ok(None) };
+                self.confirmed = clock;
+                self.is_incomplete = echo.incomplete;
+                self.formed_at = UnixMs(echo.formed_unix_ms);
+                self.horizon = Horizon {
+                    issued_at: UnixMs(echo.horizon_unix_ms),
+                    position: Position(echo.horizon_position),
+                };
+                Ok(Some(Notice::Fresh { sent, place }))
+            }
+            _ => Err(Status::internal("it sent an unknown message")),
+        }
+    }
+}
+
+fn garbled(wrong: Violation) -> Status {
+    Status::internal(wrong.to_string())
+}
+
+impl OpenStream {
+    /// Sends a probe, unless too many are without an echo.
+    fn probe(&mut self, every: Duration, clock: Duration) {
+        let now = Instant::now();
+        self.probe_at = now + every;
+        if self.sent.len() >= PROBES_MAX {
+            return;
+        }
+        self.nonce += 1;
+        let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
+        if self.requests.try_send(v1::WatchRequest { request: Some(probe) }).is_ok() {
+            self.sent.push_back((self.nonce, now, clock));
+        }
+    }
+
+    /// Returns the probe. Earlier probes need no echo any more.
+    fn echoed(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
+        self.last_message_at = Instant::now();
+        let found = self.sent.iter().position(|(sent, ..)| *sent == nonce)?;
+        self.sent.drain(..=found).next_back()
+    }
+}
+
+crate::debug::debug_shows!(Watcher: place);

@@ -1,0 +1,7 @@
+//! Commands about who may call the cluster, and about its audit logs.
+
+pub mod audit;
+pub mod identity;
+pub mod local_checks;
+pub mod member_name;
+pub mod oauth_client;

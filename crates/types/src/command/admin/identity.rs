@@ -1,0 +1,153 @@
+//! Identities that may call the store, and their permissions, as operators define them.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::Violation;
+use crate::command::check::count;
+use crate::ids::{IdentityName, TenantId, UnixMs};
+use crate::limits;
+
+/// A set of permissions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Role {
+    /// Use tokens, sessions, records and locks.
+    AuthServer,
+    /// Check access tokens, and watch revocations.
+    ResourceServer,
+    /// Read listings. Can't change anything, and can't read the secrets that callers store.
+    Auditor,
+    /// Create backups.
+    Backup,
+    /// Manage members, tenants, settings and identities, but no tokens.
+    Operator,
+    /// Find users and end their logins.
+    Support,
+}
+
+impl Role {
+    /// All roles.
+    pub const ALL: [Self; 6] = [
+        Self::AuthServer,
+        Self::ResourceServer,
+        Self::Auditor,
+        Self::Backup,
+        Self::Operator,
+        Self::Support,
+    ];
+
+    /// The role's name in commands and files.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::AuthServer => "auth-server",
+            Self::ResourceServer => "resource-server",
+            Self::Auditor => "auditor",
+            Self::Backup => "backup",
+            Self::Operator => "operator",
+            Self::Support => "support",
+        }
+    }
+
+    /// Whether the role can be granted for a single tenant.
+    #[must_use]
+    pub fn is_of_tenants(self) -> bool {
+        !matches!(self, Self::Backup | Self::Operator)
+    }
+}
+
+/// A role, and the tenant in which it is valid.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Grant {
+    /// The role that is granted.
+    pub role: Role,
+    /// The tenant; `None` for all tenants, or if the role concerns the whole cluster.
+    pub tenant: Option<TenantId>,
+}
+
+/// SHA-256 of a key's text. Keys are random, so a hash does not reveal its key.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Deserialize)]
+pub struct KeyHash(pub [u8; 32]);
+
+never_shown!(KeyHash);
+
+/// A key that authenticates an identity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiKey {
+    /// Its number among the keys of its identity, from 1. The highest number is free again once its
+    /// key is removed.
+    pub number: u32,
+    /// The hash of its text.
+    pub hash: KeyHash,
+    /// When it was added.
+    pub made_at: UnixMs,
+    /// When it expires; `None`: never.
+    pub ends_at: Option<UnixMs>,
+}
+
+/// An identity that may call the store.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// DNS names or URIs. The caller's certificate must contain one of them.
+    pub certificates: Vec<Arc<str>>,
+    /// Its keys, oldest first.
+    pub keys: Vec<ApiKey>,
+    /// Its roles, ascending.
+    pub grants: Vec<Grant>,
+}
+
+/// See [`crate::command::Operation::SetIdentity`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetIdentity {
+    /// The identity to change.
+    pub name: IdentityName,
+    /// Its new definition; `None` deletes it.
+    pub identity: Option<Identity>,
+    /// The version that it must still have; 0 if it must not exist yet.
+    pub version: u64,
+}
+
+impl SetIdentity {
+    /// Whether it grants a role.
+    pub fn grants(&self, role: Role) -> bool {
+        self.identity.iter().flat_map(|identity| &identity.grants).any(|grant| grant.role == role)
+    }
+
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Result<(), Violation> {
+        let Some(identity) = &self.identity else { return Ok(()) };
+        let Identity { certificates, keys, grants } = identity;
+        count("certificates", certificates.len(), limits::IDENTITY_CERTIFICATES_MAX)?;
+        count("keys", keys.len(), limits::IDENTITY_KEYS_MAX)?;
+        count("grants", grants.len(), limits::IDENTITY_GRANTS_MAX)?;
+        for name in certificates {
+            let odd = |c: char| c.is_whitespace() || c.is_control();
+            if name.is_empty() || name.len() > limits::ID_BYTES_MAX || name.contains(odd) {
+                let problem = "contains no name of a certificate: write its DNS name or its URI";
+                return Err(Violation::new("certificates", problem));
+            }
+        }
+        for grant in grants {
+            if grant.tenant.is_some() && !grant.role.is_of_tenants() {
+                let role = grant.role.name();
+                let problem =
+                    format!("names a tenant for {role}, which is about the whole cluster");
+                return Err(Violation::new("grants", problem));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A stored identity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptIdentity {
+    /// The identity.
+    pub identity: Identity,
+    /// The number of its changes, from 1.
+    pub version: u64,
+}

@@ -1,0 +1,138 @@
+//! OAuth clients that may call the store's own OAuth endpoints, as operators define them.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::identity::ApiKey;
+use crate::command::Violation;
+use crate::command::check::count;
+use crate::ids::{ClientId, RecordKind, TenantId};
+use crate::limits;
+
+/// The tokens that a client may use an endpoint for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Reach {
+    /// None: the client can't use the endpoint.
+    #[default]
+    None,
+    /// Tokens that were issued to the client itself.
+    Own,
+    /// All tokens of its tenant.
+    Any,
+}
+
+impl Reach {
+    /// All values.
+    pub const ALL: [Self; 3] = [Self::None, Self::Own, Self::Any];
+
+    /// The value's name in commands and files.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Own => "own",
+            Self::Any => "any",
+        }
+    }
+
+    /// Returns the value with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reach| reach.name() == name)
+    }
+}
+
+/// The type of a client, which limits the answers that it gets.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum OauthKind {
+    /// A client with a secret, which may ask about all types of tokens.
+    #[default]
+    Confidential,
+    /// A client that can't keep a secret, such as an app. It may revoke its own tokens.
+    Public,
+    /// A server that receives access tokens and accepts every active token as one. So other types
+    /// of tokens, and tokens for another audience, are reported to it as inactive.
+    ResourceServer {
+        /// Its name in `aud`.
+        audience: Arc<str>,
+    },
+}
+
+/// An OAuth client.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OauthClient {
+    /// The client's type.
+    pub kind: OauthKind,
+    /// The tokens that it may revoke.
+    pub revoke: Reach,
+    /// The tokens that it may introspect.
+    pub introspect: Reach,
+    /// The kind of records in which its tenant stores reference access tokens.
+    pub access_token_kind: Option<RecordKind>,
+    /// Its secrets, oldest first.
+    pub secrets: Vec<ApiKey>,
+}
+
+/// See [`crate::command::Operation::SetOauthClient`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetOauthClient {
+    /// The client's tenant.
+    pub tenant: TenantId,
+    /// Its `client_id`.
+    pub id: ClientId,
+    /// Its new definition; `None` deletes it.
+    pub client: Option<OauthClient>,
+    /// The version that it must still have; 0 if it must not exist yet.
+    pub version: u64,
+}
+
+impl SetOauthClient {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Result<(), Violation> {
+        let Some(client) = &self.client else { return Ok(()) };
+        let OauthClient { kind, revoke, introspect, access_token_kind, secrets } = client;
+        let wrong = |field: &str, problem: &str| Err(Violation::new(field, problem));
+        count("secrets", secrets.len(), limits::OAUTH_SECRETS_MAX)?;
+        let twice = |(place, secret): (usize, &ApiKey)| {
+            secrets[..place].iter().any(|earlier| earlier.hash == secret.hash)
+        };
+        if secrets.iter().enumerate().any(twice) {
+            return wrong("secrets", "hold one twice: whoever ends it would leave the other");
+        }
+        if (*revoke, *introspect) == (Reach::None, Reach::None) {
+            return wrong("revoke", "is \"none\", as introspect is: it may do nothing");
+        }
+        match kind {
+            OauthKind::Public if *revoke == Reach::Any || *introspect != Reach::None => {
+                wrong("kind", "is \"public\": it may revoke its own tokens, and nothing else")
+            }
+            OauthKind::Public if !secrets.is_empty() => {
+                wrong("secrets", "are there, and the client is public: it can't keep any")
+            }
+            OauthKind::ResourceServer { audience }
+                if audience.is_empty() || audience.len() > limits::ID_BYTES_MAX =>
+            {
+                wrong("audience", "must have 1 to 256 bytes: what its tokens name in aud")
+            }
+            OauthKind::ResourceServer { .. } if access_token_kind.is_none() => {
+                let problem = "is missing: a resource server sees access tokens only, so name the \
+                               kind of records that they are kept in";
+                wrong("access_token_kind", problem)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A stored client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptOauthClient {
+    /// The client.
+    pub client: OauthClient,
+    /// The number of its changes, from 1.
+    pub version: u64,
+}

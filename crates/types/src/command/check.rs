@@ -1,0 +1,548 @@
+//! Checks commands without reading any row: sizes, durations and order.
+//!
+//! Nodes run these checks before they propose a command, so that the caller learns which field is
+//! invalid. Apply runs them again, because it must not rely on the proposer. A command that no node
+//! proposes never gets a reply from apply, so the wording of these errors may change. The errors of
+//! [`AttemptLimits`] are an exception: the first release did not check them before proposing, so
+//! all replicas remember these refusals, word for word.
+
+use std::sync::Arc;
+
+use super::{
+    Acquire, AttemptLimits, Binding, Consume, CreateFamily, CreateSession, Criteria, EndSession,
+    Except, Grace, Losers, Operation, Precondition, Presented, Proof, Publish, PutRecord, PutWhen,
+    Renew, RequireReauthentication, RevokeFamily, RevokeGrant, RevokeWhere, Rotate, SetRecordKind,
+    SettingsChange, Suspend, TenantSettings, TouchSession, UpdateFamily, UpdateRecord,
+};
+use crate::ids::{DurationMs, KeyDigest, UnixMs};
+use crate::limits;
+
+/// An invalid field.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {description}")]
+pub struct Violation {
+    /// Its path, as in the request message: `token.family_id`.
+    pub field: String,
+    /// What is wrong and what to do. It never contains the value.
+    pub description: String,
+}
+
+impl Violation {
+    /// A violation in the field with the path `field`.
+    #[must_use]
+    pub fn new(field: &str, description: impl Into<String>) -> Self {
+        Self { field: field.to_owned(), description: description.into() }
+    }
+
+    /// Whether the field has more bytes or entries than its limit. All checks word that alike.
+    #[must_use]
+    pub fn is_too_large(&self) -> bool {
+        let units = ["bytes", "entries", "keys"];
+        self.description.split_once(": ").is_some_and(|(has, rest)| {
+            let names_limit =
+                ["the limit is ", "give 1 to ", "send 1 to "].iter().any(|it| rest.starts_with(it));
+            names_limit
+                && !has.starts_with("has 0 ")
+                && has.split(' ').any(|word| units.contains(&word))
+        })
+    }
+}
+
+type Checked = Result<(), Violation>;
+
+impl Operation {
+    /// Checks the operation without reading any row.
+    ///
+    /// # Errors
+    /// [`Violation`] names the first invalid field.
+    pub fn check(&self) -> Checked {
+        match self {
+            Self::CreateTenant(it) => it.settings.check(),
+            Self::SetTenant(it) => it.changes.check(),
+            Self::CreateFamily(it) => it.check(),
+            Self::Rotate(it) => it.check(),
+            Self::UpdateFamily(it) => it.check(),
+            Self::RevokeFamily(it) => it.check(),
+            Self::RevokeWhere(it) => it.check(),
+            Self::RevokeGrant(it) => it.check(),
+            Self::RequireReauthentication(it) => it.check(),
+            Self::Acquire(it) => it.check(),
+            Self::Renew(it) => it.check(),
+            Self::Publish(it) => it.check(),
+            Self::CreateSession(it) => it.check(),
+            Self::TouchSession(it) => it.check(),
+            Self::EndSession(it) => it.check(),
+            Self::Suspend(it) => it.check(),
+            Self::SetRecordKind(it) => it.check(),
+            Self::PutRecord(it) => it.check(),
+            Self::UpdateRecord(it) => it.check(),
+            Self::Consume(it) => it.check("record.preconditions"),
+            Self::Transact(it) => it.check(),
+            Self::SetIdentity(it) => it.check(),
+            Self::SetOauthClient(it) => it.check(),
+            Self::SetIssuer(it) => it.check(),
+            Self::SetStream(it) => it.check(),
+            Self::SendSignal(it) => it.check(),
+            // Only the rows show whether these are valid.
+            Self::RotateTenantKey(_)
+            | Self::MarkKeyCompromised(_)
+            | Self::Touch(_)
+            | Self::RevokeToken(_)
+            | Self::Sweep(_)
+            | Self::DigestAt
+            | Self::Release(_)
+            | Self::Withdraw(_)
+            | Self::ExpireLeases(_)
+            | Self::Resume(_)
+            | Self::LookUpRecord(_)
+            | Self::DeleteRecord(_)
+            | Self::DeleteRecords(_)
+            | Self::CollectExpired(_)
+            | Self::SeenOnce(_)
+            | Self::RevokeAccessToken(_)
+            | Self::SweepRevocation(_)
+            | Self::RaiseLevel(_)
+            | Self::SetClockBack(_)
+            | Self::SetLocalChecks(_)
+            | Self::NameMember(_)
+            | Self::NoteAudit(_)
+            | Self::DeleteTenant(_)
+            | Self::EraseSubject(_)
+            | Self::AcknowledgeEvents(_)
+            | Self::TrackAccessToken(_)
+            | Self::RunKeys(_) => Ok(()),
+        }
+    }
+}
+
+impl TenantSettings {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        at_most("settings.grace_default_ms", Some(self.grace_default), limits::GRACE_MAX)?;
+        let lifetime_max = limits::FAMILY_LIFETIME_MAX;
+        for (field, span, max) in [
+            ("settings.family_lifetime_max_ms", self.family_lifetime_max, lifetime_max),
+            ("settings.idle_default_ms", self.idle_default, lifetime_max),
+            ("settings.access_ttl_max_ms", self.access_ttl_max, limits::ACCESS_TTL_MAX),
+        ] {
+            above_zero(field, Some(span), max)?;
+        }
+        if self.rotation_burst == 0 {
+            let problem = "is 0: allow at least one rotation";
+            return Err(Violation::new("settings.rotation_burst", problem));
+        }
+        if self.ancestors_max < limits::ANCESTORS_MIN {
+            let problem = format!("is below {}", limits::ANCESTORS_MIN);
+            return Err(Violation::new("settings.ancestors_max", problem));
+        }
+        for (field, value, max) in [
+            ("settings.rotation_burst", self.rotation_burst, limits::ROTATION_BURST_MAX),
+            ("settings.ancestors_max", self.ancestors_max, limits::ANCESTORS_MAX),
+            ("settings.rotations_per_s", self.rotations_per_s, limits::ROTATIONS_PER_S_MAX),
+        ] {
+            if value > max {
+                return Err(Violation::new(field, format!("is {value}: the limit is {max}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SettingsChange {
+    /// Checks that every given setting is within its limits.
+    ///
+    /// # Errors
+    /// [`Violation`] names the setting.
+    pub fn check(&self) -> Checked {
+        // The other settings have defaults, which are valid.
+        self.over(&TenantSettings::default()).check()
+    }
+}
+
+impl Binding {
+    /// Checks the length of the thumbprints.
+    ///
+    /// # Errors
+    /// [`Violation`] of `binding.jkt` or `binding.x5t_s256`.
+    pub fn check(&self) -> Checked {
+        let max = limits::THUMBPRINT_BYTES_MAX;
+        text("binding.jkt", self.jkt.as_ref(), max)?;
+        text("binding.x5t_s256", self.x5t_s256.as_ref(), max)
+    }
+}
+
+impl CreateFamily {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        self.binding.check()?;
+        text("ip", self.ip.as_ref(), limits::IP_BYTES_MAX)?;
+        attributes("attributes", &self.attributes)?;
+        bytes("payload", &self.payload, limits::PAYLOAD_BYTES_MAX)?;
+        above_zero("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
+        above_zero("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
+        at_most("grace_ms", self.grace.map(Grace::time), limits::GRACE_MAX)?;
+        if let Some(cap) = &self.cap
+            && !(1..=limits::CAP_FAMILIES_MAX).contains(&cap.max)
+        {
+            let problem = format!("is {}: give 1 to {}", cap.max, limits::CAP_FAMILIES_MAX);
+            return Err(Violation::new("cap.max", problem));
+        }
+        self.code.as_ref().map_or(Ok(()), |code| code.check("code.preconditions"))
+    }
+}
+
+impl Rotate {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        bytes("successor.seal", &self.seal, limits::SEAL_BYTES_MAX)?;
+        if self.losers == Losers::Adopt && matches!(self.token, Presented::Native(_)) {
+            let problem = "is ADOPT, and the token is native: its losers are answered with the \
+                           winner's successor";
+            return Err(Violation::new("losers", problem));
+        }
+        self.binding.check()?;
+        text("origin.ip", self.origin.ip.as_ref(), limits::IP_BYTES_MAX)
+    }
+}
+
+impl UpdateFamily {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        attributes("attributes.values", self.attributes.as_deref().unwrap_or_default())?;
+        bytes("payload", self.payload.as_deref().unwrap_or_default(), limits::PAYLOAD_BYTES_MAX)?;
+        at_most("grace_ms", self.grace.map(Grace::time), limits::GRACE_MAX)
+    }
+}
+
+impl RevokeWhere {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        if self.all_users && self.matching.names_any() {
+            return Err(Violation::new("all_users", "can't be combined with criteria"));
+        }
+        reason(self.reason.as_ref())?;
+        self.matching.check()?;
+        self.except.check()
+    }
+}
+
+impl Criteria {
+    /// Checks the attributes and the region.
+    ///
+    /// # Errors
+    /// [`Violation`] of `attributes` or `region`.
+    pub fn check(&self) -> Checked {
+        attributes("attributes", &self.attributes)?;
+        text("region", self.region.as_ref(), limits::ATTRIBUTE_VALUE_BYTES_MAX)
+    }
+}
+
+impl Except {
+    /// Checks the number of exceptions.
+    ///
+    /// # Errors
+    /// [`Violation`] of `except_family_ids`.
+    pub fn check(&self) -> Checked {
+        let (count, max) = (self.families.len() + self.sessions.len(), limits::EXCEPTIONS_MAX);
+        if count > max {
+            let problem = format!("has {count} entries with the sessions: the limit is {max}");
+            return Err(Violation::new("except_family_ids", problem));
+        }
+        Ok(())
+    }
+}
+
+impl Acquire {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        between("ttl_ms", self.ttl, limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX)?;
+        between("wait_ms", self.wait, DurationMs(0), limits::LOCK_WAIT_MAX)
+    }
+}
+
+impl Renew {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        let (len, max) = (self.leases.len(), limits::RENEW_LEASES_MAX);
+        if len == 0 || len > max {
+            return Err(Violation::new("leases", format!("has {len} entries: give 1 to {max}")));
+        }
+        Ok(())
+    }
+}
+
+impl Publish {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        bytes("sealed_result", &self.sealed, limits::RESULT_BYTES_MAX)?;
+        between("ttl_ms", self.ttl, DurationMs(1), limits::RESULT_TTL_MAX)
+    }
+}
+
+impl CreateSession {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        attributes("attributes", &self.attributes)?;
+        bytes("payload", &self.payload, limits::PAYLOAD_BYTES_MAX)?;
+        above_zero("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
+        above_zero("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
+        self.proof.as_ref().map_or(Ok(()), Proof::check)
+    }
+}
+
+impl Proof {
+    fn check(&self) -> Checked {
+        count("proof.methods", self.methods.len(), limits::PROOF_METHODS_MAX)?;
+        for (at, method) in self.methods.iter().enumerate() {
+            let field = format!("proof.methods[{at}]");
+            if method.is_empty() {
+                return Err(Violation::new(&field, "is empty: name the method, or leave it out"));
+            }
+            text(&field, Some(method), limits::ATTRIBUTE_NAME_BYTES_MAX)?;
+        }
+        text("proof.context", self.context.as_ref(), limits::ATTRIBUTE_VALUE_BYTES_MAX)
+    }
+}
+
+impl TouchSession {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        attributes("attributes.values", self.attributes.as_deref().unwrap_or_default())?;
+        bytes("payload", self.payload.as_deref().unwrap_or_default(), limits::PAYLOAD_BYTES_MAX)?;
+        if self.version.is_none() && (self.attributes.is_some() || self.payload.is_some()) {
+            let problem = "is missing: send the version at which attributes and payload were read";
+            return Err(Violation::new("version", problem));
+        }
+        self.proof.as_ref().map_or(Ok(()), Proof::check)
+    }
+}
+
+impl SetRecordKind {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        self.settings.attempts.as_ref().map_or(Ok(()), AttemptLimits::check)
+    }
+}
+
+impl AttemptLimits {
+    fn check(&self) -> Checked {
+        let (most, window_max) = (limits::ATTEMPTS_MISSES_MAX, limits::ATTEMPTS_WINDOW_MAX);
+        if self.misses_per_guesser == 0 || self.misses_per_tenant > most {
+            return Err(Violation::new("misses_per_guesser", format!("give 1 to {most}")));
+        }
+        if self.misses_per_tenant < self.misses_per_guesser {
+            return Err(Violation::new("misses_per_tenant", "give at least misses_per_guesser"));
+        }
+        if self.window < DurationMs::from_secs(1) || self.window > window_max {
+            return Err(Violation::new("window", format!("give 1000 to {} ms", window_max.0)));
+        }
+        Ok(())
+    }
+}
+
+impl PutRecord {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        bytes("value", &self.value, limits::RECORD_VALUE_BYTES_MAX)?;
+        end(self.lifetime, self.ends_at)?;
+        if self.when == PutWhen::Absent && self.created.is_some() {
+            let problem = "names a record, and absent asks for none: send one of them";
+            return Err(Violation::new("created_position", problem));
+        }
+        if let Some(idle) = self.idle {
+            between("idle_ms", idle, DurationMs::from_secs(1), limits::RECORD_LIFETIME_MAX)?;
+        }
+        let endless = self.lifetime.is_none() && self.ends_at.is_none();
+        if endless && !self.roots.is_empty() {
+            let problem = "is missing: a record with roots must end, within 400 days";
+            return Err(Violation::new("lifetime_ms", problem));
+        }
+        index_keys(&self.index)?;
+        preconditions("preconditions", &self.preconditions)
+    }
+}
+
+/// Checks a record's lifetime: at most one of the two fields may be set.
+fn end(lifetime: Option<DurationMs>, ends_at: Option<UnixMs>) -> Checked {
+    above_zero("lifetime_ms", lifetime, limits::RECORD_LIFETIME_MAX)?;
+    if lifetime.is_some() && ends_at.is_some() {
+        let problem = "is set beside lifetime_ms: send one of them";
+        return Err(Violation::new("expires_at_unix_ms", problem));
+    }
+    Ok(())
+}
+
+impl UpdateRecord {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Checked {
+        let value = self.value.as_deref().unwrap_or_default();
+        bytes("value", value, limits::RECORD_VALUE_BYTES_MAX)?;
+        end(self.lifetime, self.ends_at)?;
+        index_keys(self.index.as_deref().unwrap_or_default())
+    }
+}
+
+impl Consume {
+    /// `field` is the path of the preconditions in the request.
+    pub fn check(&self, field: &str) -> Checked {
+        preconditions(field, &self.preconditions)
+    }
+}
+
+fn index_keys(keys: &[KeyDigest]) -> Checked {
+    let (len, max) = (keys.len(), limits::INDEX_KEYS_MAX);
+    if len > max {
+        return Err(Violation::new("index_keys", format!("has {len} keys: the limit is {max}")));
+    }
+    if !keys.is_sorted_by(|a, b| a < b) {
+        return Err(Violation::new("index_keys", "names a key twice: name each once"));
+    }
+    Ok(())
+}
+
+fn preconditions(field: &str, all: &[Precondition]) -> Checked {
+    count(field, all.len(), limits::PRECONDITIONS_MAX)?;
+    for (at, Precondition { name, .. }) in all.iter().enumerate() {
+        if name.is_empty() {
+            return Err(Violation::new(&format!("{field}[{at}]"), "has no name: give it one"));
+        }
+        let (len, max) = (name.len(), limits::PRECONDITION_NAME_BYTES_MAX);
+        if len > max {
+            let problem = format!("has {len} bytes: the limit is {max}");
+            return Err(Violation::new(&format!("{field}[{at}].name"), problem));
+        }
+    }
+    if !all.is_sorted_by(|a, b| a.name < b.name) {
+        return Err(Violation::new(field, "names one twice: name each once"));
+    }
+    Ok(())
+}
+
+/// Checks attributes: they must be sorted by name.
+///
+/// # Errors
+/// [`Violation`] of `field`: too many, or a name or value that is too long.
+pub fn attributes(field: &str, all: &[(Arc<str>, Arc<str>)]) -> Checked {
+    count(field, all.len(), limits::ATTRIBUTES_MAX)?;
+    for (at, (name, value)) in all.iter().enumerate() {
+        let wrong = |problem: String| Err(Violation::new(&format!("{field}[{at}]"), problem));
+        if name.is_empty() {
+            return wrong("has an empty name: name the attribute".to_owned());
+        }
+        let (len, max) = (name.len(), limits::ATTRIBUTE_NAME_BYTES_MAX);
+        if len > max {
+            return wrong(format!("its name has {len} bytes: the limit is {max}"));
+        }
+        let (len, max) = (value.len(), limits::ATTRIBUTE_VALUE_BYTES_MAX);
+        if len > max {
+            return wrong(format!("its value has {len} bytes: the limit is {max}"));
+        }
+    }
+    if !all.is_sorted_by(|a, b| a.0 < b.0) {
+        return Err(Violation::new(field, "sort them by name, and give each name once"));
+    }
+    Ok(())
+}
+
+macro_rules! with_a_reason {
+    ($($command:ident),*) => {$(
+        impl $command {
+            /// Validates the fields.
+            ///
+            /// # Errors
+            /// The [`Violation`] of the first invalid field.
+            pub fn check(&self) -> Checked {
+                reason(self.reason.as_ref())
+            }
+        }
+    )*};
+}
+
+with_a_reason!(EndSession, RequireReauthentication, RevokeFamily, RevokeGrant, Suspend);
+
+fn reason(reason: Option<&Arc<str>>) -> Checked {
+    text("reason", reason, limits::REASON_BYTES_MAX)
+}
+
+fn text(field: &str, text: Option<&Arc<str>>, max: usize) -> Checked {
+    bytes(field, text.map_or("", |text| text).as_bytes(), max)
+}
+
+pub(super) fn bytes(field: &str, bytes: &[u8], max: usize) -> Checked {
+    let len = bytes.len();
+    if len > max {
+        return Err(Violation::new(field, format!("has {len} bytes: the limit is {max}")));
+    }
+    Ok(())
+}
+
+pub(super) fn count(field: &str, len: usize, max: usize) -> Checked {
+    if len > max {
+        return Err(Violation::new(field, format!("has {len} entries: the limit is {max}")));
+    }
+    Ok(())
+}
+
+fn at_most(field: &str, span: Option<DurationMs>, max: DurationMs) -> Checked {
+    match span {
+        Some(DurationMs(ms)) if ms > max.0 => {
+            Err(Violation::new(field, format!("is {ms} ms: the limit is {} ms", max.0)))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn above_zero(field: &str, span: Option<DurationMs>, max: DurationMs) -> Checked {
+    if span == Some(DurationMs(0)) {
+        let problem = "is 0: leave it unset for the default, or send milliseconds above 0";
+        return Err(Violation::new(field, problem));
+    }
+    at_most(field, span, max)
+}
+
+fn between(field: &str, span: DurationMs, min: DurationMs, max: DurationMs) -> Checked {
+    if span < min || span > max {
+        let problem = format!("is {} ms: give {} to {} ms", span.0, min.0, max.0);
+        return Err(Violation::new(field, problem));
+    }
+    Ok(())
+}

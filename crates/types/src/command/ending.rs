@@ -1,0 +1,174 @@
+//! What each operation can end. The list names every operation, so a new one doesn't compile until
+//! it has its place here. Code that treats ends specially asks this module, and keeps no list:
+//!
+//! | from this class on | what follows |
+//! |---|---|
+//! | [`Ending::Use`] | an operator who skips the command is warned |
+//! | [`Ending::Removal`] | a cluster beside an older one doesn't confirm the command |
+//! | [`Ending::Revocation`] | the command comes first in every queue, also on a full disk |
+//!
+//! The reply waits for local checks if their answers depend on what the command has ended.
+
+use super::{Operation, Part};
+use crate::ids::RecordKind;
+
+/// How an operation can end a login, a credential or a right, from the weakest way up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Ending {
+    /// It only adds or gives back, or the nodes propose it again by themselves.
+    Nothing,
+    /// It uses something up, or ends something as a side effect.
+    Use,
+    /// It replaces data or rules. An app may log a user out that way, but usually doesn't.
+    Overwrite,
+    /// Its caller relies on something being gone afterwards.
+    Removal,
+    /// It only revokes, with little work.
+    Revocation,
+}
+
+/// Whether local checks depend on what an operation ends.
+#[derive(Clone, Copy)]
+pub enum LocalImpact<'a> {
+    /// Local checks never depend on it.
+    Never,
+    /// Local checks always depend on it.
+    Always,
+    /// Only if they cover this kind of records.
+    Records(&'a RecordKind),
+    /// The reply shows whether it has ended something that they cover.
+    ByReply,
+}
+
+impl Operation {
+    /// How the operation can end a login, a credential or a right.
+    #[must_use]
+    pub fn ending(&self) -> Ending {
+        self.classify().0
+    }
+
+    /// Whether its class is [`Ending::Revocation`]. This never copies the parts of a transaction.
+    #[must_use]
+    pub fn is_revocation(&self) -> bool {
+        !matches!(self, Self::Transact(_)) && self.ending() == Ending::Revocation
+    }
+
+    /// Returns what the operation can end, and how that affects local checks.
+    pub fn classify(&self) -> (Ending, LocalImpact<'_>) {
+        use Ending::{Nothing, Overwrite, Removal, Revocation, Use};
+        use LocalImpact::{Always, ByReply, Never, Records};
+        match self {
+            Self::RevokeFamily(_)
+            | Self::RevokeToken(_)
+            | Self::RevokeWhere(_)
+            | Self::RevokeGrant(_)
+            | Self::RevokeAccessToken(_)
+            | Self::RequireReauthentication(_)
+            | Self::EndSession(_)
+            | Self::Suspend(_) => (Revocation, Always),
+            Self::RunKeys(run) if run.only_deletes() => (Revocation, Never),
+
+            Self::EraseSubject(_)
+            | Self::DeleteTenant(_)
+            | Self::MarkKeyCompromised(_)
+            | Self::SetIdentity(_)
+            | Self::SetOauthClient(_) => (Removal, Always),
+            Self::SetStream(_) => (Removal, Never),
+            Self::DeleteRecord(delete) => (Removal, Records(&delete.kind)),
+            Self::DeleteRecords(delete) => (Removal, Records(&delete.kind)),
+
+            // It writes a cutoff for the tokens of the deleted tenant.
+            Self::CreateTenant(create) if create.reuse_name => (Overwrite, Always),
+            Self::SetTenant(_)
+            | Self::SetRecordKind(_)
+            | Self::SetIssuer(_)
+            | Self::SetLocalChecks(_) => (Overwrite, Always),
+            Self::TouchSession(touch) => match (&touch.attributes, &touch.payload, &touch.proof) {
+                (None, None, None) => (Nothing, Never),
+                _ => (Overwrite, Always),
+            },
+            Self::PutRecord(put) => (Overwrite, Records(&put.kind)),
+            Self::UpdateRecord(update) if update.changes() => (Overwrite, Records(&update.kind)),
+            Self::UpdateFamily(_) | Self::RunKeys(_) => (Overwrite, Never),
+
+            Self::Rotate(_) | Self::CreateFamily(_) | Self::Consume(_) => (Use, ByReply),
+            Self::LookUpRecord(_)
+            | Self::SeenOnce(_)
+            | Self::CollectExpired(_)
+            | Self::Release(_)
+            | Self::Publish(_)
+            | Self::Withdraw(_)
+            | Self::SendSignal(_) => (Use, Never),
+
+            Self::Transact(transact) => {
+                let strongest = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
+                let refreshes = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
+                // What a refresh deletes is the access token that it replaces.
+                let most = if refreshes && strongest < Revocation { Overwrite } else { Removal };
+                (strongest.min(most), ByReply)
+            }
+
+            Self::CreateTenant(_)
+            | Self::RotateTenantKey(_)
+            | Self::CreateSession(_)
+            | Self::Resume(_)
+            | Self::TrackAccessToken(_)
+            | Self::SetClockBack(_)
+            | Self::Touch(_)
+            | Self::UpdateRecord(_)
+            | Self::Acquire(_)
+            | Self::Renew(_)
+            | Self::ExpireLeases(_)
+            | Self::AcknowledgeEvents(_)
+            | Self::Sweep(_)
+            | Self::SweepRevocation(_)
+            | Self::DigestAt
+            | Self::RaiseLevel(_)
+            | Self::NameMember(_)
+            | Self::NoteAudit(_) => (Nothing, Never),
+        }
+    }
+}
+
+impl Part {
+    fn ending(&self) -> Ending {
+        Operation::from(self.clone()).ending()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::command::{RevokeFamily, TouchSession, Transact};
+    use crate::ids::{FamilyId, SessionId};
+
+    fn touch(payload: Option<Bytes>) -> Part {
+        Part::from(TouchSession {
+            session: SessionId::new("browser").unwrap(),
+            version: Some(1),
+            attributes: None,
+            payload,
+            client: None,
+            proof: None,
+        })
+    }
+
+    #[test]
+    fn a_touch_may_revoke_only_if_it_saves_new_data() {
+        assert!(Operation::from(touch(Some(Bytes::new()))).may_revoke());
+        assert!(!Operation::from(touch(None)).may_revoke());
+    }
+
+    #[test]
+    fn one_revocation_among_other_parts_makes_a_transaction_an_end() {
+        let ending = |otherwise| {
+            let transact = Transact { compare: Vec::new(), then: vec![touch(None)], otherwise };
+            Operation::Transact(Box::new(transact)).ending()
+        };
+        let revoke = RevokeFamily { family: FamilyId([1; 16]), reason: None };
+        assert_eq!(ending(vec![Part::RevokeFamily(revoke)]), Ending::Removal);
+        assert_eq!(ending(Vec::new()), Ending::Nothing);
+    }
+}

@@ -1,0 +1,86 @@
+//! How long a spent token can still be exchanged for its successor.
+
+use serde::{Deserialize, Serialize};
+
+use super::TenantSettings;
+use crate::ids::DurationMs;
+
+/// The time if a caller only asks to wait for the successor's use: siblings need some time, too.
+const TIME_BESIDE: DurationMs = DurationMs::from_secs(30);
+
+/// Longer times are reduced to this. No family may have such a time anyway.
+const TIME_MAX: u64 = u64::MAX >> 1;
+
+/// A time since the rotation. If the family wants that, grace also lasts until the successor is
+/// first used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub struct Grace {
+    time: DurationMs,
+    until_used: bool,
+}
+
+impl Grace {
+    /// Creates a grace window from the caller's fields: a time, the wait for the successor's use,
+    /// both or neither.
+    #[must_use]
+    pub fn of(time: Option<DurationMs>, until_used: bool) -> Option<Self> {
+        match until_used {
+            true => Some(Self::until_used(time.unwrap_or(TIME_BESIDE))),
+            false => time.map(Self::from),
+        }
+    }
+
+    /// The grace of a tenant's families that set none.
+    #[inline]
+    pub fn default_of(settings: &TenantSettings) -> Self {
+        Self { until_used: settings.grace_until_used, ..settings.grace_default.into() }
+    }
+
+    /// Lasts for this time, and beyond it until the successor is first used.
+    #[inline]
+    #[must_use]
+    pub fn until_used(time: DurationMs) -> Self {
+        Self { until_used: true, ..time.into() }
+    }
+
+    /// The time since the rotation.
+    #[inline]
+    #[must_use]
+    pub fn time(self) -> DurationMs {
+        self.time
+    }
+
+    /// Whether it lasts until the successor is first used.
+    #[inline]
+    #[must_use]
+    pub fn is_until_used(self) -> bool {
+        self.until_used
+    }
+}
+
+impl From<DurationMs> for Grace {
+    #[inline]
+    fn from(time: DurationMs) -> Self {
+        Self { time: DurationMs(time.0.min(TIME_MAX)), until_used: false }
+    }
+}
+
+/// The highest bit of a grace window's time. If it is set, the window lasts until the successor is
+/// used.
+const UNTIL_USED: u64 = 1 << 63;
+
+impl From<Grace> for u64 {
+    #[inline]
+    fn from(grace: Grace) -> Self {
+        grace.time().0 | if grace.is_until_used() { UNTIL_USED } else { 0 }
+    }
+}
+
+impl From<u64> for Grace {
+    #[inline]
+    fn from(number: u64) -> Self {
+        let time = DurationMs(number & !UNTIL_USED);
+        if number & UNTIL_USED == 0 { time.into() } else { Self::until_used(time) }
+    }
+}

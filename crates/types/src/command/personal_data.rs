@@ -1,0 +1,46 @@
+//! Erases a person's or a tenant's data, step by step.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{SubjectId, TenantId};
+
+/// The progress of a pass over all data of a subject.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Place")]
+pub struct SubjectCursor {
+    /// The number of the source of rows that is being searched.
+    pub source: u8,
+    /// The last key that was visited in that source.
+    pub after: Option<Vec<u8>>,
+    /// The last index entry that was visited among the records of the next family or session.
+    pub after_record: Option<Vec<u8>>,
+}
+
+/// See [`crate::command::Operation::EraseSubject`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EraseSubject {
+    /// The subject's tenant.
+    pub tenant: TenantId,
+    /// The subject to erase.
+    pub subject: SubjectId,
+    /// Where to continue. `None` starts the erasure and revokes everything of the subject.
+    pub place: Option<SubjectCursor>,
+    /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
+    pub rows_max: u32,
+}
+
+impl SubjectCursor {
+    /// The beginning of a source.
+    pub fn at(source: u8) -> Self {
+        Self { source, ..Self::default() }
+    }
+}
+
+/// See [`crate::command::Operation::DeleteTenant`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteTenant {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
+    pub rows_max: u32,
+}

@@ -1,0 +1,317 @@
+//! `RunKeys`: runs commands of the Redis protocol on a tenant's keys.
+//!
+//! A node [parses](parse) what a client has sent, so no entry contains a command with wrong syntax.
+//! Relative lifetimes stay relative: they count from the entry's stamp. Random numbers come from
+//! the node.
+
+mod any;
+mod args;
+mod error;
+mod field;
+mod hash;
+mod level;
+mod list;
+mod owner_rule;
+mod set;
+mod sorted_set;
+mod string;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::level::Level;
+use crate::ids::{DurationMs, Position, SubjectId, UnixMs};
+
+pub use any::{AnyCommand, ChannelMessage, EndWhen};
+pub use args::Args;
+pub use args::{float, integer};
+pub use error::RedisError;
+pub use field::FieldCommand;
+pub use hash::HashCommand;
+pub use list::ListCommand;
+pub use owner_rule::{OwnerRule, OwnerRuleError};
+pub use set::{Combination, SetCommand};
+pub use sorted_set::{
+    Aggregate, ScoreWhen, SortedCombination, SortedCommand, SortedRange, SortedSpan,
+};
+pub use string::{EndChange, SetAnswer, SetText, SetWhen, TextCommand};
+
+/// See [`super::Operation::RunKeys`].
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "RunKeys")]
+pub struct RunKeys {
+    /// The database: below [`crate::limits::KEY_DATABASES`], or [`Self::SCRIPTS_DB`].
+    pub db: u8,
+    /// What must still be true. If one guard fails, nothing is done.
+    pub guards: Vec<RedisKeyGuard>,
+    /// The commands, in order.
+    pub steps: Vec<RedisCommand>,
+    /// If there is no room for all answers: do nothing, instead of only the first steps.
+    pub whole: bool,
+    /// The subjects to which keys belong after the steps. Nodes only name them while the level
+    /// doesn't allow rules.
+    pub owners: Vec<(Bytes, SubjectId)>,
+    /// Where the values of the changed keys name their subjects.
+    pub owner_rules: Vec<OwnerRule>,
+}
+
+impl fmt::Debug for RunKeys {
+    /// Names of sessions are secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RunKeys({} steps, {} guards)", self.steps.len(), self.guards.len())
+    }
+}
+
+impl RunKeys {
+    /// The database in which nodes keep a tenant's scripts. No client can select or flush it.
+    pub const SCRIPTS_DB: u8 = u8::MAX;
+
+    /// The first level with its database and all its steps.
+    pub fn level(&self) -> Level {
+        let of_db =
+            if self.db == Self::SCRIPTS_DB { Level::OF_STORED_SCRIPTS } else { Level::OF_KEYS };
+        self.steps.iter().map(RedisCommand::level).fold(of_db, Level::max)
+    }
+
+    /// Whether all that it does is to delete keys, as a logout does.
+    #[must_use]
+    pub fn only_deletes(&self) -> bool {
+        let deletes =
+            |step: &RedisCommand| matches!(step, RedisCommand::Any(AnyCommand::Delete { .. }));
+        self.steps.iter().all(deletes)
+    }
+}
+
+/// A key that must not have changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RedisKeyGuard {
+    /// Its name.
+    pub name: Bytes,
+    /// Position of its last change; `None`: there must be no such key.
+    pub changed: Option<Position>,
+}
+
+/// A command on keys.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum RedisCommand {
+    /// On keys of any type.
+    Any(AnyCommand),
+    /// On strings.
+    Text(TextCommand),
+    /// On hashes.
+    Hash(HashCommand),
+    /// On lists.
+    List(ListCommand),
+    /// On sets.
+    Set(SetCommand),
+    /// On sorted sets.
+    Sorted(SortedCommand),
+    /// On the lifetimes of a hash's fields.
+    Field(FieldCommand),
+}
+
+/// A step of `HSCAN`, `SSCAN` or `ZSCAN`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MemberScan {
+    /// The key.
+    pub name: Bytes,
+    /// What the names of members must match.
+    pub pattern: Option<Bytes>,
+    /// What the step before has returned.
+    pub cursor: u64,
+    /// `false`: only the fields of a hash are wanted.
+    pub with_values: bool,
+}
+
+impl MemberScan {
+    /// Returns a scan that starts at the first member.
+    pub fn first(name: &Bytes, pattern: &Option<Bytes>) -> Self {
+        Self { name: name.clone(), pattern: pattern.clone(), cursor: 0, with_values: true }
+    }
+}
+
+impl RedisCommand {
+    /// Whether it deletes all keys of a database.
+    #[must_use]
+    pub fn flushes(&self) -> bool {
+        matches!(self, Self::Any(AnyCommand::Flush { .. }))
+    }
+
+    /// The keys that it only writes if they, or their field, don't exist.
+    pub fn created_if_absent(&self) -> Vec<&Bytes> {
+        match self {
+            Self::Text(TextCommand::Set(set)) if set.when == SetWhen::Absent => vec![&set.name],
+            Self::Text(TextCommand::SetMany { pairs, only_new: true }) => {
+                pairs.iter().map(|(name, _)| name).collect()
+            }
+            Self::Hash(HashCommand::SetNew { name, .. })
+            | Self::Field(FieldCommand::Set { name, when: SetWhen::Absent, .. })
+            | Self::Any(AnyCommand::Rename { to: name, only_new: true, .. }) => vec![name],
+            _ => Vec::new(),
+        }
+    }
+}
+
+macro_rules! command_from {
+    ($($variant:ident $command:ident),*) => {
+        $(impl From<$command> for RedisCommand {
+            fn from(command: $command) -> Self {
+                Self::$variant(command)
+            }
+        })*
+    };
+}
+command_from!(
+    Any AnyCommand, Text TextCommand, Hash HashCommand, List ListCommand, Set SetCommand,
+    Sorted SortedCommand, Field FieldCommand
+);
+
+/// When a key ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewEnd {
+    /// This long after the command.
+    After(DurationMs),
+    /// At a time by the client's clock.
+    At(UnixMs),
+}
+
+/// The result of parsing a command.
+pub(crate) type Parsed = Result<RedisCommand, RedisError>;
+
+/// A command as clients call it.
+pub struct RedisCommandSpec {
+    /// Its name in lower case.
+    pub name: &'static str,
+    /// The number of its words, including the name. Negative: at least so many.
+    pub arity: i64,
+    /// Whether it can change keys.
+    pub writes: bool,
+    /// Indexes of its first and last key, and the distance between two keys. A negative index
+    /// counts from the end.
+    pub keys: [i64; 3],
+    parse: fn(&mut Args<'_>) -> Parsed,
+}
+
+/// Defines the table of a module's commands: name, arity, whether it writes, keys, parser.
+macro_rules! commands {
+    ($(
+        $name:literal $arity:literal $access:ident [$first:literal $last:literal $step:literal]
+            $parse:expr;
+    )*) => {
+        pub(super) const COMMANDS: &[RedisCommandSpec] = &[$(RedisCommandSpec {
+            name: $name,
+            arity: $arity,
+            writes: commands!($access),
+            keys: [$first, $last, $step],
+            parse: $parse,
+        }),*];
+    };
+    (reads) => { false };
+    (writes) => { true };
+}
+use commands;
+
+static BY_NAME: LazyLock<BTreeMap<&str, &RedisCommandSpec>> = LazyLock::new(|| {
+    let tables = [
+        any::COMMANDS,
+        string::COMMANDS,
+        hash::COMMANDS,
+        field::COMMANDS,
+        list::COMMANDS,
+        set::COMMANDS,
+        sorted_set::COMMANDS,
+    ];
+    tables.into_iter().flatten().map(|spec| (spec.name, spec)).collect()
+});
+
+impl RedisCommandSpec {
+    /// Finds a command by its name in lower case.
+    #[must_use]
+    pub fn find(name: &str) -> Option<&'static Self> {
+        BY_NAME.get(name).copied()
+    }
+
+    /// All commands, in the order of their names.
+    pub fn all() -> impl ExactSizeIterator<Item = &'static Self> {
+        BY_NAME.values().copied()
+    }
+
+    /// Whether a command of this many words, including its name, can be parsed.
+    #[must_use]
+    pub fn takes(&self, words: usize) -> bool {
+        let (words, least) = (words as u64, self.arity.unsigned_abs());
+        if self.arity < 0 { words >= least } else { words == least }
+    }
+
+    /// The keys among the words of a command.
+    pub fn names<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let [first, last, step] = self.keys;
+        let last = if last < 0 { last + words.len() as i64 } else { last };
+        let at = |index: i64| usize::try_from(index).unwrap_or(usize::MAX);
+        let words = words.iter().take(at(last).saturating_add(1)).skip(at(first));
+        let count = if first == 0 { 0 } else { usize::MAX };
+        words.step_by(at(step).max(1)).take(count)
+    }
+
+    /// Parses the arguments of a command: its words after the name. `seed` must be random: commands
+    /// like `SPOP` choose by it.
+    ///
+    /// # Errors
+    /// [`RedisError`], as Redis words it.
+    pub fn parse(
+        &'static self,
+        arguments: &[Bytes],
+        seed: u64,
+    ) -> Result<RedisCommand, RedisError> {
+        if !self.takes(arguments.len() + 1) {
+            return Err(RedisError::arity(self.name));
+        }
+        let mut args = Args::new(self.name, arguments, seed);
+        let command = (self.parse)(&mut args)?;
+        args.is_over().then_some(command).ok_or(RedisError::Syntax)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_stands_twice_and_all_are_in_lower_case() {
+        let tables = [
+            crate::command::redis::any::COMMANDS,
+            crate::command::redis::string::COMMANDS,
+            crate::command::redis::hash::COMMANDS,
+            crate::command::redis::field::COMMANDS,
+            crate::command::redis::list::COMMANDS,
+            crate::command::redis::set::COMMANDS,
+            crate::command::redis::sorted_set::COMMANDS,
+        ];
+        assert_eq!(
+            tables.iter().map(|table| table.len()).sum::<usize>(),
+            RedisCommandSpec::all().len()
+        );
+        assert!(RedisCommandSpec::all().all(|spec| spec.name == spec.name.to_ascii_lowercase()));
+    }
+
+    #[test]
+    fn keys_are_found_among_the_words() {
+        let names = |line: &str| {
+            let words: Vec<Bytes> =
+                line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+            let name = line.split(' ').next().unwrap().to_lowercase();
+            let found = RedisCommandSpec::find(&name).unwrap().names(&words);
+            found.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
+        };
+        assert_eq!(names("GET a"), ["a"]);
+        assert_eq!(names("MSET a 1 b 2"), ["a", "b"]);
+        assert_eq!(names("DEL a b c"), ["a", "b", "c"]);
+        assert_eq!(names("HSET a f v g w"), ["a"]);
+        assert_eq!(names("RENAME a b"), ["a", "b"]);
+        assert!(names("FLUSHDB").is_empty());
+    }
+}

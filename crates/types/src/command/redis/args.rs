@@ -1,0 +1,180 @@
+//! Reads the arguments of a command of the Redis protocol.
+
+use bytes::Bytes;
+
+use super::{MemberScan, NewEnd, RedisError};
+use crate::ids::{DurationMs, UnixMs};
+use crate::limits;
+
+/// The longest lifetime, in milliseconds. With the time of today it is still a number of 64 bits.
+const END_MAX: i64 = i64::MAX - 253_402_300_799_999;
+
+/// The arguments that were not read yet.
+pub struct Args<'a> {
+    command: &'static str,
+    rest: &'a [Bytes],
+    /// A random number.
+    pub(super) seed: u64,
+}
+
+impl<'a> Args<'a> {
+    pub(super) fn new(command: &'static str, rest: &'a [Bytes], seed: u64) -> Self {
+        Self { command, rest, seed }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    fn next(&mut self) -> Result<&'a Bytes, RedisError> {
+        let (next, rest) = self.rest.split_first().ok_or(RedisError::Syntax)?;
+        self.rest = rest;
+        Ok(next)
+    }
+
+    pub(super) fn text(&mut self) -> Result<Bytes, RedisError> {
+        self.next().cloned()
+    }
+
+    /// All remaining arguments.
+    pub(super) fn all(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.rest).to_vec()
+    }
+
+    /// This many arguments.
+    pub(super) fn some(&mut self, count: usize) -> Result<Vec<Bytes>, RedisError> {
+        let (some, rest) = self.rest.split_at_checked(count).ok_or(RedisError::Syntax)?;
+        self.rest = rest;
+        Ok(some.to_vec())
+    }
+
+    /// All remaining arguments, which must be pairs.
+    pub(super) fn pairs(&mut self) -> Result<Vec<(Bytes, Bytes)>, RedisError> {
+        let (pairs, rest) = std::mem::take(&mut self.rest).as_chunks::<2>();
+        if pairs.is_empty() || !rest.is_empty() {
+            return Err(RedisError::arity(self.command));
+        }
+        Ok(pairs.iter().map(|[name, value]| (name.clone(), value.clone())).collect())
+    }
+
+    pub(super) fn int(&mut self) -> Result<i64, RedisError> {
+        integer(self.next()?).ok_or(RedisError::NotInteger)
+    }
+
+    /// A number of elements.
+    pub(super) fn count(&mut self) -> Result<u64, RedisError> {
+        u64::try_from(self.int()?).map_err(|_| RedisError::NotPositive)
+    }
+
+    /// The number of an option.
+    pub(super) fn natural(&mut self, option: &str) -> Result<u64, RedisError> {
+        let number = integer(self.next()?).and_then(|number| u64::try_from(number).ok());
+        number.ok_or_else(|| RedisError::new(&format!("ERR {option} can't be negative")))
+    }
+
+    /// A number of elements, if there is another argument.
+    pub(super) fn optional_count(&mut self) -> Result<Option<u64>, RedisError> {
+        if self.is_over() { Ok(None) } else { self.count().map(Some) }
+    }
+
+    /// How many random elements are wanted, if there is another argument. A negative number accepts
+    /// the same ones several times.
+    pub(super) fn choices(&mut self) -> Result<Option<i64>, RedisError> {
+        if self.is_over() {
+            return Ok(None);
+        }
+        let (count, max) = (self.int()?, limits::KEY_CHOICES_MAX as i64);
+        if count < -max {
+            let words = format!("ERR value is out of range: ask for up to {max}");
+            return Err(RedisError::over_limit("KEY_CHOICES_MAX", &words));
+        }
+        Ok(Some(count))
+    }
+
+    pub(super) fn float(&mut self) -> Result<f64, RedisError> {
+        float(self.next()?).ok_or(RedisError::NotFloat)
+    }
+
+    /// The next argument in upper case, if there is one.
+    pub(super) fn option(&mut self) -> Option<String> {
+        let next = self.next().ok()?;
+        Some(String::from_utf8_lossy(next).to_ascii_uppercase())
+    }
+
+    /// Skips the next argument if it is this word.
+    pub(super) fn skip(&mut self, word: &str) -> bool {
+        let found =
+            self.rest.first().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
+        self.rest = &self.rest[usize::from(found)..];
+        found
+    }
+
+    /// Skips the next argument if it is one of these words, and returns its meaning.
+    pub(super) fn one_of<T, const N: usize>(&mut self, words: [(&str, T); N]) -> Option<T> {
+        words.into_iter().find(|(word, _)| self.skip(word)).map(|(_, meaning)| meaning)
+    }
+
+    /// A number of keys, and their names.
+    pub(super) fn counted_names(&mut self) -> Result<Vec<Bytes>, RedisError> {
+        let Ok(count @ 1..) = usize::try_from(self.int()?) else {
+            let words =
+                format!("ERR at least 1 input key is needed for '{}' command", self.command);
+            return Err(RedisError::new(&words));
+        };
+        self.some(count)
+    }
+
+    /// The arguments of `HSCAN` and its like. `COUNT` is a hint, and is only checked.
+    pub(super) fn scan(&mut self) -> Result<MemberScan, RedisError> {
+        let name = self.text()?;
+        let cursor = integer(self.next()?).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
+        let (mut pattern, mut with_values) = (None, true);
+        while let Some(option) = self.option() {
+            match &*option {
+                "MATCH" => pattern = Some(self.text()?),
+                "NOVALUES" if self.command == "hscan" => with_values = false,
+                "COUNT" if self.int()? > 0 => {}
+                _ => return Err(RedisError::Syntax),
+            }
+        }
+        Ok(MemberScan { name, pattern, cursor: cursor.cast_unsigned(), with_values })
+    }
+
+    /// An end of at least `least` milliseconds, given in a unit: `EX`, `PX`, `EXAT` or `PXAT`.
+    pub(super) fn end(&mut self, unit: &str, least: i64) -> Result<NewEnd, RedisError> {
+        let (is_time, scale) = match unit {
+            "EX" => (false, 1_000),
+            "PX" => (false, 1),
+            "EXAT" => (true, 1_000),
+            "PXAT" => (true, 1),
+            _ => return Err(RedisError::Syntax),
+        };
+        let max = if is_time { i64::MAX } else { END_MAX };
+        let ms = self.int()?.checked_mul(scale).filter(|ms| (least..=max).contains(ms));
+        let command = self.command;
+        let ms = ms.ok_or_else(|| {
+            RedisError::new(&format!("ERR invalid expire time in '{command}' command"))
+        })?;
+        let ms = u64::try_from(ms).unwrap_or_default();
+        Ok(match is_time || ms == 0 {
+            true => NewEnd::At(UnixMs(ms)),
+            false => NewEnd::After(DurationMs(ms)),
+        })
+    }
+}
+
+/// Parses an integer as Redis does: without a plus sign, spaces or leading zeros.
+#[inline]
+pub fn integer(text: &[u8]) -> Option<i64> {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let plain = text == b"0" || digits.first().is_some_and(|first| (b'1'..=b'9').contains(first));
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|_| plain)
+}
+
+/// Parses a number that may have a fraction, or be infinite.
+#[inline]
+pub fn float(text: &[u8]) -> Option<f64> {
+    let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    // Negative zero becomes zero.
+    (!number.is_nan()).then_some(number + 0.0)
+}

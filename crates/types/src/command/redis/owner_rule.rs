@@ -1,0 +1,111 @@
+//! Where the values of some keys name their user: one entry of the setting `redis_subjects`.
+//!
+//! The setting belongs to a node. So each command carries the rules of its tenant, and all replicas
+//! read its values by the same ones.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::TenantId;
+
+/// Where the values of some keys name their user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "OwnerRule")]
+pub struct OwnerRule {
+    /// How the names of these keys begin. Empty: any key may be a session.
+    pub prefix: Arc<str>,
+    /// The names of nested fields, separated by dots. A dot alone is the whole value.
+    pub place: Arc<str>,
+    /// Whether a later login may use the name of an ended session.
+    pub reuses_names: bool,
+    /// `names=unique`: no later login does, so the app's own logout and an expiry close the name.
+    pub closes_names: bool,
+}
+
+/// What is wrong with an entry of `redis_subjects`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OwnerRuleError {
+    /// It consists of options.
+    #[error("names no field: end it with the field that contains the user, such as `userId`")]
+    NoPlace,
+    /// An option is unknown, empty, repeated or in the wrong place.
+    #[error(
+        "has the wrong option `{0}`: write `tenant=NAME`, `prefix=TEXT`, and `names=unique` or \
+         `names=reused`, at most once each, before the field"
+    )]
+    Option(String),
+    /// The value of every key would be a user.
+    #[error("would take every value for a user: add `prefix=` with the beginning of the names")]
+    NoPrefix,
+    /// Keys that are no sessions could not be written again after a deletion.
+    #[error("has `names=unique` for all keys: add `prefix=` with the beginning of the names")]
+    UniqueWithoutPrefix,
+}
+
+/// Writes the entry that [`OwnerRule::parse`] reads.
+impl fmt::Display for OwnerRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.prefix.is_empty() {
+            write!(f, "prefix={} ", self.prefix)?;
+        }
+        if self.reuses_names {
+            f.write_str("names=reused ")?;
+        } else if self.closes_names {
+            f.write_str("names=unique ")?;
+        }
+        f.write_str(&self.place)
+    }
+}
+
+impl OwnerRule {
+    /// The place that stands for the whole value.
+    pub const WHOLE_VALUE: &str = ".";
+
+    /// Parses `[tenant=NAME] [prefix=TEXT] [names=unique|reused] PLACE`. Without a tenant, the
+    /// rule is for all tenants.
+    ///
+    /// # Errors
+    /// [`OwnerRuleError`], whose words follow the entry in a sentence.
+    pub fn parse(entry: &str) -> Result<(Option<TenantId>, Self), OwnerRuleError> {
+        let mut tenant = None;
+        let mut prefix = "";
+        let mut names = None;
+        let mut place = entry.trim();
+        loop {
+            let (word, rest) = place.split_once(' ').unwrap_or((place, ""));
+            let wrong = || OwnerRuleError::Option(word.to_owned());
+            match word.split_once('=') {
+                Some(("tenant", name)) if tenant.is_none() => {
+                    tenant = Some(TenantId::new(name).map_err(|_| wrong())?);
+                }
+                Some(("prefix", text)) if prefix.is_empty() && !text.is_empty() => prefix = text,
+                Some(("names", value @ ("unique" | "reused"))) if names.is_none() => {
+                    names = Some(value);
+                }
+                Some(("tenant" | "prefix" | "names", _)) => return Err(wrong()),
+                Some(_) if !rest.is_empty() => return Err(wrong()),
+                _ => break,
+            }
+            place = rest.trim_start();
+        }
+        if let Some(late) = place.split(' ').skip(1).find(|word| word.contains('=')) {
+            return Err(OwnerRuleError::Option(late.to_owned()));
+        }
+        let rule = Self {
+            prefix: prefix.into(),
+            place: place.into(),
+            reuses_names: names == Some("reused"),
+            closes_names: names == Some("unique"),
+        };
+        match place {
+            // Releases without options accepted an empty entry.
+            "" if !entry.trim().is_empty() => Err(OwnerRuleError::NoPlace),
+            Self::WHOLE_VALUE if prefix.is_empty() => Err(OwnerRuleError::NoPrefix),
+            _ if rule.closes_names && prefix.is_empty() => Err(OwnerRuleError::UniqueWithoutPrefix),
+            _ => Ok((tenant, rule)),
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Events that an authorization server sends to receivers and that are not revocations, such as a
+//! changed password: events of OpenID CAEP.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::command::Violation;
+use crate::command::check::bytes;
+use crate::ids::{StreamId, SubjectId};
+use crate::limits;
+
+/// The prefix of an event's type, in front of its short name.
+const CAEP: &str = "https://schemas.openid.net/secevent/caep/event-type/";
+
+/// The supported events, and the required fields of each (OpenID CAEP 1.0 §3).
+const EVENTS: &[(&str, &[&str])] = &[
+    ("credential-change", &["credential_type", "change_type"]),
+    ("token-claims-change", &["claims"]),
+    ("assurance-level-change", &["namespace", "current_level"]),
+    ("device-compliance-change", &["previous_status", "current_status"]),
+    ("risk-level-change", &["principal", "current_level"]),
+];
+
+/// Returns the type of an event (a URI) from its short name or from the type itself.
+#[must_use]
+pub fn event_type(word: &str) -> Option<Arc<str>> {
+    let word = word_of(word);
+    let known = EVENTS.iter().any(|(event, _)| *event == word);
+    known.then(|| Arc::from(format!("{CAEP}{word}")))
+}
+
+/// Returns the short name of an event type.
+#[must_use]
+pub fn word_of(event: &str) -> &str {
+    event.strip_prefix(CAEP).unwrap_or(event)
+}
+
+/// The short names of all events, as text for error messages and help.
+#[must_use]
+pub fn words() -> String {
+    EVENTS.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ")
+}
+
+/// The types of all events.
+pub fn types() -> impl Iterator<Item = String> {
+    EVENTS.iter().map(|(word, _)| format!("{CAEP}{word}"))
+}
+
+/// See [`crate::command::Operation::SendSignal`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signal {
+    /// The subject of the event; `None`: the stream itself.
+    pub subject: Option<SubjectId>,
+    /// The only receiver; `None`: all streams that requested this type of event.
+    pub stream: Option<StreamId>,
+    /// The type of the event, a URI.
+    pub event: Arc<str>,
+    /// The content of the event: a JSON object.
+    pub details: Arc<str>,
+}
+
+impl Signal {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> Result<(), Violation> {
+        if self.event.is_empty() || self.event.len() > limits::ID_BYTES_MAX {
+            return Err(Violation::new("event", "must have 1 to 256 bytes"));
+        }
+        bytes("details", self.details.as_bytes(), limits::SIGNAL_BYTES_MAX)?;
+        let Ok(said) = serde_json::from_str::<Map<String, Value>>(&self.details) else {
+            return Err(Violation::new("details", "must be a JSON object, {\"…\":…}"));
+        };
+        let word = word_of(&self.event);
+        let needed = EVENTS.iter().find(|(event, _)| *event == word).map(|(_, needed)| *needed);
+        if let Some(name) = needed.unwrap_or_default().iter().find(|it| !said.contains_key(**it)) {
+            let problem = format!("must contain {name}: see {word} in OpenID CAEP");
+            return Err(Violation::new("details", problem));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,310 @@
+//! Several operations in one command: either all of them or none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::check::count;
+use super::{
+    Consume, CreateFamily, CreateSession, DeleteRecord, DeleteRecords, EndSession, Operation,
+    Presented, PutRecord, RevokeFamily, Rotate, SeenOnce, Touch, TouchSession, UpdateFamily,
+    UpdateRecord, Violation,
+};
+use crate::ids::{FamilyId, Fence, KeyDigest, LockName, Position, RecordKind};
+use crate::limits;
+
+/// See [`Operation::Transact`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Transact {
+    /// Evaluated in order before any change; at most [`limits::TRANSACTION_COMPARISONS_MAX`]. An
+    /// empty list always holds.
+    pub compare: Vec<Comparison>,
+    /// Operations to perform if all comparisons hold, in order; at most
+    /// [`limits::TRANSACTION_OPERATIONS_MAX`].
+    pub then: Vec<Part>,
+    /// Operations to perform if a comparison does not hold; the same limit applies.
+    pub otherwise: Vec<Part>,
+}
+
+/// A condition of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Comparison {
+    /// A read returns the record with this version.
+    #[serde(rename = "RecordVersion")]
+    RecordVersion {
+        /// The record's kind.
+        kind: RecordKind,
+        /// The record's key.
+        key: KeyDigest,
+        /// The version that was read.
+        version: u64,
+        /// Position of the record's creation. A record that was created later under the same key
+        /// does not match.
+        created: Option<Position>,
+    },
+    /// A read returns the record.
+    RecordExists {
+        /// The record's kind.
+        kind: RecordKind,
+        /// The record's key.
+        key: KeyDigest,
+    },
+    /// A read does not return the record.
+    RecordAbsent {
+        /// The record's kind.
+        kind: RecordKind,
+        /// The record's key.
+        key: KeyDigest,
+    },
+    /// The family is active: neither revoked nor suspended, and not expired when the request was
+    /// made.
+    FamilyAlive {
+        /// The family that must be active.
+        family: FamilyId,
+    },
+    /// The lock is still held with this fence, by lease time.
+    LockHeld {
+        /// Which lock.
+        lock: LockName,
+        /// The grant's fence.
+        fence: Fence,
+    },
+}
+
+/// One operation of a transaction. It has no request id and no age of its own.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Part")]
+pub enum Part {
+    /// See [`Operation::PutRecord`].
+    PutRecord(Box<PutRecord>),
+    /// See [`Operation::DeleteRecord`].
+    DeleteRecord(DeleteRecord),
+    /// See [`Operation::DeleteRecords`].
+    DeleteRecords(DeleteRecords),
+    /// See [`Operation::Consume`].
+    Consume(Box<Consume>),
+    /// See [`Operation::SeenOnce`].
+    SeenOnce(SeenOnce),
+    /// See [`Operation::CreateFamily`].
+    CreateFamily(Box<CreateFamily>),
+    /// See [`Operation::Rotate`]. At most one for each family.
+    Rotate(Box<Rotate>),
+    /// See [`Operation::Touch`].
+    Touch(Touch),
+    /// See [`Operation::UpdateFamily`].
+    UpdateFamily(Box<UpdateFamily>),
+    /// See [`Operation::RevokeFamily`].
+    RevokeFamily(RevokeFamily),
+    /// See [`Operation::CreateSession`].
+    CreateSession(Box<CreateSession>),
+    /// See [`Operation::TouchSession`].
+    TouchSession(Box<TouchSession>),
+    /// See [`Operation::EndSession`].
+    EndSession(EndSession),
+    /// See [`Operation::UpdateRecord`].
+    UpdateRecord(Box<UpdateRecord>),
+}
+
+impl Transact {
+    /// The operations to run: `then` if all comparisons held, else `otherwise`.
+    #[inline]
+    #[must_use]
+    pub fn branch(&self, held: bool) -> &[Part] {
+        if held { &self.then } else { &self.otherwise }
+    }
+
+    /// All operations: first those of `then`, then those of `otherwise`.
+    #[inline]
+    pub fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.then.iter().chain(&self.otherwise)
+    }
+
+    /// Checks the transaction without reading any row. Nodes run this before they propose it, and
+    /// apply runs it again.
+    ///
+    /// # Errors
+    /// [`Violation`]: no operations, too many of them, a family that is rotated twice, or a record
+    /// that is put before the deletion of its index key.
+    pub fn check(&self) -> Result<(), Violation> {
+        count("compare", self.compare.len(), limits::TRANSACTION_COMPARISONS_MAX)?;
+        if self.then.is_empty() && self.otherwise.is_empty() {
+            return Err(Violation::new("then", "is empty, like otherwise: name an operation"));
+        }
+        for (name, parts) in [(THEN, &self.then), (OTHERWISE, &self.otherwise)] {
+            count(name, parts.len(), limits::TRANSACTION_OPERATIONS_MAX)?;
+            check(name, parts)?;
+        }
+        Ok(())
+    }
+}
+
+/// Name of the branch that runs if all comparisons hold, as in the API.
+const THEN: &str = "then";
+/// Name of the other branch.
+const OTHERWISE: &str = "otherwise";
+
+fn check(branch: &str, parts: &[Part]) -> Result<(), Violation> {
+    let mut rotated = BTreeSet::new();
+    // Index keys that earlier operations used: in a put or in a deletion.
+    let mut named: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
+    for (at, part) in parts.iter().enumerate() {
+        match part {
+            Part::Rotate(command) => {
+                if let Presented::Native(token) = &command.token
+                    && !rotated.insert(token.family)
+                {
+                    return Err(part.invalid(branch, at, "token", ROTATED_TWICE));
+                }
+            }
+            Part::PutRecord(command) => {
+                named.extend(command.index.iter().map(|key| ((&command.kind, *key), true)));
+            }
+            Part::UpdateRecord(command) => {
+                let index = command.index.iter().flatten();
+                named.extend(index.map(|key| ((&command.kind, *key), true)));
+            }
+            Part::DeleteRecords(command) => {
+                let problem = match named.insert((&command.kind, command.index), false) {
+                    None => continue,
+                    Some(true) => "is a key of a record that is put before: delete first, then put",
+                    Some(false) => "was named before: name it once",
+                };
+                return Err(part.invalid(branch, at, "index_key", problem));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// A transaction can rotate a family only once, because the family's ring identifies a rotation by
+/// the request id.
+pub const ROTATED_TWICE: &str =
+    "is of a family that is rotated before in the same transaction: rotate it once";
+
+impl Comparison {
+    /// Its name, as in the API.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::RecordVersion { .. } => "record_version",
+            Self::RecordExists { .. } => "record_exists",
+            Self::RecordAbsent { .. } => "record_absent",
+            Self::FamilyAlive { .. } => "family_alive",
+            Self::LockHeld { .. } => "lock_held",
+        }
+    }
+}
+
+impl Part {
+    /// A violation in a field of the operation at index `at` of a branch.
+    fn invalid(&self, branch: &str, at: usize, field: &str, problem: &str) -> Violation {
+        Violation::new(&format!("{branch}[{at}].{}.{field}", self.name()), problem)
+    }
+
+    /// A violation of this operation, with the field's full path in the transaction.
+    pub fn violation(&self, held: bool, at: usize, field: &str, problem: &str) -> Violation {
+        self.invalid(if held { THEN } else { OTHERWISE }, at, field, problem)
+    }
+}
+
+macro_rules! boxed {
+    ($($command:ident),*) => {$(
+        impl From<$command> for Part {
+            #[inline]
+            fn from(command: $command) -> Self {
+                Self::$command(Box::new(command))
+            }
+        }
+    )*};
+}
+
+boxed!(Consume, CreateFamily, CreateSession, PutRecord, TouchSession);
+
+/// An operation that can't be part of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("can't be part of a transaction: send it as a command of its own")]
+pub struct NoPart;
+
+macro_rules! parts {
+    ($($part:ident $name:literal)*) => {
+        impl Part {
+            /// Its name, as in the API.
+            #[inline]
+            #[must_use]
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$part(_) => $name,)*
+                }
+            }
+        }
+
+        impl From<Part> for Operation {
+            #[inline]
+            fn from(part: Part) -> Self {
+                match part {
+                    $(Part::$part(command) => Self::$part(command),)*
+                }
+            }
+        }
+
+        impl TryFrom<Operation> for Part {
+            type Error = NoPart;
+
+            fn try_from(operation: Operation) -> Result<Self, NoPart> {
+                match operation {
+                    $(Operation::$part(command) => Ok(Self::$part(command)),)*
+                    _ => Err(NoPart),
+                }
+            }
+        }
+    };
+}
+
+impl Operation {
+    /// Whether the operation presents a proof with a time of issue.
+    #[must_use]
+    pub fn has_proof_times(&self) -> bool {
+        match self {
+            Self::SeenOnce(proof) => proof.issued_at.is_some(),
+            Self::Transact(transaction) => transaction
+                .parts()
+                .any(|part| matches!(part, Part::SeenOnce(proof) if proof.issued_at.is_some())),
+            _ => false,
+        }
+    }
+
+    /// Removes the times of issue from its proofs, as a node of release 0.3.0 does.
+    #[must_use]
+    pub fn without_proof_times(mut self) -> Self {
+        match &mut self {
+            Self::SeenOnce(proof) => proof.issued_at = None,
+            Self::Transact(transaction) => {
+                for part in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+                    if let Part::SeenOnce(proof) = part {
+                        proof.issued_at = None;
+                    }
+                }
+            }
+            _ => {}
+        }
+        self
+    }
+}
+
+parts! {
+    PutRecord "put_record"
+    UpdateRecord "update_record"
+    DeleteRecord "delete_record"
+    DeleteRecords "delete_records"
+    Consume "consume"
+    SeenOnce "seen_once"
+    CreateFamily "create_family"
+    Rotate "rotate"
+    Touch "touch"
+    UpdateFamily "update_family"
+    RevokeFamily "revoke_family"
+    CreateSession "create_session"
+    TouchSession "touch_session"
+    EndSession "end_session"
+}

@@ -1,0 +1,191 @@
+//! The entries of the revocation feed, which nodes store and watchers receive.
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Except, Signal, Suspendable};
+use crate::ids::{ClientId, DeviceId, FamilyId, Jti, Position, SessionId, SubjectId, UnixMs};
+use crate::limits;
+use crate::reply::{EventKind, RevocationCause};
+
+/// The revocations and resumptions of one command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedEntry {
+    /// Its position. Entries are sorted by position, without duplicates.
+    pub position: Position,
+    /// When the command was applied.
+    pub at: UnixMs,
+    /// When all access tokens that it could affect have expired.
+    pub until: UnixMs,
+    /// What changed, in order.
+    pub changes: Vec<Change>,
+}
+
+/// A change to the revocations in force.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Change {
+    /// A family was revoked.
+    FamilyRevoked {
+        /// The family that was revoked.
+        family: FamilyId,
+        /// Why it is revoked.
+        cause: RevocationCause,
+    },
+    /// A session was ended.
+    SessionEnded {
+        /// The session that was ended.
+        session: SessionId,
+    },
+    /// Everything that matches and is older was revoked.
+    Cutoff {
+        /// The subject, if named.
+        subject: Option<SubjectId>,
+        /// The client, if named.
+        client: Option<ClientId>,
+        /// The device, if named.
+        device: Option<DeviceId>,
+        /// The session, if named.
+        session: Option<SessionId>,
+        /// What it spares.
+        except: Except,
+    },
+    /// A subject must authenticate again.
+    Reauthentication {
+        /// The subject concerned.
+        subject: SubjectId,
+    },
+    /// An access token was revoked.
+    AccessTokenRevoked {
+        /// The token's `jti`.
+        jti: Jti,
+        /// The client that it was issued to.
+        client: ClientId,
+    },
+    /// A root was suspended.
+    Suspended {
+        /// What was suspended.
+        what: Suspendable,
+    },
+    /// A root is no longer suspended.
+    Resumed {
+        /// What is no longer suspended.
+        what: Suspendable,
+    },
+    /// An event that is not a revocation, for the receivers of streams.
+    Signal(Box<Signal>),
+    /// The sessions and families that an earlier cutoff ended, for the receivers of streams.
+    Ended(Box<Ended>),
+    /// What the next change concerns had already ended for another reason, which receivers already
+    /// know.
+    WasOver {
+        /// Whether OAuth clients that receive logouts know it, too.
+        clients_know: bool,
+    },
+}
+
+impl FeedEntry {
+    /// Whether the entry contains a revocation.
+    #[inline]
+    #[must_use]
+    pub fn is_of_revocations(&self) -> bool {
+        self.changes.iter().any(Change::is_revocation)
+    }
+
+    /// When the entry can be removed.
+    #[inline]
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn ends_at(&self) -> UnixMs {
+        kept_until(self.at, self.until)
+    }
+}
+
+/// When an entry from `at` can be removed, if it is relevant until `until`.
+#[inline]
+pub fn kept_until(at: UnixMs, until: UnixMs) -> UnixMs {
+    until.max(at.plus(limits::FEED_KEPT))
+}
+
+impl Change {
+    /// Converts an event to a change in the feed, if it has one.
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn of(family: Option<FamilyId>, kind: &EventKind) -> Option<Self> {
+        Some(match kind {
+            EventKind::FamilyRevoked { cause } => {
+                Self::FamilyRevoked { family: family?, cause: *cause }
+            }
+            EventKind::SessionEnded { session, .. } => {
+                Self::SessionEnded { session: session.clone() }
+            }
+            EventKind::Cutoff { subject, client, device, session, except } => Self::Cutoff {
+                subject: subject.clone(),
+                client: client.clone(),
+                device: device.clone(),
+                session: session.clone(),
+                except: except.clone(),
+            },
+            EventKind::Reauthentication { subject } => {
+                Self::Reauthentication { subject: subject.clone() }
+            }
+            EventKind::AccessTokenRevoked { jti, client, .. } => {
+                Self::AccessTokenRevoked { jti: jti.clone(), client: client.clone() }
+            }
+            EventKind::Suspended { what } => Self::Suspended { what: what.clone() },
+            EventKind::Resumed { what } => Self::Resumed { what: what.clone() },
+            EventKind::Signal(signal) => Self::Signal(signal.clone()),
+            _ => return None,
+        })
+    }
+
+    /// Whether the change matters for checks of access tokens. Watchers of revocations receive no
+    /// others.
+    #[inline]
+    #[must_use]
+    pub fn is_revocation(&self) -> bool {
+        !matches!(self, Self::Signal(_) | Self::Ended(_) | Self::WasOver { .. })
+    }
+
+    /// The subject that the change names.
+    #[must_use]
+    pub fn subject(&self) -> Option<&SubjectId> {
+        match self {
+            Self::Cutoff { subject, .. } => subject.as_ref(),
+            Self::Signal(signal) => signal.subject.as_ref(),
+            Self::Ended(ended) => ended.subject.as_ref(),
+            Self::Reauthentication { subject }
+            | Self::Suspended { what: Suspendable::Subject(subject) }
+            | Self::Resumed { what: Suspendable::Subject(subject) } => Some(subject),
+            _ => None,
+        }
+    }
+
+    /// Whether the feed contains an event.
+    #[inline]
+    #[must_use]
+    pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
+        matches!(kind, EventKind::EndsReported) || Self::of(family, kind).is_some()
+    }
+}
+
+/// The sessions and families that a cutoff ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ended {
+    /// The sessions of its subject, or the session that it names.
+    pub sessions: Vec<SessionId>,
+    /// The families, if the cutoff spared some. Otherwise its criteria identify them.
+    pub families: Vec<FamilyId>,
+    /// Whether the cutoff spared some families or sessions.
+    pub but_for_some: bool,
+    /// Whether it ended more than this list contains.
+    pub more: bool,
+    /// The subject of the cutoff, if that has more sessions than this list contains.
+    pub subject: Option<SubjectId>,
+}
+
+/// The oldest tokens that a view can judge.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Horizon {
+    /// The earliest `iat`.
+    pub issued_at: UnixMs,
+    /// The lowest `jpos` of a token without `iat`.
+    pub position: Position,
+}

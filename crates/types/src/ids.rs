@@ -1,0 +1,495 @@
+//! The basic values: identifiers, positions, instants, durations.
+//!
+//! Each one is a newtype, so that a generation can't be passed as an index. Text identifiers are
+//! shared (`Arc<str>`): a clone only increments a reference count.
+
+pub mod ip;
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::text::hex;
+
+/// Bytes of a text identifier.
+pub(crate) const TEXT_BYTES_MAX: usize = 256;
+
+/// Why a text identifier was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum IdError {
+    /// Identifiers must not be empty.
+    #[error("{what} is empty: give 1 to {TEXT_BYTES_MAX} bytes of UTF-8")]
+    Empty {
+        /// The kind of identifier, for example `subject`.
+        what: &'static str,
+    },
+    /// The identifier is longer than [`crate::limits::ID_BYTES_MAX`].
+    #[error("{what} has {len} bytes: the limit is {TEXT_BYTES_MAX}")]
+    TooLong {
+        /// The kind of identifier.
+        what: &'static str,
+        /// Its length in bytes.
+        len: usize,
+    },
+    /// Control characters are refused, because they make log lines and tables ambiguous.
+    #[error("{what} contains a control character at byte {at}: remove it")]
+    Control {
+        /// The kind of identifier.
+        what: &'static str,
+        /// Offset of the character in bytes.
+        at: usize,
+    },
+    /// A fixed-size identifier has the wrong length.
+    #[error("{what} has {len} bytes: it must have exactly {want}")]
+    WrongLength {
+        /// The kind of identifier.
+        what: &'static str,
+        /// Its length in bytes.
+        len: usize,
+        /// The length it must have.
+        want: usize,
+    },
+}
+
+macro_rules! debug_as_display {
+    ($($name:ident),*) => {$(
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(self, f)
+            }
+        }
+    )*};
+}
+
+macro_rules! text_ids {
+    ($($(#[$doc:meta])* $name:ident $what:literal)*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        pub struct $name(Arc<str>);
+
+        impl $name {
+            #[doc = concat!("Checks and wraps a ", $what, ": 1 to 256 bytes of UTF-8 without")]
+            /// control characters.
+            ///
+            /// # Errors
+            /// [`IdError`] says what was wrong.
+            #[inline]
+            pub fn new(text: &str) -> Result<Self, IdError> {
+                check_text($what, text)?;
+                Ok(Self(Arc::from(text)))
+            }
+
+            /// The identifier as text.
+            #[inline]
+            #[must_use]
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl AsRef<str> for $name {
+            #[inline]
+            fn as_ref(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                to.serialize_str(&self.0)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            /// Checks the text as [`Self::new`] does, so that input can't contain an invalid
+            /// identifier.
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                struct Text;
+                impl de::Visitor<'_> for Text {
+                    type Value = $name;
+                    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                        f.write_str(concat!("a ", $what))
+                    }
+                    fn visit_str<E: de::Error>(self, text: &str) -> Result<$name, E> {
+                        $name::new(text).map_err(E::custom)
+                    }
+                }
+                from.deserialize_str(Text)
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&self.0)
+            }
+        }
+
+        debug_as_display!($name);
+    )*};
+}
+
+fn check_text(what: &'static str, text: &str) -> Result<(), IdError> {
+    if text.is_empty() {
+        return Err(IdError::Empty { what });
+    }
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(IdError::TooLong { what, len: text.len() });
+    }
+    if text.bytes().all(|b| (b' '..0x7f).contains(&b)) {
+        return Ok(());
+    }
+    match text.char_indices().find(|(_, c)| c.is_control()) {
+        Some((at, _)) => Err(IdError::Control { what, at }),
+        None => Ok(()),
+    }
+}
+
+text_ids! {
+    /// A tenant: the unit of isolation. Every key starts with it.
+    TenantId "tenant"
+    /// The user (`sub`, OpenID Connect Core §2) that a family belongs to.
+    SubjectId "subject"
+    /// A stream of events to one receiver.
+    StreamId "stream"
+    /// The OAuth client (`client_id`, RFC 6749 §2.2).
+    ClientId "client"
+    /// The device that a family was issued to, named by the authorization server.
+    DeviceId "device"
+    /// A caller of this store: an authorization server, a resource server, an operator.
+    IdentityName "identity"
+    /// A single sign-on session at the authorization server (`sid`, OpenID Connect Front-Channel
+    /// Logout §3).
+    SessionId "session"
+    /// A grant: a name that records and families belong to. It has no row of its own.
+    GrantId "grant"
+    /// A lock, by a name on which its callers agree.
+    LockName "lock"
+    /// The holder of a lock, or a caller that waits for it. Fences distinguish holders with the
+    /// same name.
+    HolderId "holder"
+    /// An access token, by its `jti` claim (RFC 7519 §4.1.7).
+    Jti "jti"
+    /// A kind of records: authorization codes, pushed requests, clients, …
+    RecordKind "record kind"
+    /// The issuer of a proof (`iss`, RFC 7519 §4.1.1).
+    IssuerId "issuer"
+}
+
+/// The names in a cutoff, in the order of its mask's bits.
+#[inline]
+pub fn names<'a>(
+    subject: Option<&'a SubjectId>,
+    client: Option<&'a ClientId>,
+    device: Option<&'a DeviceId>,
+    session: Option<&'a SessionId>,
+) -> [Option<&'a str>; 4] {
+    let (subject, client) = (subject.map(SubjectId::as_str), client.map(ClientId::as_str));
+    [subject, client, device.map(DeviceId::as_str), session.map(SessionId::as_str)]
+}
+
+/// Reads exactly `N` bytes, raw or as hexadecimal. It copies them at once; derived code would read
+/// each byte separately.
+struct FixedBytes<const N: usize>;
+
+impl<const N: usize> de::Visitor<'_> for FixedBytes<N> {
+    type Value = [u8; N];
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{N} bytes")
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<[u8; N], E> {
+        <[u8; N]>::try_from(bytes).map_err(|_| E::invalid_length(bytes.len(), &self))
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<[u8; N], E> {
+        hex::decode_array(text).ok_or_else(|| E::invalid_length(text.len(), &self))
+    }
+}
+
+macro_rules! byte_ids {
+    ($($(#[$doc:meta])* $name:ident $what:literal)*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        pub struct $name(pub [u8; 16]);
+
+        impl $name {
+            #[doc = concat!("Wraps a ", $what, " given as a byte string.")]
+            ///
+            /// # Errors
+            /// [`IdError::WrongLength`] unless it has exactly the right length.
+            #[inline]
+            pub fn from_slice(bytes: &[u8]) -> Result<Self, IdError> {
+                <[u8; 16]>::try_from(bytes).map(Self).map_err(|_| IdError::WrongLength {
+                    what: $what,
+                    len: bytes.len(),
+                    want: 16,
+                })
+            }
+        }
+
+        impl Serialize for $name {
+            /// Raw bytes; hexadecimal in human-readable formats.
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                if to.is_human_readable() {
+                    return to.collect_str(self);
+                }
+                to.serialize_bytes(&self.0)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                if from.is_human_readable() {
+                    return from.deserialize_str(FixedBytes::<16>).map(Self);
+                }
+                from.deserialize_bytes(FixedBytes::<16>).map(Self)
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&hex::encode(&self.0))
+            }
+        }
+
+        debug_as_display!($name);
+    )*};
+}
+
+byte_ids! {
+    /// A family of refresh tokens: 16 bytes chosen by the caller, never reused.
+    FamilyId "family id"
+    /// The name of a mutation: 16 random bytes, the same on every retry of it.
+    RequestId "request id"
+    /// Names one cluster for its whole life; a restore makes another one.
+    ClusterId "cluster id"
+}
+
+/// Digest of a record's key or of a value to compare: the first 16 bytes of a SHA-256, or of an
+/// HMAC if the plain text could be guessed. It can't be printed, because the digest of a code is
+/// enough to find its record.
+#[derive(Clone, Copy, Eq, PartialOrd, Ord)]
+pub struct KeyDigest(pub [u8; 16]);
+
+/// First 16 bytes of the SHA-256 of a token's secret. It can't be printed, so logs never contain
+/// one.
+#[derive(Clone, Copy, Eq)]
+pub struct SecretDigest(pub [u8; 16]);
+
+/// Message authentication code of a native token, made with its tenant's key. It can't be printed.
+#[derive(Clone, Copy, Eq)]
+pub struct Mac(pub [u8; 16]);
+
+macro_rules! hidden_bytes {
+    ($($name:ident),*) => {$(
+        impl PartialEq for $name {
+            /// Takes the same time for all values.
+            #[inline]
+            fn eq(&self, other: &Self) -> bool {
+                subtle::ConstantTimeEq::ct_eq(&self.0[..], &other.0[..]).into()
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                to.serialize_bytes(&self.0)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                from.deserialize_bytes(FixedBytes::<16>).map(Self)
+            }
+        }
+
+        impl std::hash::Hash for $name {
+            fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+                self.0.hash(state);
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(concat!(stringify!($name), "(…)"))
+            }
+        }
+    )*};
+}
+hidden_bytes!(SecretDigest, Mac, KeyDigest);
+
+/// Number of a tenant's key. Keys are only added, never removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Kid(pub u16);
+
+/// Number of a token in its family: 0 for the first one. Each rotation adds one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Generation(pub u64);
+
+impl Generation {
+    /// The generation after this one.
+    #[inline]
+    #[must_use]
+    pub fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+}
+
+macro_rules! shown_as_number {
+    ($($name:ident),*) => {$(
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.0.fmt(f)
+            }
+        }
+
+        debug_as_display!($name);
+    )*};
+}
+
+shown_as_number!(Position, Fence);
+
+/// Serializes counters in rows with a fixed size, so that a row does not grow with each rotation.
+macro_rules! fixed_counter {
+    ($($name:ident),*) => {$(
+        impl Serialize for $name {
+            /// Eight bytes, little endian; a string in human-readable formats, as JSON numbers lose
+            /// digits.
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                if to.is_human_readable() {
+                    return to.collect_str(&self.0);
+                }
+                to.serialize_bytes(&self.0.to_le_bytes())
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                if from.is_human_readable() {
+                    let text = String::deserialize(from)?;
+                    return text.parse().map(Self).map_err(de::Error::custom);
+                }
+                let bytes = from.deserialize_bytes(FixedBytes::<8>)?;
+                Ok(Self(u64::from_le_bytes(bytes)))
+            }
+        }
+    )*};
+}
+fixed_counter!(Generation, Position, Fence);
+
+/// Index of an entry in the Raft log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogIndex(pub u64);
+
+/// Position of a command in the order of all commands of the cluster:
+/// `(base + log index) × 2¹¹ + place in the entry`. In JSON it is a string.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+pub struct Position(pub u64);
+
+impl Position {
+    /// Number of bits for the place in the entry.
+    pub const PLACE_BITS: u32 = 11;
+
+    /// The position of command number `place` of the entry at `index`.
+    #[inline]
+    #[must_use]
+    pub fn new(base: u64, index: LogIndex, place: usize) -> Self {
+        debug_assert!(place < 1 << Self::PLACE_BITS);
+        Self((base.saturating_add(index.0) << Self::PLACE_BITS) | place as u64)
+    }
+}
+
+/// Fencing token of a lock: the position of the command that granted it. Every later grant of the
+/// same lock has a larger one, even after a restore. The resource that the lock protects must
+/// refuse requests with a smaller fence than the largest that it has seen.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+pub struct Fence(pub u64);
+
+impl From<Position> for Fence {
+    #[inline]
+    fn from(position: Position) -> Self {
+        Self(position.0)
+    }
+}
+
+/// An instant of wall time in Unix milliseconds.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
+)]
+pub struct UnixMs(pub u64);
+
+/// A length of time in milliseconds.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
+)]
+pub struct DurationMs(pub u64);
+
+impl DurationMs {
+    /// Converts seconds.
+    #[inline]
+    #[must_use]
+    pub const fn from_secs(secs: u64) -> Self {
+        Self(secs * 1_000)
+    }
+}
+
+/// Returns the whole milliseconds of a duration, at most the largest number.
+#[inline]
+#[must_use]
+pub fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// An instant of lease time: milliseconds on the leaders' monotonic clocks since the cluster was
+/// created. It is never faster than real time, and stops while there is no leader.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
+)]
+pub struct LeaseMs(pub u64);
+
+macro_rules! instants {
+    ($($name:ident),*) => {$(
+        impl $name {
+            /// This instant plus `by`, at most the largest value.
+            #[inline]
+            #[must_use]
+            pub fn plus(self, by: DurationMs) -> Self {
+                Self(self.0.saturating_add(by.0))
+            }
+
+            /// Time since `earlier`; zero if `earlier` is later.
+            #[inline]
+            #[must_use]
+            pub fn since(self, earlier: Self) -> DurationMs {
+                DurationMs(self.0.saturating_sub(earlier.0))
+            }
+        }
+    )*};
+}
+
+instants!(UnixMs, LeaseMs);
+
+impl UnixMs {
+    /// Whether at least `span` has passed since this instant.
+    #[inline]
+    #[must_use]
+    pub fn passed(self, span: DurationMs, now: Self) -> bool {
+        now >= self.plus(span)
+    }
+
+    /// This instant minus `by`, at least 1970.
+    #[inline]
+    #[must_use]
+    pub fn minus(self, by: DurationMs) -> Self {
+        Self(self.0.saturating_sub(by.0))
+    }
+}
+
+/// The first `N` bytes of a longer slice.
+pub fn first_bytes<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    let mut out = [0; N];
+    out.copy_from_slice(&bytes[..N]);
+    out
+}

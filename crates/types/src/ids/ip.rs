@@ -1,0 +1,192 @@
+//! Address ranges (CIDR, RFC 4632 §3.1), as criteria of revocations.
+//!
+//! Addresses are texts from an authorization server. A text that is not an address is in no range.
+//! An IPv4 address in IPv6 notation (`::ffff:10.0.0.1`, RFC 4291 §2.5.5.2) counts as IPv4, and is
+//! in no IPv6 range. A zone (`fe80::1%eth0`, RFC 4007 §11) is ignored.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// An address range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct IpRange {
+    /// Its first address. Bits after the prefix are 0.
+    network: IpAddr,
+    /// Number of bits that all of its addresses share: up to 32, or 128 for IPv6.
+    prefix: u8,
+}
+
+/// Why a text is not an address range.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum IpRangeError {
+    /// The part before the slash is not an address.
+    #[error("not an address: write 10.0.0.0/8, 2001:db8::/32, or a single address")]
+    Address,
+    /// The part after the slash is not a number of bits.
+    #[error("the prefix length is not valid: write 0 to {max} after the slash")]
+    Prefix {
+        /// The number of bits of such an address.
+        max: u8,
+    },
+    /// The address has bits after its prefix, so the intended range is unclear.
+    #[error("the address has bits after its prefix: write {meant} if you mean the whole range")]
+    Ambiguous {
+        /// The range that contains the address.
+        meant: IpRange,
+    },
+}
+
+impl IpRange {
+    /// Whether the range contains an address.
+    #[must_use]
+    pub fn contains(&self, address: &str) -> bool {
+        let address = address.split_once('%').map_or(address, |(address, _zone)| address);
+        let Ok(address) = address.parse::<IpAddr>() else { return false };
+        first_address(address.to_canonical(), self.prefix) == self.network
+    }
+}
+
+/// The number of bits of an address, and the bits, left-aligned.
+fn bits(address: IpAddr) -> (u8, u128) {
+    match address {
+        IpAddr::V4(address) => (32, u128::from(address.to_bits()) << 96),
+        IpAddr::V6(address) => (128, address.to_bits()),
+    }
+}
+
+/// The first address of the range with this prefix length that contains `address`.
+fn first_address(address: IpAddr, prefix: u8) -> IpAddr {
+    let bits = bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
+    match address {
+        IpAddr::V4(_) => std::net::Ipv4Addr::from_bits((bits >> 96) as u32).into(),
+        IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
+    }
+}
+
+impl FromStr for IpRange {
+    type Err = IpRangeError;
+
+    fn from_str(text: &str) -> Result<Self, IpRangeError> {
+        let (network, prefix) = match text.split_once('/') {
+            Some((network, prefix)) => (network, Some(prefix)),
+            None => (text, None),
+        };
+        let parsed: IpAddr = network.parse().map_err(|_| IpRangeError::Address)?;
+        let max = bits(parsed).0;
+        let prefix = match prefix {
+            Some(digits) if !digits.bytes().all(|digit| digit.is_ascii_digit()) => {
+                return Err(IpRangeError::Prefix { max });
+            }
+            Some(digits) => digits.parse().map_err(|_| IpRangeError::Prefix { max })?,
+            None => max,
+        };
+        if prefix > max {
+            return Err(IpRangeError::Prefix { max });
+        }
+        let network = first_address(parsed, prefix);
+        let mut meant = Self { network, prefix };
+        if network != parsed {
+            return Err(IpRangeError::Ambiguous { meant });
+        }
+        // `::ffff:10.0.0.0/104` is `10.0.0.0/8`: as an IPv6 range it would contain no address.
+        if let (true, v4 @ IpAddr::V4(_)) =
+            (network.is_ipv6() && prefix >= 96, network.to_canonical())
+        {
+            meant = Self { network: v4, prefix: prefix - 96 };
+        }
+        Ok(meant)
+    }
+}
+
+impl fmt::Display for IpRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.network, self.prefix)
+    }
+}
+
+/// Removes the port from `10.0.0.1:443` or `[::1]:443`. Other texts stay as they are.
+pub fn without_port(address: &str) -> &str {
+    if let Some((host, _)) = address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        return host;
+    }
+    // Without brackets, only the dots of an IPv4 address tell a port from a part of the address.
+    match address.rsplit_once(':') {
+        Some((host, port)) if host.contains('.') && port.parse::<u16>().is_ok() => host,
+        _ => address,
+    }
+}
+
+/// Adds missing brackets to an IPv6 address with a port: `::1:7402` becomes `[::1]:7402`. `None` if
+/// no brackets are missing.
+#[must_use]
+pub fn with_brackets(address: &str) -> Option<String> {
+    let (host, port) = address.rsplit_once(':')?;
+    let forgotten = host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok();
+    forgotten.then(|| format!("[{host}]:{port}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(text: &str) -> IpRange {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_range_holds_its_addresses_and_no_others() {
+        let office = range("10.0.0.0/8");
+        for inside in ["10.0.0.0", "10.255.255.255", "::ffff:10.1.2.3", "10.1.2.3%eth0"] {
+            assert!(office.contains(inside), "{inside}");
+        }
+        for outside in
+            ["11.0.0.0", "9.255.255.255", "", "office", "::", "a00::", "10.1", "010.0.0.1"]
+        {
+            assert!(!office.contains(outside), "{outside}");
+        }
+        let v6 = range("2001:db8::/32");
+        assert!(v6.contains("2001:db8:ffff::1") && v6.contains("2001:db8::1%eth0"));
+        assert!(!v6.contains("2001:db9::1") && !v6.contains("32.1.13.184"));
+        assert!(range("0.0.0.0/0").contains("255.1.2.3") && !range("0.0.0.0/0").contains("::1"));
+        assert!(range("::/0").contains("ff::1") && !range("::/0").contains("::ffff:1.2.3.4"));
+        assert!(range("10.1.2.3").contains("10.1.2.3") && !range("10.1.2.3").contains("10.1.2.2"));
+        assert_eq!(range("::ffff:10.0.0.0/104"), office);
+    }
+
+    #[test]
+    fn an_invalid_range_is_refused_with_the_reason() {
+        let why = |text: &str| text.parse::<IpRange>().unwrap_err();
+        for text in ["", "office", "10.0.0/8", "/8", "10.0.0.0/8/8", "fe80::1%eth0/64"] {
+            assert!(
+                matches!(why(text), IpRangeError::Address | IpRangeError::Prefix { .. }),
+                "{text}"
+            );
+        }
+        for text in ["10.0.0.0/33", "10.0.0.0/", "10.0.0.0/+8", "10.0.0.0/-1", "10.0.0.0/256"] {
+            assert_eq!(why(text), IpRangeError::Prefix { max: 32 }, "{text}");
+        }
+        assert_eq!(why("::/129"), IpRangeError::Prefix { max: 128 });
+        assert_eq!(why("10.1.0.0/8"), IpRangeError::Ambiguous { meant: range("10.0.0.0/8") });
+    }
+
+    #[test]
+    fn a_port_is_removed_but_no_part_of_an_address() {
+        assert_eq!(without_port("10.0.0.1:443"), "10.0.0.1");
+        assert_eq!(without_port("[fe80::1%eth0]:443"), "fe80::1%eth0");
+        assert_eq!(without_port("::ffff:10.0.0.1:443"), "::ffff:10.0.0.1");
+        for address in ["10.0.0.1", "::ffff:10.0.0.1", "::1", "2001:db8::1:443", ""] {
+            assert_eq!(without_port(address), address);
+        }
+    }
+
+    #[test]
+    fn it_is_written_as_it_is_read() {
+        for text in ["10.0.0.0/8", "10.1.2.3/32", "2001:db8::/32", "::/0"] {
+            assert_eq!(range(text).to_string(), text);
+        }
+    }
+}

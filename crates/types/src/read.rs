@@ -1,0 +1,151 @@
+//! The queries and results of reads of families.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::command::Binding;
+use crate::ids::{
+    ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Position, SessionId, SubjectId,
+    TenantId, UnixMs, names,
+};
+#[cfg(doc)]
+use crate::limits;
+use crate::reply::Refusal;
+
+/// A family as `GetFamily` returns it: never with a secret, digest or seal.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FamilyView {
+    /// The family's id.
+    pub family: FamilyId,
+    /// The user who granted the authorization.
+    pub subject: SubjectId,
+    /// The client that the family was issued to.
+    pub client: ClientId,
+    /// The device that the family was issued to.
+    pub device: Option<DeviceId>,
+    /// The session that it is bound to.
+    pub session: Option<SessionId>,
+    /// Whether the authorization server mints its tokens; if not, they are native.
+    pub opaque: bool,
+    /// The keys that its tokens are bound to.
+    pub binding: Binding,
+    /// The address that was last seen.
+    pub ip: Option<Arc<str>>,
+    /// Sorted by name.
+    pub attributes: Vec<(Arc<str>, Arc<str>)>,
+    /// The caller's data, which the store does not interpret.
+    pub payload: Bytes,
+    /// Version for `UpdateFamily`.
+    pub version: u64,
+    /// Generation of the head.
+    pub generation: Generation,
+    /// Position of its creation.
+    pub created: Position,
+    /// Time of its creation.
+    pub created_at: UnixMs,
+    /// The position that cutoffs are compared with.
+    pub origin: Position,
+    /// The position that `RequireReauthentication` is compared with, if known.
+    pub authenticated_at: Option<Position>,
+    /// Time of the last rotation, or of creation.
+    pub rotated_at: UnixMs,
+    /// When its absolute lifetime ends.
+    pub expires_at: UnixMs,
+    /// When it expires if it isn't rotated before.
+    pub idle_expires_at: UnixMs,
+    /// The grant that it belongs to.
+    #[serde(default)]
+    pub grant: Option<GrantId>,
+    /// The family whose token was exchanged for this one.
+    #[serde(default)]
+    pub parent: Option<FamilyId>,
+    /// Grace window.
+    pub grace: DurationMs,
+    /// Whether grace lasts until the successor is first used, if that is later.
+    pub grace_until_used: bool,
+    /// Why it is not active; `None` while it is.
+    pub dead: Option<Refusal>,
+}
+
+/// A filter for families: every named field must match.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct FamilyQuery {
+    /// Families of this subject.
+    pub subject: Option<SubjectId>,
+    /// Families of this client.
+    pub client: Option<ClientId>,
+    /// Families on this device.
+    pub device: Option<DeviceId>,
+    /// Families that are bound to this session.
+    pub session: Option<SessionId>,
+    /// Families with these attributes. At most [`limits::ATTRIBUTES_MAX`].
+    pub attributes: Vec<(Arc<str>, Arc<str>)>,
+    /// Also revoked, expired and suspended families, as long as answers include them.
+    pub include_dead: bool,
+    /// Families of this grant.
+    #[serde(skip)]
+    pub grant: Option<GrantId>,
+}
+
+impl FamilyQuery {
+    /// Identifies the query: a page token is only valid for the query that it came from.
+    ///
+    /// Page tokens pass between nodes of different releases, so the hashed bytes must not change.
+    /// They equal form 1 of the codec in `jeton-core`, where a test compares the two.
+    #[must_use]
+    pub fn digest(&self, tenant: &TenantId) -> u128 {
+        const FORM: u8 = 1;
+        let Self { subject, client, device, session, attributes, include_dead, grant } = self;
+        let mut bytes = vec![FORM];
+        push_text(&mut bytes, tenant.as_str());
+        for name in names(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref()) {
+            bytes.push(u8::from(name.is_some()));
+            if let Some(name) = name {
+                push_text(&mut bytes, name);
+            }
+        }
+        push_length(&mut bytes, attributes.len());
+        for (name, value) in attributes {
+            push_text(&mut bytes, name);
+            push_text(&mut bytes, value);
+        }
+        bytes.push(u8::from(*include_dead));
+        // Queries without newer fields must have the same digest as in earlier releases.
+        if let Some(grant) = grant {
+            push_text(&mut bytes, grant.as_str());
+        }
+        xxh3_128(&bytes)
+    }
+}
+
+fn push_text(bytes: &mut Vec<u8>, text: &str) {
+    push_length(bytes, text.len());
+    bytes.extend_from_slice(text.as_bytes());
+}
+
+/// Appends a length as one byte, or as a marker followed by two or four bytes.
+fn push_length(bytes: &mut Vec<u8>, length: usize) {
+    match length {
+        0..=250 => bytes.push(length as u8),
+        251..=0xffff => {
+            bytes.push(251);
+            bytes.extend((length as u16).to_le_bytes());
+        }
+        _ => {
+            bytes.push(252);
+            bytes.extend((length as u32).to_le_bytes());
+        }
+    }
+}
+
+/// The progress of a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FamilyCursor {
+    /// Position at which the last visited family was created.
+    pub created: Position,
+    /// The id of that family.
+    pub family: FamilyId,
+}

@@ -1,0 +1,723 @@
+//! The replies of the state machine, and the events that it raises.
+//!
+//! A [`Refusal`] is a regular reply, not a failure: the machine evaluated the command and changed
+//! only what the command's rule allows. Append new variants, never insert them: rows contain
+//! remembered replies.
+
+mod lock;
+mod login;
+mod record;
+mod redis;
+mod revocation;
+mod rotation;
+mod session;
+mod transact;
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::budget::Work;
+use crate::command::access::StatusPlace;
+use crate::command::level::Level;
+use crate::command::personal_data::SubjectCursor;
+use crate::command::signals::signal::Signal;
+use crate::command::{Criteria, Except, Suspendable, TenantSettings, Violation};
+use crate::ids::{
+    ClientId, DeviceId, DurationMs, FamilyId, Generation, HolderId, Jti, Kid, LeaseMs, Position,
+    RecordKind, SessionId, SubjectId, TenantId, UnixMs,
+};
+use crate::limits;
+
+pub use lock::{Flight, Granted, HeldView, LeaseNotice, LockView};
+pub use login::{LoginEvent, LoginEventKind};
+pub use record::{CodeRefusal, ConsumedRecord, RecordPage, RecordView};
+pub use redis::{KeyNotice, KeysRan, RedisAnswer, float_text};
+pub use revocation::{MatchCount, RevocationView, RevokedWhere, SweepProgress};
+pub use rotation::{Adopted, FamilyCreated, OriginMatch, Replayed, Rotated};
+pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};
+pub use transact::{Transacted, TransactionRun};
+
+/// The answer to one command.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Reply {
+    /// Position of the command that decided it. A replayed answer has the original's position.
+    pub position: Position,
+    /// The machine's clock when it was decided.
+    pub at: UnixMs,
+    /// The answer itself.
+    pub outcome: Result<Done, Refusal>,
+}
+
+impl Reply {
+    /// Size of the caller's data in the reply, in bytes. Nothing else makes a reply large.
+    #[must_use]
+    pub fn stored_bytes(&self) -> usize {
+        match &self.outcome {
+            Ok(Done::Consumed(record)) => record.value.len(),
+            Ok(Done::RecordFound(record)) => record.value.len(),
+            Ok(Done::Replayed(replayed)) => replayed.seal.len(),
+            Ok(Done::Transacted(transacted)) => match &transacted.ran {
+                TransactionRun::Through(replies) => replies.iter().map(Self::stored_bytes).sum(),
+                TransactionRun::Stopped { .. } => 0,
+            },
+            _ => 0,
+        }
+    }
+}
+
+/// What was done.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[serde(rename = "Done")]
+pub enum Done {
+    /// The tenant was created.
+    TenantCreated,
+    /// The new settings are in force.
+    TenantSet {
+        /// Version of the settings for the next change.
+        version: u64,
+    },
+    /// The new key is the tenant's current one.
+    TenantKeyRotated {
+        /// The new key's number.
+        kid: Kid,
+    },
+    /// The key is marked as compromised.
+    KeyMarkedCompromised,
+    /// The family was created. Its first token has generation 0.
+    FamilyCreated(FamilyCreated),
+    /// The successor is now the head of its family.
+    Rotated(Rotated),
+    /// The identical successor of an earlier rotation.
+    Replayed(Replayed),
+    /// A newer token of this family exists. Retry with that one.
+    Superseded {
+        /// The head's generation.
+        head: Generation,
+    },
+    /// The client confirmed that the head arrived.
+    Touched,
+    /// The family was updated.
+    FamilyUpdated {
+        /// Version for the next change.
+        version: u64,
+    },
+    /// Revoked as of this reply's position.
+    Revoked {
+        /// It was revoked before: nothing changed.
+        already: bool,
+    },
+    /// The token was never issued. Revoking it succeeds (RFC 7009 §2.2), with an answer of its own.
+    NothingToRevoke,
+    /// The cutoff is in force from this reply's position on.
+    Cut,
+    /// The sweep visited and reclaimed rows.
+    Swept {
+        /// Rows looked at.
+        visited: u32,
+        /// Rows removed.
+        reclaimed: u32,
+        /// Whether more is due already.
+        more: bool,
+    },
+    /// The digest of the whole state just after this position.
+    Digest(StateDigest),
+    /// The caller holds the lock.
+    Granted(Granted),
+    /// The caller waits in the queue, at the reply's position. The result follows as
+    /// [`LeaseNotice::Settled`] with that position.
+    Queued {
+        /// Position of the latest `Acquire` of this request.
+        asked: Position,
+    },
+    /// The leases were renewed, except for the lost ones.
+    Renewed {
+        /// Indexes of the lost leases in the request, ascending.
+        lost: Vec<u32>,
+    },
+    /// The lock is free, or was granted to the next waiter.
+    Released,
+    /// The result is available to all waiters.
+    Published,
+    /// The request neither waits for the lock nor holds it any more.
+    Withdrawn,
+    /// The session was created.
+    SessionCreated(SessionCreated),
+    /// The session was used: its idle lifetime starts again.
+    SessionTouched(SessionTouched),
+    /// The session ended as of this reply's position.
+    SessionEnded(SessionEnded),
+    /// Suspended as of this reply's position.
+    Suspended {
+        /// It was suspended before: nothing changed.
+        already: bool,
+    },
+    /// No longer suspended.
+    Resumed {
+        /// It was not suspended: nothing changed.
+        already: bool,
+    },
+    /// The settings of the record kind were saved.
+    RecordKindSet,
+    /// The record was created or replaced.
+    RecordPut {
+        /// Version for the next change.
+        version: u64,
+    },
+    /// The record that was looked up.
+    RecordFound(Box<RecordView>),
+    /// The record was deleted.
+    RecordDeleted {
+        /// Whether there was one.
+        existed: bool,
+    },
+    /// Expired records that were still kept were deleted.
+    Collected {
+        /// How many records.
+        count: u32,
+        /// Whether there are more.
+        more: bool,
+    },
+    /// The caller consumed the record. No other caller ever gets it.
+    Consumed(Box<ConsumedRecord>),
+    /// The proof was not seen before.
+    Fresh,
+    /// The caller's own successor now counts as the one of an earlier rotation.
+    Adopted(Adopted),
+    /// The transaction was evaluated: either all operations took effect, or one was refused.
+    Transacted(Box<Transacted>),
+    /// Everything that matches is revoked as of this reply's position.
+    RevokedWhere(Box<RevokedWhere>),
+    /// This level is in force as of this reply's position.
+    LevelInForce(Level),
+    /// The clock was set back by this much. The reply contains the corrected time.
+    ClockSetBack(DurationMs),
+    /// The identity was changed or deleted as of this reply's position.
+    IdentitySet {
+        /// Version for the next change; 0 if the identity was deleted.
+        version: u64,
+    },
+    /// The member's certificate name was saved.
+    MemberNamed,
+    /// The progress of that audit log was saved.
+    AuditNoted,
+    /// An OAuth client was changed or deleted.
+    OauthClientSet {
+        /// Its version; 0 if it was deleted.
+        version: u64,
+    },
+    /// Some of a subject's personal data was erased.
+    SubjectErased {
+        /// Where to continue; `None` if nothing is left to do.
+        next: Option<SubjectCursor>,
+        /// Rows that were removed or changed.
+        erased: u32,
+        /// When the last remaining data will be deleted.
+        until: UnixMs,
+    },
+    /// A tenant's issuer was changed or deleted.
+    IssuerSet {
+        /// Its version; 0 if it was deleted.
+        version: u64,
+    },
+    /// A stream was changed or deleted.
+    StreamSet {
+        /// Its version; 0 if it was deleted.
+        version: u64,
+    },
+    /// The delivery progress of that stream was saved.
+    Acknowledged,
+    /// The access token has a place in a status list.
+    AccessTokenTracked(Box<StatusPlace>),
+    /// The event will be sent to the receivers.
+    SignalSent,
+    /// Commands on keys were run.
+    KeysRan(Box<KeysRan>),
+    /// The setting for local checks is in force as of this reply's position.
+    LocalChecksSet {
+        /// It was the same before: nothing changed.
+        already: bool,
+    },
+}
+
+/// Why a command was refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// It does not exist, or its retention has passed.
+    NotFound,
+    /// It, or one of its roots, is revoked.
+    Revoked(RevokedBy),
+    /// Its lifetime has ended.
+    Expired {
+        /// Its absolute end.
+        absolute: UnixMs,
+        /// The end of its idle lifetime.
+        idle: UnixMs,
+    },
+    /// The token belongs to another client.
+    ClientMismatch,
+    /// The caller did not prove the key that the token is bound to.
+    BindingMismatch,
+    /// The token is genuine, but this store has not issued it yet: the store was rolled back or
+    /// forked.
+    Integrity {
+        /// The head's generation here.
+        head: Generation,
+    },
+    /// A spent token was presented again. The family is revoked, except in shadow mode or if the
+    /// token's key is compromised.
+    Reused(Reuse),
+    /// The request is older than [`crate::limits::REQUEST_TTL`].
+    StaleRequest,
+    /// The request id was already used for a different request.
+    NameReused,
+    /// The family is rotated faster than the tenant's limit allows.
+    RateLimited {
+        /// How long to wait before a retry.
+        retry_after: DurationMs,
+    },
+    /// It exists already.
+    AlreadyExists,
+    /// It changed since the caller read it.
+    VersionMismatch {
+        /// The version it has now.
+        version: u64,
+    },
+    /// The tenant does not exist.
+    TenantUnknown,
+    /// A limit was reached.
+    LimitReached {
+        /// The name of its constant.
+        limit: Arc<str>,
+        /// Its value.
+        max: u64,
+    },
+    /// A value is not valid.
+    Invalid {
+        /// The field, as in the API.
+        field: Arc<str>,
+        /// What was wrong and what to do.
+        problem: Arc<str>,
+    },
+    /// The token was rotated: only the head of its family is valid. This does not imply theft.
+    Spent {
+        /// The head's generation.
+        head: Generation,
+    },
+    /// Another holder has the lock.
+    Held {
+        /// The current holder.
+        holder: HolderId,
+        /// Lease time until the lock expires, unless it is renewed.
+        remaining: DurationMs,
+    },
+    /// The lease has ended, and another caller may hold the lock: the former holder must stop.
+    Lost,
+    /// The tenant already has a token with this digest, so it can't be the successor of another
+    /// one.
+    DigestInUse,
+    /// The cap on active families is reached.
+    CapReached {
+        /// How many the cap allows.
+        max: u32,
+    },
+    /// The session to bind to has ended or does not exist.
+    SessionDead {
+        /// What ended it; `None` if the session does not exist, or its retention has passed.
+        by: Option<RevokedBy>,
+    },
+    /// One of the roots is suspended, so nothing new can be created under it.
+    Suspended(RevokedBy),
+    /// The caller's values don't match the record's preconditions. The answer reveals nothing else
+    /// about the record.
+    PreconditionFailed,
+    /// The record was already consumed.
+    Already {
+        /// When it was consumed.
+        at: UnixMs,
+        /// The family that was created from it.
+        family: Option<FamilyId>,
+    },
+    /// Too many look-ups found nothing.
+    AttemptsExceeded {
+        /// How long to wait before a retry.
+        retry_after: DurationMs,
+    },
+    /// The proof was already seen.
+    Replay,
+    /// No family was created, because the code could not be consumed.
+    Code(CodeRefusal),
+    /// The tenant has as many active predicates as allowed. The oldest must be swept first. A retry
+    /// may use the same request id.
+    SweepsPending {
+        /// How long to wait before a retry.
+        retry_after: DurationMs,
+    },
+}
+
+impl Refusal {
+    /// A value is not valid: `problem` says why, and what to do.
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn invalid(field: &str, problem: &str) -> Self {
+        Self::Invalid { field: Arc::from(field), problem: Arc::from(problem) }
+    }
+
+    /// A limit was reached: the name of its constant, and its value.
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn limit(limit: &str, max: usize) -> Self {
+        Self::LimitReached { limit: Arc::from(limit), max: max as u64 }
+    }
+
+    /// The command or read needs more work than its budget.
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn too_costly() -> Self {
+        Self::limit("WORK_MAX", limits::WORK_MAX)
+    }
+
+    /// Refuses a change that names another version than the one that was `found`.
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn check_version(named: Option<u64>, found: u64) -> Result<(), Self> {
+        if named.is_some_and(|named| named != found) {
+            return Err(Self::VersionMismatch { version: found });
+        }
+        Ok(())
+    }
+}
+
+impl From<Violation> for Refusal {
+    #[inline]
+    fn from(wrong: Violation) -> Self {
+        Self::invalid(&wrong.field, &wrong.description)
+    }
+}
+
+/// What revoked something, where and when.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokedBy {
+    /// Which root is revoked.
+    pub cause: RevocationCause,
+    /// Position of the revocation; 0 if a root expired.
+    pub position: Position,
+    /// When it was revoked.
+    pub at: UnixMs,
+    /// The reason that was given with the revocation.
+    pub reason: Option<Arc<str>>,
+}
+
+impl RevokedBy {
+    /// The refusal of requests that would create something under this root.
+    #[inline]
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn refusal(self) -> Refusal {
+        if self.is_for_ever() { Refusal::Revoked(self) } else { Refusal::Suspended(self) }
+    }
+
+    /// Whether it is permanent. A suspension may end.
+    #[inline]
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn is_for_ever(&self) -> bool {
+        self.cause != RevocationCause::Suspension
+    }
+
+    /// Whether a root has only expired. Nobody has revoked anything.
+    #[inline]
+    #[doc(hidden)] // Not part of the client's API.
+    pub fn is_by_clock(&self) -> bool {
+        self.position == Position::default()
+    }
+}
+
+/// Why something is not active.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RevocationCause {
+    /// The family itself, by `RevokeFamily`.
+    Family,
+    /// The family itself, by `RevokeToken`.
+    Token,
+    /// The family itself: one of its spent tokens was presented again.
+    Reuse,
+    /// A cutoff (`RevokeWhere`).
+    Cutoff,
+    /// The user must authenticate again (`RequireReauthentication`).
+    Reauthentication,
+    /// The family itself: a newer one replaced it under a cap.
+    Evicted,
+    /// The session: ended by `EndSession` or, for families that are bound to it, in any way.
+    Session,
+    /// Not permanent: it or one of its roots is suspended (`Suspend`).
+    Suspension,
+    /// The code that the family was created from was presented again.
+    CodeReplay,
+    /// The access token itself, by `RevokeAccessToken`.
+    AccessToken,
+    /// A predicate (`RevokeWhere` by other criteria than exact keys).
+    Predicate,
+}
+
+/// A spent token was presented again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reuse {
+    /// How old the token is in its chain.
+    pub class: ReuseClass,
+    /// Time since it was rotated, if the row still contains that.
+    pub age: Option<DurationMs>,
+    /// Generations between it and the head.
+    pub generation_gap: u64,
+    /// Whether it came from the family's device; `None` if either is unknown.
+    pub same_device: Option<bool>,
+    /// Whether it came from the address that was last seen; `None` if either is unknown.
+    pub same_ip: Option<bool>,
+    /// Whether this revoked the family: not in shadow mode or if the token's key is compromised.
+    pub revoked: bool,
+}
+
+/// How old a reused token is in its chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReuseClass {
+    /// The head's direct predecessor, after its grace window.
+    Predecessor,
+    /// One of the last few tokens, which are still in the row's ring.
+    Recent,
+    /// Older than the ring.
+    Ancestor,
+}
+
+/// Digest of all rows and of the machine's own counters, 128 bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StateDigest(pub u128);
+
+impl std::fmt::Display for StateDigest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+/// Receives the replies and events of an entry while it is applied.
+///
+/// Followers have no callers waiting. There [`Replies::wanted`] returns `false`, and no replies are
+/// built.
+pub trait Replies {
+    /// Whether replies are needed at all.
+    fn wanted(&self) -> bool;
+
+    /// Command number `place` of the entry is applied next. Called on every node, which can so name
+    /// a command that never returns.
+    fn begin_command(&mut self, place: usize) {
+        let _ = place;
+    }
+
+    /// Receives the reply to command number `place` of the entry. Called once for each command that
+    /// is applied, in order, if [`Replies::wanted`].
+    fn reply(&mut self, place: usize, reply: Reply);
+
+    /// Receives the work of command number `place`, if it is more than [`Work::ORDINARY`]. Only
+    /// called if [`Replies::wanted`].
+    fn costly(&mut self, place: usize, work: Work) {
+        let _ = (place, work);
+    }
+
+    /// Receives the digest that [`crate::command::Operation::DigestAt`] asked for. Called on every
+    /// node, even without [`Replies::wanted`], so that followers can compare their digests.
+    fn digest(&mut self, position: Position, digest: StateDigest) {
+        let _ = (position, digest);
+    }
+
+    /// Receives a security event. Called even without [`Replies::wanted`].
+    fn event(&mut self, event: Event);
+
+    /// Receives an event in the life of a login of this subject. Called even without
+    /// [`Replies::wanted`].
+    fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
+        let _ = (tenant, subject, event);
+    }
+
+    /// Receives what subscribers of the Redis protocol get. Called even without
+    /// [`Replies::wanted`], because they listen on any node.
+    fn key_notice(&mut self, tenant: &TenantId, db: u8, notice: KeyNotice) {
+        let _ = (tenant, db, notice);
+    }
+
+    /// Receives a change for callers that wait for locks. Called even without [`Replies::wanted`],
+    /// because callers wait on any node.
+    fn lease(&mut self, notice: LeaseNotice) {
+        let _ = notice;
+    }
+
+    /// A lease or a wait ends when lease time reaches `due`. The node must then propose an
+    /// [`crate::command::Operation::ExpireLeases`].
+    fn lease_due(&mut self, due: LeaseMs) {
+        let _ = due;
+    }
+}
+
+/// A security event. Deterministic: every replica raises the same one.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    /// Position of the command that raised it.
+    pub position: Position,
+    /// When it happened.
+    pub at: UnixMs,
+    /// The tenant in which it happened.
+    pub tenant: TenantId,
+    /// The family concerned, if any.
+    pub family: Option<FamilyId>,
+    /// What happened.
+    pub kind: EventKind,
+    /// The subject is being erased: logs of this event must omit its name.
+    #[serde(skip)]
+    pub erases: bool,
+}
+
+/// What happened.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// A spent token was presented again.
+    Reuse(Reuse),
+    /// A client presented another client's token.
+    ClientMismatch {
+        /// The client that presented it.
+        presented: ClientId,
+    },
+    /// The caller did not prove the key that the token is bound to.
+    BindingMismatch,
+    /// A genuine token was presented that this store has not issued yet.
+    Integrity {
+        /// The presented generation.
+        presented: Generation,
+        /// The head's generation in this store.
+        head: Generation,
+    },
+    /// A token older than the ring was presented within grace.
+    OldTokenInGrace,
+    /// A family was revoked.
+    FamilyRevoked {
+        /// Why it is revoked.
+        cause: RevocationCause,
+    },
+    /// A cutoff was created or moved.
+    Cutoff {
+        /// The subject, if named.
+        subject: Option<SubjectId>,
+        /// The client, if named.
+        client: Option<ClientId>,
+        /// The device, if named.
+        device: Option<DeviceId>,
+        /// The session, if named.
+        session: Option<SessionId>,
+        /// What it spares.
+        except: Except,
+    },
+    /// A tenant's key was marked as compromised.
+    KeyCompromised {
+        /// The key's number.
+        kid: Kid,
+    },
+    /// A subject must authenticate again.
+    Reauthentication {
+        /// The subject concerned.
+        subject: SubjectId,
+    },
+    /// The number of the tenant's family rows went above its soft quota. Raised only when it
+    /// crosses the quota.
+    SoftQuota {
+        /// The number of family rows.
+        kept: u64,
+    },
+    /// A session was ended.
+    SessionEnded {
+        /// The session that was ended.
+        session: SessionId,
+        /// The session's user.
+        subject: SubjectId,
+    },
+    /// A root was suspended.
+    Suspended {
+        /// What was suspended.
+        what: Suspendable,
+    },
+    /// A root is no longer suspended.
+    Resumed {
+        /// What is no longer suspended.
+        what: Suspendable,
+    },
+    /// A caller tried to consume a record that was already consumed.
+    RecordReplayed {
+        /// The record's kind.
+        kind: RecordKind,
+    },
+    /// An access token was revoked.
+    AccessTokenRevoked {
+        /// The token's `jti`.
+        jti: Jti,
+        /// The client that it was issued to.
+        client: ClientId,
+        /// When the denial ends: no access token is valid longer than that.
+        until: UnixMs,
+    },
+    /// Everything that matches was revoked, by other criteria than exact keys. The event's position
+    /// identifies the predicate.
+    Predicate {
+        /// What it revokes.
+        matching: Box<Criteria>,
+    },
+    /// Everything that a predicate matches is now marked as revoked.
+    PredicateSwept {
+        /// The predicate's id: its position.
+        revocation: Position,
+        /// The result of the sweep.
+        progress: SweepProgress,
+    },
+    /// A sweep has added logins to the feed that an earlier revocation had ended.
+    EndsReported,
+    /// An event that is not a revocation is sent to the receivers.
+    Signal(Box<Signal>),
+}
+
+/// One page of a listing. A row that exists during the whole listing is on exactly one page.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page<Row, Key> {
+    /// The rows of this page.
+    pub rows: Vec<Row>,
+    /// The key after which the next page begins; `None` if this is the last page.
+    pub next: Option<Key>,
+}
+
+/// A tenant as operators may see it: never with its keys.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TenantView {
+    /// Its name.
+    pub tenant: TenantId,
+    /// Limits and defaults.
+    pub settings: TenantSettings,
+    /// Version for `SetTenant`.
+    pub version: u64,
+    /// The key for new tokens.
+    pub kid: Kid,
+    /// Keys marked as compromised.
+    pub compromised: Vec<Kid>,
+    /// When it was created.
+    pub created_at: UnixMs,
+    /// What is active in it, if the node has counted it.
+    #[serde(default)]
+    pub logins: Option<ActiveLogins>,
+}
+
+/// The active families and sessions of a tenant: neither revoked nor suspended nor expired.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ActiveLogins {
+    /// Number of active families.
+    pub families: u64,
+    /// Number of active sessions.
+    pub sessions: u64,
+    /// Clients with their active families, the largest first: at most
+    /// [`crate::limits::COUNTED_CLIENTS_MAX`].
+    pub clients: Vec<(ClientId, u64)>,
+    /// The numbers are exact for the state at this position.
+    pub position: Position,
+    /// The time with which lifetimes were compared.
+    pub at: UnixMs,
+}

@@ -1,0 +1,108 @@
+//! The message authentication code (mac) of native tokens. With it, the store recognizes its own
+//! tokens for ever, in constant space.
+//!
+//! It is an HMAC-SHA256 (RFC 2104) with the tenant's key over tenant, family, generation and the
+//! digest of the token's secret, cut to 16 bytes. Nodes compute it before they propose a command
+//! and after it was applied. The state machine never does.
+
+use hmac::{Hmac, Mac as _};
+use sha2::Sha256;
+
+use crate::command::{KeyMaterial, PresentedToken};
+use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId, first_bytes};
+
+/// Separates these codes from any other use of a tenant's key.
+const DOMAIN: &[u8] = b"jeton/mac/1";
+
+/// Computes the mac of a token.
+#[must_use]
+pub fn compute(
+    key: &KeyMaterial,
+    tenant: &TenantId,
+    family: FamilyId,
+    generation: Generation,
+    digest: SecretDigest,
+) -> Mac {
+    token_mac(keyed(key), tenant, family, generation, digest)
+}
+
+fn token_mac(
+    key: Hmac<Sha256>,
+    tenant: &TenantId,
+    family: FamilyId,
+    generation: Generation,
+    digest: SecretDigest,
+) -> Mac {
+    let (tenant, generation) = (tenant.as_str().as_bytes(), generation.0.to_be_bytes());
+    // Identifiers have at most 256 bytes, so the length fits.
+    let len = (tenant.len() as u16).to_be_bytes();
+    Mac(first_bytes(&finish(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))
+}
+
+/// Computes the HMAC-SHA256 of the concatenated parts.
+pub fn hmac(key: &KeyMaterial, parts: &[&[u8]]) -> [u8; 32] {
+    finish(keyed(key), parts)
+}
+
+/// The part of the computation that depends on the key alone.
+fn keyed(key: &KeyMaterial) -> Hmac<Sha256> {
+    Hmac::new_from_slice(&key.0).expect("HMAC takes keys of any length")
+}
+
+fn finish(mut hmac: Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
+    parts.iter().for_each(|part| hmac.update(part));
+    hmac.finalize().into_bytes().into()
+}
+
+/// A tenant's keys, for nodes that verify and create macs. They can't be printed.
+#[derive(Debug, Clone)]
+pub struct TenantKeys {
+    tenant: TenantId,
+    current: Kid,
+    /// Each key after its part of the computation, which is 4 of 10 hashed blocks.
+    keys: Vec<(Kid, Hmac<Sha256>)>,
+}
+
+impl TenantKeys {
+    /// Prepares a tenant's keys, which must be ordered from the oldest to the newest.
+    pub fn new(tenant: TenantId, current: Kid, keys: Vec<(Kid, KeyMaterial)>) -> Self {
+        let keys = keys.iter().map(|(kid, key)| (*kid, keyed(key))).collect();
+        Self { tenant, current, keys }
+    }
+
+    /// The key for new tokens.
+    #[inline]
+    #[must_use]
+    pub fn current(&self) -> Kid {
+        self.current
+    }
+
+    /// The secret from which a node derives the families that it creates for callers. It comes from
+    /// the oldest key, because a retry may arrive after a key rotation.
+    #[must_use]
+    pub fn pepper(&self) -> Option<[u8; 32]> {
+        let (_, key) = self.keys.first()?;
+        Some(finish(key.clone(), &[b"jeton/mint/1"]))
+    }
+
+    /// Whether `mac` is valid for this token; `false` if the tenant has no such key. Takes the same
+    /// time for all values.
+    #[must_use]
+    pub fn verify(&self, token: &PresentedToken, mac: &Mac) -> bool {
+        self.mac(token.kid, token.family, token.generation, token.digest)
+            .is_some_and(|own| own == *mac)
+    }
+
+    /// Computes the mac of a token with the key `kid`; `None` if the tenant has no such key.
+    #[must_use]
+    pub fn mac(
+        &self,
+        kid: Kid,
+        family: FamilyId,
+        generation: Generation,
+        digest: SecretDigest,
+    ) -> Option<Mac> {
+        let (_, key) = self.keys.iter().find(|(have, _)| *have == kid)?;
+        Some(token_mac(key.clone(), &self.tenant, family, generation, digest))
+    }
+}
