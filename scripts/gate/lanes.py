@@ -388,14 +388,6 @@ DEPLOY = [
 LONG = [
     Part("long-size", BUILD, "scripts/size", needs="cargo", locks="cargo"),
     Part("long-deny", BUILD, f"{conda_program('cargo-deny=0.19.0')}; cargo deny --locked check"),
-    Part(
-        "long-other-engines",
-        STATIC,
-        "cargo clippy --workspace --all-targets --features jeton-storage/other-engines --locked "
-        "-- -D warnings",
-        needs="cargo",
-        locks="cargo",
-    ),
     # The manual's command, with another destination.
     Part(
         "long-cargo-install",

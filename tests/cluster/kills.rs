@@ -12,10 +12,12 @@ use jeton_harness::workload::{Drill, Kill, Plan};
 
 use crate::world::{COME_UP, PATIENCE, binary};
 
-/// Runs a plan on a cluster with these flags, and prints what it did.
+/// Runs a plan on a cluster with these flags, and prints what it did. Two nodes use the native
+/// engine and one uses sled, so equal digests also show that the engines agree.
 async fn drill(plan: Plan, flags: &[&str]) -> Result<()> {
     let mut spec = ClusterSpec::small(binary()?, 3);
     spec.flags = flags.iter().map(Into::into).collect();
+    spec.settings = vec![("1:state_engine".into(), "sled".into())];
     let mut cluster = Cluster::start(spec)?;
     cluster.wait_ready(COME_UP).await?;
     let seed = plan.seed;
@@ -58,7 +60,8 @@ fn plan(seed: u64, kill: Kill) -> Plan {
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_when_leaders_die() -> Result<()> {
-    drill(plan(11, Kill::Leader), &[]).await
+    // Rows reach sled only at a checkpoint.
+    drill(plan(11, Kill::Leader), &["--checkpoint-bytes", "1048576"]).await
 }
 
 #[tokio::test]

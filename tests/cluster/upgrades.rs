@@ -336,3 +336,28 @@ async fn nodes_of_two_releases_feed_each_other_and_there_is_no_way_back() -> Res
     }
     world.cluster.stop_all(PATIENCE).await
 }
+
+#[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
+#[allow(clippy::disallowed_methods, reason = "the test writes a configuration file")]
+async fn directories_of_all_releases_open_with_either_engine() -> Result<()> {
+    let scratch = jeton_harness::scratch::Scratch::new()?;
+    let config = scratch.path().join("jeton.toml");
+    for version in [released::OLDEST, "0.2.0", released::LATEST] {
+        std::fs::write(&config, "")?;
+        let mut spec = ClusterSpec::small(released::binary(version)?, 1);
+        spec.flags = vec!["--config".into(), config.clone().into()];
+        let mut world = World::start(spec).await?;
+        let families = world.families("alice", 3).await?;
+        for engine in ["sled", "native"] {
+            std::fs::write(&config, format!("state_engine = \"{engine}\""))?;
+            replace(&mut world.cluster, 0, &binary()?).await?;
+            let has_sled = world.cluster.data_dir(0).join("state/rows-999999").exists();
+            ensure!(has_sled == (engine == "sled"), "{version} was not converted to {engine}");
+            for family in &families {
+                knows(&world, 0, family).await?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use crate::demo::random_seed;
 use crate::demo::view::View;
+use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout, say};
 use jeton_cli_base::runtime::CommandFuture;
@@ -90,6 +91,10 @@ pub struct ChaosArgs {
     /// is in the file systems `disk-N.image`.
     #[arg(long)]
     pub keep: bool,
+    /// A setting for all nodes, by its name in the configuration; may be repeated. For a single
+    /// node, put its number first: `2:state_engine=sled`.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
+    pub settings: Vec<(String, String)>,
     /// The network that this process had before it got one, and mounts, of its own.
     #[arg(long, hide = true)]
     pub isolated: Option<PathBuf>,
@@ -126,6 +131,7 @@ async fn test(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         },
         isolated,
         keep: args.keep,
+        settings: args.settings,
     };
     let view = Mutex::new(View::new());
     let run = chaos::run(&plan, |what| view.lock().say(what));
@@ -219,6 +225,7 @@ mod tests {
             faults: Fault::ALL.into(),
             isolated: false,
             keep: false,
+            settings: Vec::new(),
         };
         let mut report = Report {
             operations: 9,

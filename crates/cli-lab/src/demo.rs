@@ -18,6 +18,7 @@ use jeton_harness::recorder::Recorder;
 use jeton_harness::workload::{Drill, Moment, Plan};
 use parking_lot::Mutex;
 
+use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, say};
 use jeton_cli_base::runtime::CommandFuture;
@@ -66,6 +67,10 @@ pub struct DemoArgs {
     /// Keep the data and logs of the nodes, and print where they are.
     #[arg(long)]
     pub keep: bool,
+    /// A setting for all nodes, by its name in the configuration; may be repeated. For a single
+    /// node, put its number first: `2:state_engine=sled`.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
+    pub settings: Vec<(String, String)>,
     /// Number of users. Half of them are in each tenant.
     #[arg(long, value_name = "COUNT", default_value_t = 400)]
     #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000))]
@@ -107,7 +112,8 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
 
 async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyhow::Result<Drill> {
     let binary = std::env::current_exe().context("can't find this program")?;
-    let spec = ClusterSpec { tls: args.tls, ..ClusterSpec::new(binary, 3) };
+    let settings = args.settings.clone();
+    let spec = ClusterSpec { tls: args.tls, settings, ..ClusterSpec::new(binary, 3) };
     let mut cluster = Cluster::start(spec)?;
     if args.keep {
         cluster.keep()?;

@@ -97,6 +97,8 @@ pub struct Plan {
     pub isolated: bool,
     /// Whether data and logs of the nodes are kept.
     pub keep: bool,
+    /// Settings of the nodes: see [`ClusterSpec::settings`].
+    pub settings: Vec<(String, String)>,
 }
 
 /// The result of a run.
@@ -225,6 +227,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         true => spec.flags.push(format!("{REDIS_SUBJECTS}={USER_FIELD}").into()),
         false => log("Redis sessions with users are left out: the older release has none"),
     }
+    spec.settings.clone_from(&plan.settings);
     spec.wrong_clocks = true;
     spec.round_trips.clone_from(&plan.round_trips);
     spec.hosts = machines.hosts(plan.nodes);

@@ -58,6 +58,9 @@ pub struct ClusterSpec {
     pub log_segment_bytes: Option<u64>,
     /// More flags for `jeton server`, the same for all nodes.
     pub flags: Vec<OsString>,
+    /// Keys and values of the configuration. A key such as `2:state_engine` applies only to the
+    /// node with that number, counted from 1. A later setting replaces an earlier one.
+    pub settings: Vec<(String, String)>,
     /// Whether [`Cluster::set_clock`] can change a node's clock.
     pub wrong_clocks: bool,
     /// Whether all connections must use TLS, with certificates made for this cluster.
@@ -99,6 +102,7 @@ impl ClusterSpec {
             bootstrap_expect: None,
             log_segment_bytes: None,
             flags: Vec::new(),
+            settings: Vec::new(),
             wrong_clocks: false,
             tls: false,
             audited: false,
@@ -111,6 +115,24 @@ impl ClusterSpec {
     /// Settings for a test: the nodes start quickly and write little.
     pub fn small(binary: impl Into<PathBuf>, nodes: usize) -> Self {
         Self { log_segment_bytes: Some(4 << 20), ..Self::new(binary, nodes) }
+    }
+
+    /// Adds a node's settings to its flags. Fails if a setting names a node that doesn't exist.
+    fn apply_settings(&self, node: usize, args: &mut Vec<OsString>) -> Result<()> {
+        for (key, value) in &self.settings {
+            let name = match key.split_once(':') {
+                None => key.as_str(),
+                Some((number, name)) => match number.parse::<usize>() {
+                    Ok(number) if number == node + 1 => name,
+                    Ok(number) if (1..=self.nodes).contains(&number) => continue,
+                    _ => bail!("the setting {key} names no node: use 1 to {}", self.nodes),
+                },
+            };
+            let flag = format!("--{}=", name.replace('_', "-"));
+            args.retain(|arg| !arg.to_string_lossy().starts_with(&flag));
+            args.push(format!("{flag}{value}").into());
+        }
+        Ok(())
     }
 }
 
@@ -211,6 +233,7 @@ impl Cluster {
         if self.spec.audited {
             args.extend(["--audit-log".into(), home.join(AUDIT_LOG).into()]);
         }
+        self.spec.apply_settings(self.nodes.len(), &mut args)?;
         let (binary, log) = (self.spec.binary.clone(), home.join("log"));
         let network = host.network.clone();
         let process = Process::start(ProcessSpec { binary, args, log, network })?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jeton_core::ids::{ClusterId, millis};
 use jeton_core::planted::Fault;
 use jeton_storage::encryption::OperatorKeys;
+use jeton_storage::state::StateEngine;
 
 use crate::types::command_id::CommandToSkip;
 
@@ -43,6 +44,8 @@ pub struct NodeConfig {
     /// Approximate memory for the state. Rows that don't fit are read from disk when needed.
     /// Default 1 GiB.
     pub state_memory_bytes: usize,
+    /// The store from which the node reads its rows. Default: the native engine.
+    pub state_engine: StateEngine,
     /// Bytes of changes in memory that trigger a checkpoint. Default 64 MiB.
     pub checkpoint_bytes: usize,
     /// Bytes of changes in memory at which applying waits for a checkpoint. Default 256 MiB.
@@ -150,6 +153,7 @@ impl NodeConfig {
             leader_priority: PRIORITY_DEFAULT,
             clock_skew_max: Duration::from_secs(2),
             state_memory_bytes: 1 << 30,
+            state_engine: StateEngine::default(),
             checkpoint_bytes: 16 << 20,
             overlay_bytes_max: 256 << 20,
             base_bytes_min: 256 << 20,

@@ -648,11 +648,13 @@ async fn stop(parts: &Parts, resources: NodeResources) {
     let log = replica.log().clone();
     let (checkpointer, data_dir) = (resources.checkpointer, resources.data_dir);
     let watch = resources.watch;
+    let state = replica.state().clone();
     let closed = worker::run("jeton-stop", move || {
         if let Some(watch) = watch {
             watch.close();
         }
         drop(checkpointer);
+        state.close();
         log.shutdown();
         data_dir.release();
     });

@@ -36,6 +36,7 @@ pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 pub use jeton_server_api::grpc::admin::address::address_problem;
 pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash, SubjectIssuer};
 pub use jeton_server_oauth::jwt::verify::TokenKeys;
+use jeton_storage::state::StateEngine;
 use jeton_tls::{Mode, Oldest};
 pub use layers::{ConfigError, Layers};
 pub use setting::{Setting, SettingError};
@@ -287,6 +288,11 @@ settings! {
     /// is needed. Default 0: half of the machine's memory, or of this service's own limit; a third
     /// below 1.5 GiB. At least 33554432 (32 MiB).
     state_memory_bytes: u64 = 0;
+
+    /// Where this node keeps the stored data for reading: "native" or "sled". Default "native".
+    /// A change takes effect at the next start, and members may differ. "sled" can't be combined
+    /// with encryption_keys. See docs/operate/resources.md.
+    state_engine: StateEngine = StateEngine::Native;
 
     /// Maximum number of client connections. Further ones wait, except for probes, metrics and
     /// operators. Connections whose callers have not identified themselves give way to others.

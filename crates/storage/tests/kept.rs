@@ -10,7 +10,7 @@ use std::sync::Arc;
 use jeton_core::inspect;
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::disk::RealDisk;
-use jeton_storage::state::{BaseReader, State, StateOptions};
+use jeton_storage::state::{BaseReader, State, StateEngine, StateOptions};
 
 /// What is to be found in a directory.
 struct Kept {
@@ -80,6 +80,11 @@ fn rows_of_e85c0a5_about_redis_keys_are_all_there() {
 }
 
 fn opens_whole(kept: &Kept) -> tempfile::TempDir {
+    opens_with(kept, [StateEngine::Sled, StateEngine::Native]);
+    opens_with(kept, [StateEngine::Native; 2])
+}
+
+fn opens_with(kept: &Kept, engines: [StateEngine; 2]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     let file = format!("tests/kept/state-{}.tar.gz", kept.commit);
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
@@ -87,9 +92,11 @@ fn opens_whole(kept: &Kept) -> tempfile::TempDir {
     assert!(unpacked.expect("tar runs").success());
     let path = dir.path().join("state");
     // The second time they are what this release has made of them.
-    for _ in 0..2 {
+    for engine in engines {
+        let options = StateOptions { engine, ..StateOptions::default() };
         let disk = Arc::new(RealDisk);
-        let (state, report) = State::open(disk, &path, StateOptions::default()).expect("it opens");
+        let (state, report) = State::open(disk, &path, options).expect("it opens");
+        assert_eq!(state.serving_engine(), engine);
         assert_eq!((report.findings, report.rebuilt), (vec![], false));
         assert_eq!(report.applied.expect("a place").index, kept.applied);
         let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("rows");

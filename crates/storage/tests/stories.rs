@@ -20,12 +20,14 @@ use jeton_core::machine::{Machine, Meta};
 use jeton_core::reply::Replies;
 use jeton_core::tables::{ReadTables, TablesError};
 use jeton_storage::disk::RealDisk;
-use jeton_storage::state::{Marker, State, StateOptions};
+use jeton_storage::state::{Marker, State, StateEngine, StateOptions};
 use story::store::Store;
 use story::{Story, run};
 
 /// Lines between two openings, so that some answers come out of the overlay, and some out of files.
 const LINES_A_PROCESS: u32 = 4;
+/// Opening sled takes longer, so it is reopened less often. Checkpoints are as frequent.
+const LINES_A_SLED_PROCESS: u32 = 64;
 /// Far above what a machine's counters take.
 const META_BYTES_MAX: usize = 4_096;
 
@@ -34,15 +36,17 @@ struct OnDisk {
     dir: tempfile::TempDir,
     /// `None` only between two openings.
     state: Option<State>,
+    engine: StateEngine,
     machine: Machine,
     lines: u32,
     openings: u32,
 }
 
 impl OnDisk {
-    fn new() -> Self {
+    fn new(engine: StateEngine) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut disk = Self { dir, state: None, machine: Machine::new(), lines: 0, openings: 0 };
+        let mut disk =
+            Self { dir, state: None, engine, machine: Machine::new(), lines: 0, openings: 0 };
         disk.open();
         disk
     }
@@ -53,8 +57,10 @@ impl OnDisk {
 
     /// Everything in memory is made anew from what is on disk.
     fn open(&mut self) {
-        let options = StateOptions { memory_bytes: 1 << 20, ..StateOptions::default() };
+        let options =
+            StateOptions { engine: self.engine, memory_bytes: 1 << 20, ..StateOptions::default() };
         let (state, report) = State::open(Arc::new(RealDisk), self.dir.path(), options).unwrap();
+        assert_eq!(report.findings, []);
         self.machine = report.applied.map_or_else(Machine::new, |marker| {
             let meta = codec::decode::<Meta>(&marker.opaque, META_BYTES_MAX).unwrap();
             assert_eq!(marker.rows, meta.rows, "the rows are those of the marker");
@@ -97,15 +103,23 @@ impl Store for OnDisk {
         self.lines += 1;
         if self.lines.is_multiple_of(LINES_A_PROCESS) {
             self.state().checkpoint(&|_| Ok(())).unwrap();
+            assert_eq!(self.state().serving_engine(), self.engine);
+            if self.engine == StateEngine::Sled
+                && self.openings > 2
+                && !self.lines.is_multiple_of(LINES_A_SLED_PROCESS)
+            {
+                return;
+            }
+            self.state().close();
             self.state = None;
             self.open();
         }
     }
 }
 
-fn check(path: &Path) {
+fn check(path: &Path, engine: StateEngine) {
     let (name, text) = (path.display(), std::fs::read_to_string(path).unwrap());
-    let mut story = Story::over(OnDisk::new());
+    let mut story = Story::over(OnDisk::new(engine));
     let output = run(&text, &mut story);
     for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {
         assert_eq!(want, got, "{name}, line {}", line + 1);
@@ -121,7 +135,10 @@ fn check_part(part: usize) {
     let mut paths: Vec<_> = found.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(paths.len() > 40, "the transcripts have moved");
-    paths.iter().skip(part).step_by(4).for_each(|path| check(path));
+    for path in paths.iter().skip(part).step_by(4) {
+        check(path, StateEngine::Native);
+        check(path, StateEngine::Sled);
+    }
 }
 
 #[test]

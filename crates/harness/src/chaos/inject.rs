@@ -439,6 +439,8 @@ impl Bit {
         files.extend(state.into_iter().filter(|path| {
             Some(path) == newest.as_ref() || index(path).is_none_or(|index| Some(index) > base)
         }));
+        // After a kill, a node discards the directory of sled without reading it.
+        files.retain(|path| !path.is_dir());
         files.shuffle(rng);
         for file in files {
             let mut bytes = Vec::new();

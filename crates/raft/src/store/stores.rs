@@ -63,6 +63,7 @@ pub(crate) async fn open(
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, log_options)
             .map_err(boxed(StartError::Log))?;
         let options = StateOptions {
+            engine: config.state_engine,
             memory_bytes: config.state_memory_bytes,
             overlay_bytes_max: config.overlay_bytes_max,
             checkpoint_bytes: config.checkpoint_bytes,

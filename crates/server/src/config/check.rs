@@ -11,6 +11,7 @@ use jeton_raft::{CommandToSkip, has_place};
 use jeton_server_api::grpc::admin::address::address_problem;
 use jeton_server_base::http_client;
 use jeton_server_base::traces::collector;
+use jeton_storage::state::StateEngine;
 use jeton_tls::Mode;
 
 use super::features::advertised;
@@ -114,6 +115,11 @@ impl Config {
             let problem = "is on, but encryption_keys has no key at its beginning: the key of the \
                            lines would be in clear beside them";
             faults.add("audit_log_encrypted", problem);
+        }
+        if self.state_engine == StateEngine::Sled && !self.encryption_keys.is_empty() {
+            let problem = "is \"sled\", but encryption_keys is set: sled would store the names of \
+                           users and tenants in clear. Use \"native\" on an encrypted node";
+            faults.add("state_engine", problem);
         }
         if self.encryption_required && !super::encryption_keys::encrypt(&self.encryption_keys) {
             let problem = "is on, but encryption_keys has no key at its beginning: name a key \

@@ -62,6 +62,7 @@ impl Config {
         node.timers = self.timers();
         node.leader_priority = self.leader_priority;
         node.clock_skew_max = Duration::from_millis(self.clock_skew_max_ms);
+        node.state_engine = self.state_engine;
         node.state_memory_bytes = match self.state_memory_bytes {
             0 => memory::for_state(),
             chosen => bytes(chosen),

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use jeton_core::ip::with_brackets;
+use jeton_storage::state::StateEngine;
 use jeton_tls::{Mode, Oldest};
 use toml::Table;
 
@@ -148,6 +149,7 @@ texts! {
     SocketAddr, "an IP address and a port, as in \"127.0.0.1:7401\"", SocketAddr::to_string;
     LogFormat, "\"text\" or \"json\"", LogFormat::to_string;
     Timing, "\"local\" or \"regions\"", Timing::to_string;
+    StateEngine, "\"native\" or \"sled\"", StateEngine::to_string;
     Mode, "\"off\", \"prefer\" or \"require\"", Mode::to_string;
     Oldest, "\"1.2\" or \"1.3\"", Oldest::to_string;
 }

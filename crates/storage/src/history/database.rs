@@ -99,7 +99,7 @@ impl Drop for Database {
 
 /// Does this on a thread of its own, which is left alone if it takes too long. Then, or if it
 /// panics, the inner result is an error. The outer one is an error if no thread can be started.
-fn limited<T: Send + 'static>(
+pub(crate) fn limited<T: Send + 'static>(
     patience: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Result<T, &'static str>> {

@@ -15,7 +15,7 @@
 //! removes all days that are too old, whatever is in them.
 
 mod compaction;
-mod database;
+pub(crate) mod database;
 #[cfg(test)]
 mod tests;
 

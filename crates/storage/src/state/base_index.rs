@@ -45,11 +45,11 @@ impl State {
     #[must_use]
     pub fn base_needs_tending(&self) -> bool {
         let base = self.layers().base();
-        base.is_unchecked() || self.lacks_index(&base)
+        base.is_unchecked() || self.lacks_index(&base) || self.uses_sled()
     }
 
     /// Writes the index of a large base, or checks the next part of a base that the start has not
-    /// read. Does nothing while a base is built.
+    /// read. Also rebuilds the sled database step by step. Does nothing while a base is built.
     ///
     /// # Errors
     /// Damage and errors of the disk stop the store, except a full disk.
@@ -66,7 +66,7 @@ impl State {
             }),
             None => Ok(()),
         };
-        tended.map_err(|error| self.stopped_by(error))
+        self.tend_sled().and(tended).map_err(|error| self.stopped_by(error))
     }
 
     fn lacks_index(&self, base: &Frames) -> bool {

@@ -61,6 +61,7 @@ impl State {
             tracing::debug!(full, "the disk has no room for checkpoints, or has it again");
         }
         let bytes = written.map_err(|error| self.stopped_by(error))?;
+        self.checkpoint_sled(&frozen);
         *durable = Some(frozen.marker.clone());
         self.inner.checkpointed.store(frozen.marker.index, Ordering::Release);
         self.inner.redo_bytes.fetch_add(bytes, Ordering::AcqRel);
@@ -162,6 +163,7 @@ impl State {
             self.inner.lonely.store(true, Ordering::Release);
             files::remove(disk, &path)?;
         }
+        self.discard_sled()?;
         disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
         self.measure_files()
     }

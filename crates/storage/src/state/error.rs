@@ -101,6 +101,9 @@ pub enum StateError {
         /// The state's index.
         current: u64,
     },
+    /// The options select sled, but the disk is encrypted.
+    #[error("the sled engine can't be used with encryption: sled stores the rows' keys in clear")]
+    SledWithEncryption,
     /// An earlier error stopped the store, which accepts no more writes.
     #[error("the state's storage stopped after an error: {0}")]
     Stopped(String),

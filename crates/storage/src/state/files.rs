@@ -7,6 +7,7 @@
 //!   incoming-<index>     a base that is being received
 //!   other *.tmp          unfinished; removed at open
 //!   rows-000001/         sled, of releases up to format 2: see `import`
+//!   rows-999999/         the database of `sled_engine`
 //! ```
 
 use std::io::ErrorKind;
@@ -16,6 +17,10 @@ use super::error::StateError;
 use super::row_file::disk_error;
 use crate::disk::{Disk, remove_if_exists};
 use crate::encryption::outdated_files;
+
+/// The directory of the sled engine. Releases without that engine remove a directory of this name
+/// at their start. With another name, they would leave its rows on the disk even after an erasure.
+pub(super) const SLED_DIR: &str = "rows-999999";
 
 /// The files in the directory, each list in ascending order.
 #[derive(Debug, Default)]
@@ -63,7 +68,7 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found, StateError> {
             "redo" => found.redos.push(number),
             "base" => found.bases.push(number),
             "incoming" => found.incoming.push(number),
-            "rows" => found.generations.push(number),
+            "rows" if name != SLED_DIR => found.generations.push(number),
             _ => {}
         }
     }

@@ -119,6 +119,7 @@ impl State {
         loaded.base = loaded.base.moved(opened, path);
 
         assert!(!self.inner.writing.load(Ordering::Acquire), "no entry is applied meanwhile");
+        self.discard_sled()?;
         let layers = Layers::new(loaded, Redone::default(), self.inner.options.memory_bytes);
         let old = std::mem::replace(&mut *self.inner.layers.write(), layers);
         self.inner.lonely.store(true, Ordering::Release);

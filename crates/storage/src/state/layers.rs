@@ -21,6 +21,7 @@ use super::packed::{Row, WriteNumber};
 use super::recovery::LoadedBase;
 use super::redo::{REDONE, Redone};
 use super::rows::{Reach, Rows};
+use super::sled_engine::Database;
 use super::tally::{Amount, Tally};
 use super::touched::Touched;
 
@@ -37,6 +38,8 @@ pub(super) struct Frozen {
 /// All layers, under one lock.
 pub(super) struct Layers {
     rows: Arc<Rows>,
+    /// A database that has all writes up to `checkpointed`.
+    sled: Option<Arc<Database>>,
     /// Recent writes that are in the log, but not in any redo file yet.
     active: Overlay,
     frozen: Option<Arc<Frozen>>,
@@ -70,6 +73,7 @@ impl Layers {
         tally.note_checkpoint();
         Self {
             rows: Arc::new(Rows::new(base, table, memory_bytes)),
+            sled: None,
             active: Overlay::after(REDONE),
             frozen: None,
             checkpointed: REDONE,
@@ -93,6 +97,15 @@ impl Layers {
 
     pub(super) fn rows(&self) -> &Arc<Rows> {
         &self.rows
+    }
+
+    /// The sled database, if it serves the reads.
+    pub(super) fn sled(&self) -> Option<&Database> {
+        self.sled.as_deref().filter(|database| database.check().is_ok())
+    }
+
+    pub(super) fn set_sled(&mut self, database: Option<Arc<Database>>) {
+        self.sled = database;
     }
 
     pub(super) fn base(&self) -> Arc<Frames> {
@@ -188,7 +201,13 @@ impl Layers {
     }
 
     pub(super) fn get(&self, key: &[u8], reach: Reach) -> Result<Option<Bytes>, RowsError> {
-        if is_pinned(key) { Ok(self.pinned.get(key).cloned()) } else { self.rows.get(key, reach) }
+        if is_pinned(key) {
+            return Ok(self.pinned.get(key).cloned());
+        }
+        match self.sled() {
+            Some(sled) => sled.get(&self.rows, self.checkpointed, key, reach),
+            None => self.rows.get(key, reach),
+        }
     }
 
     /// Returns up to `rows_max` rows with `from <= key < to`; the writes in `own` override all
@@ -239,7 +258,7 @@ impl Layers {
         // Skip a range that is known to be empty.
         let start = self.gaps.lock().skip(from, to);
         let (mut removals, mut first) = (0, None);
-        self.rows.visit((&start, to), reach, |row: Row<'_>| {
+        let each_row = |row: Row<'_>| {
             let Some(value) = row.value else {
                 removals += usize::from(first.is_none());
                 return ControlFlow::Continue(());
@@ -247,7 +266,11 @@ impl Layers {
             let key = Bytes::from(row.key());
             first.get_or_insert_with(|| key.clone());
             each(key, Bytes::copy_from_slice(value))
-        })?;
+        };
+        match self.sled() {
+            Some(sled) => sled.visit(&self.rows, self.checkpointed, (&start, to), reach, each_row),
+            None => self.rows.visit((&start, to), reach, each_row),
+        }?;
         self.gaps.lock().found(from, first.as_deref().unwrap_or(to), removals);
         Ok(())
     }

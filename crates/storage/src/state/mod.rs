@@ -77,6 +77,7 @@ mod recovery;
 mod redo;
 mod row_file;
 mod rows;
+mod sled_engine;
 mod sled_rows;
 mod sorted;
 mod tally;
@@ -104,6 +105,7 @@ pub use view::View;
 use crate::disk::Disk;
 use backpressure::Gate;
 use layers::{Layers, Writes};
+use sled_engine::SledEngine;
 use sled_rows::SledRows;
 
 /// Minimum for the overlays, even with little memory, so that some large entries fit.
@@ -113,9 +115,39 @@ const OVERLAY_BYTES_LEAST: usize = 16 << 20;
 /// writes since the last checkpoint; this many take about a second.
 pub const CHECKPOINT_WRITES: usize = 150_000;
 
-/// The limits of the state. Sizes are in bytes.
+/// The store from which a node reads its rows. Both engines write the same redo and base files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StateEngine {
+    /// A table in memory over the base file.
+    #[default]
+    Native,
+    /// A sled database. It needs a real disk without encryption, and a call of
+    /// [`State::tend_base`] every second.
+    Sled,
+}
+
+impl std::fmt::Display for StateEngine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Native => "native",
+            Self::Sled => "sled",
+        })
+    }
+}
+
+impl std::str::FromStr for StateEngine {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        [Self::Native, Self::Sled].into_iter().find(|engine| engine.to_string() == text).ok_or(())
+    }
+}
+
+/// The engine and the limits of the state. Sizes are in bytes.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
+    /// Opening converts a directory that the other engine has used. Default: the native engine.
+    pub engine: StateEngine,
     /// Approximate memory of the state. Rows that don't fit are read from the base file on demand.
     /// Default 1 GiB.
     pub memory_bytes: usize,
@@ -136,6 +168,7 @@ pub struct StateOptions {
 impl Default for StateOptions {
     fn default() -> Self {
         Self {
+            engine: StateEngine::Native,
             memory_bytes: 1 << 30,
             overlay_bytes_max: 256 << 20,
             checkpoint_bytes: 16 << 20,
@@ -168,6 +201,7 @@ struct Inner {
     changes_bytes: AtomicUsize,
     layers: RwLock<Layers>,
     gate: Gate,
+    sled: Mutex<SledEngine>,
     /// Held while a base is built or installed. Locked before `durable`.
     building: Mutex<()>,
     /// Stops a running base build, because a received base replaces it.
@@ -215,12 +249,15 @@ impl State {
         dir: &Path,
         options: StateOptions,
     ) -> Result<(Self, OpenReport), StateError> {
+        if options.engine == StateEngine::Sled && disk.encryption().is_some() {
+            return Err(StateError::SledWithEncryption);
+        }
         let options = options.fitted();
         let place = Location { disk, dir: dir.to_owned() };
         let open_kept: import::OpenKept<'_> = &|dir| Ok(Box::new(SledRows::open(dir)?));
         let uses_index = options.indexed_bytes_min.is_some();
         let recovered = recovery::recover(&place, open_kept, uses_index)?;
-        let recovery::Recovered { loaded, changes, lonely, report } = recovered;
+        let recovery::Recovered { loaded, changes, lonely, mut report } = recovered;
         let marker = loaded.marker.clone();
         let layers = Layers::new(loaded, changes, options.memory_bytes);
         let checkpointed = AtomicU64::new(marker.as_ref().map_or(0, |marker| marker.index));
@@ -231,6 +268,7 @@ impl State {
             changes_bytes: AtomicUsize::new(0),
             layers: RwLock::new(layers),
             gate: Gate::default(),
+            sled: Mutex::default(),
             building: Mutex::new(()),
             installing: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
@@ -247,6 +285,7 @@ impl State {
         let state = Self { inner: Arc::new(inner) };
         state.measure_files()?;
         state.count_memory();
+        state.open_sled(&mut report)?;
         Ok((state, report))
     }
 
@@ -376,6 +415,11 @@ impl State {
         let others =
             layers.bytes().max(self.inner.options.checkpoint_bytes) + layers.pinned_bytes();
         let rows = Arc::clone(layers.rows());
+        if self.uses_sled() {
+            // Frames of the base are needed only while the database is being rebuilt.
+            let half = self.inner.options.memory_bytes / 2;
+            rows.set_memory(if layers.sled().is_some() { 0 } else { half });
+        }
         drop(layers);
         self.inner.is_overdue.store(self.base_due_percent() >= OVERDUE_PERCENT, Ordering::Relaxed);
         rows.reserve(others);

@@ -47,7 +47,7 @@ pub enum Finding {
         /// What is wrong with it.
         why: String,
     },
-    /// The rows of an earlier release can't be used.
+    /// The rows in a sled database can't be used.
     RowsDamaged {
         /// What is wrong with them.
         why: String,

@@ -121,6 +121,16 @@ impl Rows {
         RwLockWriteGuard::map(self.0.write(), |inner| &mut inner.table)
     }
 
+    /// The table, for reads.
+    pub(super) fn read_table(&self) -> impl std::ops::Deref<Target = Sorted> {
+        RwLockReadGuard::map(self.0.read(), |inner| &inner.table)
+    }
+
+    /// Changes the memory limit. The next [`Rows::reserve`] unloads frames that no longer fit.
+    pub(super) fn set_memory(&self, bytes: usize) {
+        self.0.write().memory_bytes = bytes;
+    }
+
     /// Takes the lock, unless a newer base has replaced this one.
     fn lock(&self, base: &Arc<Frames>) -> Option<RwLockWriteGuard<'_, Inner>> {
         Some(self.0.write()).filter(|inner| Arc::ptr_eq(&inner.base, base))

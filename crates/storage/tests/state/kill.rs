@@ -12,7 +12,7 @@ use bytes::Bytes;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_storage::state::{Checkpointer, Marker, OpenReport, State, StateOptions};
+use jeton_storage::state::{Checkpointer, Marker, OpenReport, State, StateEngine, StateOptions};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -269,6 +269,56 @@ fn a_process_killed_while_it_installs_has_the_old_state_or_the_new_one() {
         History::at(applied).compare(&state);
     }
     assert!(old > 0 && new > 0, "killed before the switch {old} times, after it {new} times");
+}
+
+/// Converts a directory back and forth, and reports each step before it begins.
+#[test]
+#[ignore = "not a test: the process that another test starts and kills"]
+fn child_process_converts() {
+    let dir = PathBuf::from(std::env::var_os(CHILD_DIR).unwrap());
+    for engine in [StateEngine::Sled, StateEngine::Sled, StateEngine::Native].into_iter().cycle() {
+        println!("\nstep");
+        let state = open_intact(&dir, engine);
+        println!("step");
+        state.close();
+    }
+}
+
+fn open_intact(dir: &Path, engine: StateEngine) -> State {
+    let options = StateOptions { engine, ..options() };
+    let (state, report) = State::open(Arc::new(RealDisk), dir, options).unwrap();
+    assert_eq!((report.findings, state.serving_engine()), (vec![], engine));
+    state
+}
+
+#[test]
+fn conversion_to_and_from_sled_survives_a_kill() {
+    let dir = tempfile::tempdir().unwrap();
+    let (state, _) = open(dir.path());
+    let mut history = History::new();
+    while history.index < 50 {
+        history.apply_next(&state);
+    }
+    state.checkpoint(&synced).unwrap();
+    drop(state);
+    let mut random = SmallRng::seed_from_u64(0);
+    for step in 1..=5 {
+        for engine in [StateEngine::Sled, StateEngine::Native] {
+            let child = Command::new(std::env::current_exe().unwrap())
+                .args([
+                    "--exact",
+                    "state::kill::child_process_converts",
+                    "--ignored",
+                    "--nocapture",
+                ])
+                .env(CHILD_DIR, dir.path())
+                .stdout(Stdio::piped())
+                .spawn();
+            let delay = Duration::from_micros(random.random_range(0..8_000));
+            run_and_kill(child.unwrap(), "step", step, delay);
+            history.compare(&open_intact(dir.path(), engine));
+        }
+    }
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use jeton_storage::state::{OpenReport, State, StateError};
+use jeton_storage::state::{OpenReport, State, StateEngine, StateError};
 use proptest::prelude::*;
 
 use super::world::{DIR, Entry, Log, World, synced};
@@ -56,8 +56,7 @@ struct Node {
 }
 
 impl Node {
-    fn new() -> Self {
-        let world = World::default();
+    fn new(world: World) -> Self {
         let (state, report) = world.open().unwrap();
         let empty = OpenReport { rows: Some(0), ..OpenReport::default() };
         assert_eq!(report, empty, "nothing is out of the ordinary at first");
@@ -116,6 +115,9 @@ impl Node {
     }
 
     fn restart(&mut self, seed: u64) {
+        if seed.is_multiple_of(2) {
+            self.state().close();
+        }
         self.state = None;
         self.world.crash(seed);
         let (state, report) = self.world.open().unwrap();
@@ -146,7 +148,7 @@ pub fn receive(world: &World, bytes: &[u8], file: &Path) -> std::io::Result<()> 
 
 #[test]
 fn the_newest_of_very_many_redo_files_counts() {
-    let mut node = Node::new();
+    let mut node = Node::new(World::default());
     for number in 0..150_u8 {
         let written = (vec![0x50, number % 100], Some(vec![number; 3_000]));
         node.run(&Step::Entry(vec![written, (vec![0x50, number / 5], None)])).unwrap();
@@ -165,31 +167,48 @@ proptest! {
     fn the_state_is_the_models_after_any_history(
         steps in proptest::collection::vec(step(), 1..40)
     ) {
-        let mut node = Node::new();
-        let mut ending = None;
-        for step in &steps {
-            let ran = node.run(step);
-            if let Some(seed) = ending.take() {
-                // The fault may not have struck: then it strikes between two steps.
-                node.restart(seed);
-            } else {
-                ran.unwrap();
-            }
-            match step {
-                Step::Crash(seed) => node.restart(*seed),
-                Step::DiskStops(calls, seed) => {
-                    node.world.disk.stop_after(*calls);
-                    ending = Some(*seed);
-                }
-                _ => {}
-            }
-            if ending.is_none() {
-                node.log.compare(node.state());
-            }
-        }
-        node.restart(0);
-        node.log.compare(node.state());
-        prop_assert_eq!(node.state().marker().map_or(0, |m| m.index), node.log.last());
-        prop_assert!(node.world.files().iter().all(|name| !name.ends_with(".tmp")), "{DIR}");
+        check_history(World::default(), &steps);
     }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn sled_matches_the_model_after_any_history(steps in proptest::collection::vec(step(), 1..40)) {
+        let sled_dir = Some(tempfile::tempdir().unwrap().into());
+        check_history(World { sled_dir, ..World::default() }, &steps);
+    }
+}
+
+fn check_history(world: World, steps: &[Step]) {
+    let mut node = Node::new(world);
+    let mut ending = None;
+    for step in steps {
+        let ran = node.run(step);
+        if let Some(seed) = ending.take() {
+            // The fault may not have struck: then it strikes between two steps.
+            node.restart(seed);
+        } else {
+            ran.unwrap();
+        }
+        match step {
+            Step::Crash(seed) => node.restart(*seed),
+            Step::DiskStops(calls, seed) => {
+                node.world.disk.stop_after(*calls);
+                ending = Some(*seed);
+            }
+            _ => {}
+        }
+        if ending.is_none() {
+            node.state().tend_base().unwrap();
+            let is_sled = node.state().serving_engine() == StateEngine::Sled;
+            assert_eq!(is_sled, node.world.sled_dir.is_some());
+            node.log.compare(node.state());
+        }
+    }
+    node.restart(0);
+    node.log.compare(node.state());
+    assert_eq!(node.state().marker().map_or(0, |m| m.index), node.log.last());
+    assert!(node.world.files().iter().all(|name| !name.ends_with(".tmp")), "{DIR}");
 }

@@ -10,7 +10,7 @@ use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
 use jeton_storage::disk::{Disk, Loss, MemDisk};
 use jeton_storage::encryption::{EncryptedDisk, Keyring};
-use jeton_storage::state::{Marker, OpenReport, State, StateError, StateOptions};
+use jeton_storage::state::{Marker, OpenReport, State, StateEngine, StateError, StateOptions};
 
 pub const DIR: &str = "/state";
 
@@ -125,6 +125,8 @@ pub fn bit_step() -> usize {
 #[derive(Clone, Debug, Default)]
 pub struct World {
     pub disk: MemDisk,
+    /// Selects sled. Its files are in this real directory, and all others on the simulated disk.
+    pub sled_dir: Option<Arc<tempfile::TempDir>>,
 }
 
 impl World {
@@ -133,7 +135,12 @@ impl World {
     }
 
     pub fn open_with(&self, options: StateOptions) -> Result<(State, OpenReport), StateError> {
-        State::open(self.stored(), Path::new(DIR), options)
+        let engine = if self.sled_dir.is_some() { StateEngine::Sled } else { StateEngine::Native };
+        State::open(self.stored(), self.dir(), StateOptions { engine, ..options })
+    }
+
+    fn dir(&self) -> &Path {
+        self.sled_dir.as_ref().map_or(Path::new(DIR), |dir| dir.path())
     }
 
     /// The disk as the state sees it.
@@ -152,6 +159,6 @@ impl World {
 
     /// Names of the files in the state's directory.
     pub fn files(&self) -> Vec<String> {
-        self.disk.list(Path::new(DIR)).unwrap()
+        self.disk.list(self.dir()).unwrap()
     }
 }

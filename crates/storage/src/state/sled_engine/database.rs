@@ -1,0 +1,148 @@
+//! A sled database of rows, whose errors, panics and hangs don't harm the node.
+//!
+//! sled's periodic flush is off, so that a disk error surfaces in [`Database::write`]. Its atomic
+//! batches are not used, because they block the readers of every database in the process.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::tables::digest::row_digest;
+use parking_lot::Mutex;
+
+use crate::background;
+use crate::disk::{Disk as _, RealDisk};
+use crate::history::database::limited;
+
+/// Timeout for opening a database and reading all of its rows.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout for writing one batch, and for closing.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A batch is full at this size of its keys and values.
+const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 512 << 10 };
+
+/// Rows to write, where `None` is a removal.
+#[derive(Default)]
+pub(super) struct Batch {
+    rows: Vec<(Bytes, Option<Bytes>)>,
+    bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn push(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.rows.push((key, value));
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES
+    }
+}
+
+/// An open database. After its first failure, it must be discarded.
+pub(in crate::state) struct Database {
+    /// `None` only while it is being dropped.
+    db: Option<sled::Db>,
+    digest: Mutex<u128>,
+    failure: OnceLock<String>,
+}
+
+impl Database {
+    /// Opens or creates the database in `dir`. Fails unless the digests of its rows add up to
+    /// `digest`, because sled may lose rows without reporting an error.
+    pub(super) fn open(dir: PathBuf, cache_bytes: usize, digest: u128) -> io::Result<Self> {
+        RealDisk.create_dir_all(&dir)?;
+        RealDisk.make_private(&dir)?;
+        let db = with_timeout(OPEN_TIMEOUT, move || {
+            let config = sled::Config::new().path(&dir).cache_capacity(cache_bytes as u64);
+            let db = config.flush_every_ms(None).open()?;
+            for name in RealDisk.list(&dir)? {
+                RealDisk.make_private(&dir.join(name))?;
+            }
+            let actual = db.iter().try_fold(0_u128, |sum, row| {
+                row.map(|(key, value)| sum.wrapping_add(row_digest(&key, &value)))
+            })?;
+            if actual != digest {
+                return Err(io::Error::other("some rows were altered or lost"));
+            }
+            db.flush()?;
+            Ok(db)
+        })?;
+        Ok(Self { db: Some(db), digest: Mutex::new(digest), failure: OnceLock::new() })
+    }
+
+    /// The sum of the rows' digests. Each write subtracts the value that sled returns as replaced,
+    /// so the sum goes wrong if sled has altered or lost that value.
+    pub(super) fn digest(&self) -> u128 {
+        *self.digest.lock()
+    }
+
+    /// Returns the first failure of a read or write, if there was one.
+    pub(in crate::state) fn check(&self) -> io::Result<()> {
+        self.failure.get().map_or(Ok(()), |failure| Err(io::Error::other(failure.clone())))
+    }
+
+    /// Writes a batch, neither atomically nor durably.
+    pub(super) fn write(&self, batch: Batch) -> io::Result<()> {
+        self.check()?;
+        let db = self.db().clone();
+        let mut digest = self.digest();
+        let outcome = with_timeout(WRITE_TIMEOUT, move || {
+            for (key, value) in batch.rows {
+                let replaced = match &value {
+                    Some(value) => db.insert(&key, &value[..])?,
+                    None => db.remove(&key)?,
+                };
+                digest = digest
+                    .wrapping_add(value.map_or(0, |value| row_digest(&key, &value)))
+                    .wrapping_sub(replaced.map_or(0, |value| row_digest(&key, &value)));
+            }
+            db.flush()?;
+            Ok(digest)
+        });
+        *self.digest.lock() = outcome.inspect_err(|error| self.fail(error.to_string()))?;
+        Ok(())
+    }
+
+    /// Runs a read. If it fails or panics, marks the database as failed and returns `None`.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Option<T> {
+        match catch_unwind(AssertUnwindSafe(|| read(self.db()))) {
+            Ok(Ok(value)) => return Some(value),
+            Ok(Err(error)) => self.fail(error.to_string()),
+            Err(_) => self.fail("sled panicked".to_owned()),
+        }
+        None
+    }
+
+    fn fail(&self, failure: String) {
+        if self.failure.set(failure).is_ok() {
+            // sled wakes its waiting threads before it records a failed write, so a reader may go
+            // back to sleep forever. A flush finds the error, and wakes them again.
+            let db = self.db().clone();
+            let _ = background::start("jeton-sled", move || drop(db.flush()));
+        }
+    }
+
+    fn db(&self) -> &sled::Db {
+        self.db.as_ref().expect("taken only in drop")
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // sled panics if its last sync fails.
+        let db = self.db.take();
+        let _ = limited(WRITE_TIMEOUT, move || drop(db));
+    }
+}
+
+/// Runs `call` on its own thread, and converts a panic or a timeout to an error.
+fn with_timeout<T: Send + 'static>(
+    timeout: Duration,
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    limited(timeout, call)?.map_err(io::Error::other)?
+}

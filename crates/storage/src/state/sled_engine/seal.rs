@@ -1,0 +1,67 @@
+//! The seal of a cleanly closed database. sled may panic, hang or lose rows on torn or damaged
+//! files, so it gets to open only files that match their seal.
+//!
+//! On disk, big endian: digest of the rows `u128` ‖ XXH3 of that digest and all files `u128`.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::disk::{self, Disk as _, RealDisk};
+
+pub(super) const SEAL_FILE: &str = "SEAL";
+/// sled's only subdirectory, which holds its large pages.
+const BLOBS_DIR: &str = "blobs";
+const LOCK_ATTEMPTS: u32 = 1_000;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Syncs and seals the closed database in `dir`, whose rows have this digest.
+pub(super) fn write(dir: &Path, digest: u128) -> io::Result<()> {
+    for _ in 0..LOCK_ATTEMPTS {
+        // sled's threads hold this lock for as long as they may still write.
+        if RealDisk.lock(&dir.join("db"))?.is_some() {
+            return disk::replace(&RealDisk, &dir.join(SEAL_FILE), &compute(dir, digest)?);
+        }
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
+    }
+    Err(io::ErrorKind::TimedOut.into())
+}
+
+/// Removes the seal durably, and returns the digest in it, or `None` if there is no seal. Fails if
+/// the files don't match the seal.
+pub(super) fn take(dir: &Path) -> io::Result<Option<u128>> {
+    let path = dir.join(SEAL_FILE);
+    if !RealDisk.exists(&path)? {
+        return Ok(None);
+    }
+    let seal = RealDisk.open_to_read(&path)?.read_all()?;
+    RealDisk.remove(&path)?;
+    RealDisk.sync_dir(dir)?;
+    match seal.first_chunk().copied().map(u128::from_be_bytes) {
+        Some(digest) if compute(dir, digest)? == seal => Ok(Some(digest)),
+        _ => Err(io::Error::other("the files have changed since the node stopped")),
+    }
+}
+
+/// Syncs the database's files, and returns their seal.
+fn compute(dir: &Path, digest: u128) -> io::Result<Vec<u8>> {
+    let mut hasher = Xxh3::new();
+    hasher.update(&digest.to_be_bytes());
+    let mut buffer = vec![0; 256 << 10];
+    for dir in [dir, &dir.join(BLOBS_DIR)] {
+        for name in RealDisk.list(dir)?.iter().filter(|name| *name != BLOBS_DIR) {
+            hasher.update(name.as_bytes());
+            let file = RealDisk.open(&dir.join(name))?;
+            let mut offset = 0;
+            while let length @ 1.. = file.read_at(&mut buffer, offset)? {
+                hasher.update(&buffer[..length]);
+                offset += length as u64;
+            }
+            file.sync()?;
+        }
+        RealDisk.sync_dir(dir)?;
+    }
+    Ok([digest.to_be_bytes(), hasher.digest128().to_be_bytes()].concat())
+}

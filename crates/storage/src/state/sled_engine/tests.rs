@@ -1,0 +1,275 @@
+//! The sled engine with interrupted conversions, damage, misread rows, full disks and erasure.
+
+use std::collections::BTreeMap;
+
+use jeton_core::tables::digest::row_digest;
+use jeton_core::tables::{ReadTables as _, Tables as _};
+
+use super::*;
+use crate::disk::MemDisk;
+use crate::encryption::{EncryptedDisk, Keyring};
+use crate::state::StateEngine::{Native, Sled};
+use crate::state::{Marker, StateOptions};
+
+fn key(number: u16) -> Vec<u8> {
+    [&[0x50], &number.to_be_bytes()[..]].concat()
+}
+
+fn options(engine: StateEngine) -> StateOptions {
+    StateOptions { engine, memory_bytes: 1 << 20, ..StateOptions::default() }
+}
+
+/// A state on the real disk, and the rows that it must have.
+struct Node {
+    state: State,
+    model: BTreeMap<Bytes, Bytes>,
+    dir: tempfile::TempDir,
+}
+
+impl Node {
+    fn new(engine: StateEngine, rows: u16) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (state, _) = State::open(Arc::new(RealDisk), dir.path(), options(engine)).unwrap();
+        let mut node = Self { state, model: BTreeMap::new(), dir };
+        node.write(0..rows, Some(b"the first value"));
+        node.checkpoint();
+        node.state.build_base().unwrap();
+        node
+    }
+
+    /// Applies an entry. Like the state machine, it updates the digest from the values it reads.
+    fn write(&mut self, numbers: impl Iterator<Item = u16>, value: Option<&'static [u8]>) {
+        let (index, mut rows) = self.state.marker().map_or((0, 0), |last| (last.index, last.rows));
+        let mut changes = self.state.begin().unwrap();
+        for key in numbers.map(key) {
+            let old = changes.get(&key).unwrap();
+            rows = rows.wrapping_sub(old.map_or(0, |old| row_digest(&key, &old)));
+            if let Some(value) = value {
+                rows = rows.wrapping_add(row_digest(&key, value));
+                changes.put(key.clone(), value.to_vec());
+                self.model.insert(key.into(), value.into());
+            } else {
+                changes.delete(&key);
+                self.model.remove(&key[..]);
+            }
+        }
+        changes.commit(Marker { index: index + 1, rows, opaque: Bytes::new() });
+    }
+
+    fn checkpoint(&self) {
+        self.state.checkpoint(&|_| Ok(())).unwrap();
+    }
+
+    /// Opens the directory again. Without an earlier `close`, it is as after a crash.
+    fn restart(&mut self, engine: StateEngine) -> OpenReport {
+        let opened = State::open(Arc::new(RealDisk), self.dir.path(), options(engine));
+        let (state, report) = opened.unwrap();
+        self.state = state;
+        report
+    }
+
+    fn tend(&self, steps: usize) {
+        (0..steps).for_each(|_| self.state.tend_base().unwrap());
+    }
+
+    fn database(&self) -> Arc<Database> {
+        Arc::clone(&self.state.inner.sled.lock().database.as_ref().unwrap().0)
+    }
+
+    fn plant_wrong_row(&self) {
+        self.database().read(|db| db.insert(key(7), "wrong")).unwrap();
+    }
+
+    #[track_caller]
+    fn assert_served_by(&self, engine: StateEngine) {
+        let rows = self.state.view().scan(b"", KEYS_END, usize::MAX).unwrap();
+        assert!(rows.into_iter().eq(self.model.clone()));
+        assert_eq!(self.state.serving_engine(), engine);
+    }
+}
+
+/// So many rows take three steps of filling.
+const MANY_ROWS: u16 = 2_600;
+
+#[test]
+fn writes_during_a_conversion_reach_sled_and_a_clean_restart_rebuilds_nothing() {
+    let mut node = Node::new(Native, MANY_ROWS);
+    node.restart(Sled);
+    for step in 0..2 {
+        node.assert_served_by(Native);
+        node.write((step..MANY_ROWS).step_by(7), Some(b"the second value"));
+        node.checkpoint();
+        node.state.build_base().unwrap();
+        node.write((step..MANY_ROWS).step_by(31), None);
+        node.tend(1);
+    }
+    node.assert_served_by(Sled);
+    node.checkpoint();
+    node.state.build_base().unwrap();
+    assert_eq!(node.state.layers().rows().read_table().range((&[], None)).count(), 0);
+    node.state.close();
+    assert_eq!(node.restart(Sled).findings, []);
+    node.assert_served_by(Sled);
+}
+
+#[test]
+fn conversion_survives_a_crash_after_each_step_in_both_directions() {
+    let mut node = Node::new(Native, MANY_ROWS);
+    for steps in 0..3 {
+        for engine in [Sled, Native] {
+            node.restart(Sled);
+            node.tend(steps);
+            assert_eq!(node.restart(engine).findings, []);
+            node.tend(2);
+            node.assert_served_by(engine);
+            assert_eq!(node.state.sled_dir().exists(), engine == Sled);
+        }
+    }
+}
+
+#[test]
+fn half_removed_database_is_discarded() {
+    for engine in [Sled, Native] {
+        for name in ["db", "conf"] {
+            let mut node = Node::new(Sled, 50);
+            RealDisk.remove(&node.state.sled_dir().join(name)).unwrap();
+            assert_eq!(node.restart(engine).findings, []);
+            node.assert_served_by(engine);
+        }
+    }
+}
+
+#[test]
+fn damaged_files_are_reported_and_rebuilt() {
+    let mut node = Node::new(Sled, 50);
+    for (name, engine) in [("db", Sled), ("conf", Sled), (seal::SEAL_FILE, Sled), ("db", Native)] {
+        node.state.close();
+        let file = RealDisk.open(&node.state.sled_dir().join(name)).unwrap();
+        file.write_at(&[file.read_all().unwrap()[9] ^ 1], 9).unwrap();
+        assert!(node.restart(engine).rebuilt, "{name}");
+        node.assert_served_by(engine);
+    }
+}
+
+#[test]
+fn sealed_database_of_an_older_state_is_not_used() {
+    let mut node = Node::new(Sled, 50);
+    node.state.close();
+    node.write(0..9, None);
+    node.checkpoint();
+    assert_eq!(node.restart(Sled).findings, []);
+    node.assert_served_by(Sled);
+}
+
+#[test]
+fn wrong_row_is_found_at_the_next_start() {
+    let mut node = Node::new(Sled, 50);
+    node.plant_wrong_row();
+    node.state.close();
+    assert!(node.restart(Sled).rebuilt);
+    node.assert_served_by(Sled);
+}
+
+#[test]
+fn misread_row_makes_the_digests_of_two_engines_differ() {
+    let mut nodes = [Sled, Native].map(|engine| Node::new(engine, 50));
+    assert_eq!(nodes[0].state.marker(), nodes[1].state.marker());
+    nodes[0].plant_wrong_row();
+    for node in &mut nodes {
+        node.write(7..8, Some(b"the second value"));
+        node.checkpoint();
+    }
+    assert_ne!(nodes[0].state.marker(), nodes[1].state.marker());
+    assert!(matches!(nodes[0].state.build_base(), Err(StateError::Digest { .. })));
+}
+
+#[test]
+fn checkpoint_discards_a_database_with_a_wrong_digest() {
+    let mut node = Node::new(Sled, 50);
+    node.write(7..8, None);
+    node.plant_wrong_row();
+    node.checkpoint();
+    node.assert_served_by(Native);
+    node.tend(2);
+    node.assert_served_by(Sled);
+}
+
+#[test]
+fn reads_and_writes_continue_after_a_panic_or_a_full_disk() {
+    let faults: [fn(&sled::Db) -> sled::Result<()>; 2] =
+        [|_| panic!("planted"), |_| Err(sled::Error::Io(io::ErrorKind::StorageFull.into()))];
+    for fault in faults {
+        let mut node = Node::new(Sled, 50);
+        node.write(0..9, None);
+        node.checkpoint();
+        assert_eq!(node.database().read(fault), None);
+        node.assert_served_by(Native);
+        node.write(5..20, Some(b"the second value"));
+        node.checkpoint();
+        node.tend(2);
+        node.assert_served_by(Sled);
+    }
+}
+
+#[test]
+fn erased_bytes_leave_the_database_file_on_request_or_after_a_day() {
+    const NAME: &[u8] = b"alice@example.com";
+    let mut node = Node::new(Sled, 50);
+    let path = node.state.sled_dir().join("db");
+    let file_has_name = || {
+        let bytes = RealDisk.open(&path).unwrap().read_all().unwrap();
+        memchr::memmem::find(&bytes, NAME).is_some()
+    };
+    for is_requested in [true, false] {
+        for value in [Some(NAME), None] {
+            node.write(7..8, value);
+            node.checkpoint();
+        }
+        node.state.build_base().unwrap();
+        assert!(file_has_name());
+        if is_requested {
+            node.state.remove_older_files().unwrap();
+            assert!(!node.state.sled_dir().exists());
+        } else {
+            node.state.inner.sled.lock().age_steps = AGE_STEPS_MAX;
+        }
+        node.tend(1);
+        assert!(!file_has_name());
+    }
+    node.assert_served_by(Sled);
+}
+
+#[test]
+fn encryption_is_refused() {
+    let keyring = Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]));
+    let disk = Arc::new(EncryptedDisk::new(Arc::new(MemDisk::new()), keyring));
+    let dir = tempfile::tempdir().unwrap();
+    let opened = State::open(disk, dir.path(), options(Sled));
+    assert!(matches!(opened, Err(StateError::SledWithEncryption)));
+}
+
+#[test]
+#[ignore = "not a test: the process that another test starts with a limit on file sizes"]
+fn child_process() {
+    let mut node = Node::new(Sled, 50);
+    let has_failed = (0..100).any(|_| {
+        node.write(0..20, Some(&[7; 500]));
+        node.checkpoint();
+        !node.state.sled_dir().exists()
+    });
+    assert!(has_failed);
+    node.assert_served_by(Native);
+    node.tend(2);
+    node.assert_served_by(Sled);
+}
+
+#[test]
+fn database_is_rebuilt_after_the_kernel_refuses_a_write() {
+    let output = std::process::Command::new("sh")
+        .args(["-c", "trap '' XFSZ; ulimit -f 400; exec \"$@\"", "sh"])
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", "state::sled_engine::tests::child_process", "--ignored"])
+        .output()
+        .unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+}
