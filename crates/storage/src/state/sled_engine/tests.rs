@@ -252,8 +252,8 @@ fn encryption_is_refused() {
 #[ignore = "not a test: the process that another test starts with a limit on file sizes"]
 fn child_process() {
     let mut node = Node::new(Sled, 50);
-    let has_failed = (0..100).any(|_| {
-        node.write(0..20, Some(&[7; 500]));
+    let has_failed = (0..100).any(|round| {
+        node.write(0..20, Some(&[7; 600][round..]));
         node.checkpoint();
         !node.state.sled_dir().exists()
     });
