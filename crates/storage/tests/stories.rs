@@ -6,8 +6,12 @@
 #![allow(clippy::disallowed_methods, reason = "a test reads its script")]
 
 #[allow(dead_code, reason = "other tests use the rest of it")]
-#[path = "../../core/tests/story/mod.rs"]
-mod story;
+#[path = "../../core/tests"]
+mod core_tests {
+    pub mod story;
+}
+
+use core_tests::story;
 
 use std::path::Path;
 use std::sync::Arc;

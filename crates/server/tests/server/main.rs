@@ -36,8 +36,10 @@ mod probes;
 mod receivers;
 mod redis;
 #[allow(dead_code, reason = "the command that makes the pages uses the rest")]
-#[path = "../../examples/reference/operations/mod.rs"]
-mod reference;
+#[path = "../../examples/reference"]
+mod reference {
+    pub mod operations;
+}
 mod reference_tokens;
 mod reflection;
 mod rig;
