@@ -29,7 +29,8 @@ pub fn request(input: &[u8]) -> bool {
     let message = codec::decode_message::<v1::PipelineRequest>(Bytes::copy_from_slice(input));
     let operations = message.map(|message| message.operations).unwrap_or_default();
     let asked = operations.into_iter().filter_map(|it| operation::decode(it.request).ok());
-    let (mut commands, mut reads) = (Vec::new(), 0);
+    let mut commands = Vec::new();
+    let mut reads = 0;
     for asked in asked {
         match asked {
             CheckedRequest::Write(write) => commands.push(Arc::new(write.command)),

@@ -46,9 +46,11 @@ pub fn of_rows(file: &mut [u8]) -> u64 {
     }
     let crc = crc32fast::hash(&file[..10]);
     file[10..14].copy_from_slice(&crc.to_be_bytes());
-    let (mut at, mut index) = (14, 0);
+    let mut at = 14;
+    let mut index = 0;
     while at + 13 <= file.len() {
-        let (kind, payload) = (file[at], at + 13);
+        let kind = file[at];
+        let payload = at + 13;
         let end = payload + u32::from_be_bytes(bytes(file, at + 1)) as usize;
         if end > file.len() {
             break;

@@ -69,7 +69,8 @@ pub fn backup(input: &[u8]) -> bool {
     let (_, file) = disk_with("backup", &bytes);
     let Ok(mut reader) = BackupReader::over(file, Path::new("backup")) else { return false };
     let Ok(header) = Header::decode(&reader.marker().opaque) else { return false };
-    let (mut survey, mut tables) = (Survey::default(), MemTables::new());
+    let mut survey = Survey::default();
+    let mut tables = MemTables::new();
     while let Ok(Some(page)) = reader.next_rows() {
         for (key, value) in page {
             if survey.add(&key, &value).is_err() {

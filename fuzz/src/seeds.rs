@@ -150,11 +150,13 @@ pub fn backups() -> Vec<Vec<u8>> {
         let (disk, _) = disk_with("base", &base);
         let header = |_: &_, rows| {
             let cluster = ClusterId([7; 16]);
-            let (made_at, release) = (UnixMs(1_800_000_000_000), "0.2.0".to_owned());
+            let made_at = UnixMs(1_800_000_000_000);
+            let release = "0.2.0".to_owned();
             let meta = Meta::default();
             Ok(Header { cluster, node: 1, meta, made_at, rows, release }.encode())
         };
-        let (from, to) = (Path::new("/node/base"), Path::new("/node/backup"));
+        let from = Path::new("/node/base");
+        let to = Path::new("/node/backup");
         let written = write_backup(disk.as_ref(), from, to, &backup::strip, &header);
         written.expect("a whole base").0.read_all().expect("it was just written")
     };

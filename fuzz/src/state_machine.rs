@@ -67,7 +67,8 @@ pub fn propose(mut commands: Vec<Arc<Command>>) {
 /// Applies an entry, and checks the rows that it leaves.
 fn apply(entry: &Entry) {
     let (meta, tables) = &*STATE;
-    let (mut machine, mut tables) = (Machine::restore(meta), tables.clone());
+    let mut machine = Machine::restore(meta);
+    let mut tables = tables.clone();
     match machine.apply(&mut tables, LogIndex(1_001), entry, &mut Ignored) {
         Ok(()) => {}
         // This release stops where a later one has raised the level.

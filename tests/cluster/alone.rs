@@ -99,7 +99,8 @@ pub async fn restore_at(
     more: &[&str],
 ) -> Result<Alone> {
     std::fs::create_dir_all(home)?;
-    let (endpoint, peer) = (endpoint.to_owned(), free_port()?);
+    let endpoint = endpoint.to_owned();
+    let peer = free_port()?;
     let data = home.join("data");
     let args = [
         "backup",

@@ -151,7 +151,8 @@ async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
     ensure!(matches!(validate(&restored, &new).await?, Validation::Active(_)));
 
     // Others join as empty nodes; one of the old cluster doesn't.
-    let (endpoint, peer) = (free_port()?, free_port()?);
+    let endpoint = free_port()?;
+    let peer = free_port()?;
     let home = folder.path().join("second");
     std::fs::create_dir_all(&home)?;
     let mut second = node(&home.join("data"), &endpoint, &peer, &home.join("log"))?;
@@ -181,7 +182,8 @@ async fn damage_is_found_and_half_a_restore_is_nobodys_directory() -> Result<()>
     back_up(&world.cluster.endpoints()[0], &backup).await?;
     let bytes = std::fs::read(&backup)?;
     let damaged = folder.path().join("damaged");
-    let (data, step) = (folder.path().join("data"), bytes.len() / 5);
+    let data = folder.path().join("data");
+    let step = bytes.len() / 5;
     for at in (0..bytes.len()).step_by(step.max(1)) {
         let mut flipped = bytes.clone();
         flipped[at] ^= 1;
@@ -201,7 +203,8 @@ async fn damage_is_found_and_half_a_restore_is_nobodys_directory() -> Result<()>
     std::fs::create_dir_all(&data)?;
     std::fs::write(data.join("RESTORE"), b"unfinished")?;
     let words = |output: Output| String::from_utf8_lossy(&output.stderr).into_owned();
-    let (endpoint, peer) = (free_port()?, free_port()?);
+    let endpoint = free_port()?;
+    let peer = free_port()?;
     let server =
         ["server", "--data-dir", text(&data), "--client-listen", &endpoint, "--peer-listen", &peer];
     let started = jeton(&server).await?;
@@ -232,8 +235,10 @@ async fn an_encrypted_backup_is_restored_under_its_passphrase_and_no_other() -> 
         std::fs::write(&path, content).map(|()| path)
     };
     let right = write("right", "correct horse battery staple\n")?;
-    let (wrong, none) = (write("wrong", "battery staple\n")?, write("none", "\n")?);
-    let (backup, clear) = (folder.path().join("b"), folder.path().join("clear"));
+    let wrong = write("wrong", "battery staple\n")?;
+    let none = write("none", "\n")?;
+    let backup = folder.path().join("b");
+    let clear = folder.path().join("clear");
     let endpoints = world.cluster.endpoints();
     let create = ["backup", "create", "--to", text(&backup), "--endpoint", &endpoints[0]];
     let empty = jeton(&[&create[..], &under(&none)].concat()).await?;
@@ -243,7 +248,8 @@ async fn an_encrypted_backup_is_restored_under_its_passphrase_and_no_other() -> 
     back_up(&endpoints[0], &clear).await?;
 
     // Rows are compressed, so that no subject can be looked for; but every file begins alike.
-    let (bytes, plain) = (std::fs::read(&backup)?, std::fs::read(&clear)?);
+    let bytes = std::fs::read(&backup)?;
+    let plain = std::fs::read(&clear)?;
     ensure!(bytes.len() as u64 == made["bytes"].as_u64().unwrap_or(0), "{made}");
     ensure!(bytes.starts_with(b"jetonenc") && plain.starts_with(b"jetonbak"));
     ensure!(!bytes.windows(8).any(|part| part == &plain[..8]), "a part of it is in clear");

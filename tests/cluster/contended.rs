@@ -228,7 +228,8 @@ impl Drill {
             let name = lock_name(lock);
             let record =
                 tenant.get_record(KIND, digest(&name), Consistency::Linearizable, PATIENCE).await?;
-            let (version, value) = (record.value.version, record.value.value.to_vec());
+            let version = record.value.version;
+            let value = record.value.value.to_vec();
             let judged = async {
                 story.record()?;
                 story.last(version, &String::from_utf8(value)?)?;
@@ -276,7 +277,8 @@ impl Drill {
 
 #[tokio::test]
 async fn contended_locks_keep_their_word_over_kills_pauses_and_wrong_clocks() -> Result<()> {
-    let (grants, seed) = (setting("JETON_LOCK_GRANTS", 200), setting("JETON_LOCK_SEED", 12));
+    let grants = setting("JETON_LOCK_GRANTS", 200);
+    let seed = setting("JETON_LOCK_SEED", 12);
     println!("JETON_LOCK_GRANTS={grants} JETON_LOCK_SEED={seed}");
     let began = Instant::now();
     let mut drill = Drill::new(seed).await?;

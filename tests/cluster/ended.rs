@@ -87,7 +87,8 @@ async fn an_upgrade_ends_no_record_that_a_restore_by_the_older_release_has_kept(
 #[tokio::test]
 async fn logins_that_only_seem_expired_are_revoked_and_excepted_like_others() -> Result<()> {
     let mut node = Node::new(binary()?).await?;
-    let (admin, secret) = (node.client().admin(), OauthSecret::random(&OsEntropy)?);
+    let admin = node.client().admin();
+    let secret = OauthSecret::random(&OsEntropy)?;
     admin.create_tenant(TENANT, SettingsChange::new(), PATIENCE).await?;
     let mut support = OauthClient::new(TENANT, "support");
     support.revoke = OauthReach::Any;
@@ -102,7 +103,8 @@ async fn logins_that_only_seem_expired_are_revoked_and_excepted_like_others() ->
     let tenant = node.client().tenant(TENANT)?;
     tenant.revoke_where(Cut::of_subject("bob").except_family(excepted.family), PATIENCE).await?;
     let text = revoked.token.expose();
-    let (token, secret) = (text.expose(), secret.reveal());
+    let token = text.expose();
+    let secret = secret.reveal();
     let form = format!("token={token}&client_id=support&client_secret={secret}");
     assert_eq!(node.http("POST /oauth2/revoke", "", &form).await?, 200);
     node.client().admin().set_clock_back(PATIENCE).await?;
@@ -121,7 +123,8 @@ async fn views_keep_their_revocations_during_a_jump_and_begin_anew_when_it_is_un
         node.client().admin().create_tenant(TENANT, settings, PATIENCE).await?;
         let tenant = node.client().tenant(TENANT)?;
         let login = tenant.create_family(NewFamily::new("alice", "web"), PATIENCE).await?;
-        let (subject, position) = (Some("alice"), Some(login.position));
+        let subject = Some("alice");
+        let position = Some(login.position);
         let claims = Claims { subject, position, ..Claims::default() };
         let mut watcher = tenant.watch(Begin::Snapshot, Duration::from_millis(100), PATIENCE);
         let mut next = async || timeout(PATIENCE, watcher.next()).await;

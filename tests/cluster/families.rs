@@ -39,7 +39,8 @@ async fn logins(
 /// Counts on every node until the test ends: the result never exceeds the cap.
 fn watch(tenants: &[Tenant], subject: &str, stop: &Arc<AtomicBool>) -> Vec<Watcher> {
     let watcher = |tenant: &Tenant| {
-        let (tenant, stop) = (tenant.clone(), Arc::clone(stop));
+        let tenant = tenant.clone();
+        let stop = Arc::clone(stop);
         let families = Families::of_subject(subject);
         tokio::spawn(async move {
             let mut looks = 0_usize;
@@ -68,7 +69,8 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
         assert!(watcher.await?? > 0, "nobody looked");
     }
 
-    let (mut made, mut unseen) = (Vec::new(), 0);
+    let mut made = Vec::new();
+    let mut unseen = 0;
     for answer in answers {
         match answer {
             Ok(issued) => made.push(issued),
@@ -145,7 +147,8 @@ async fn a_cap_that_denies_lets_exactly_so_many_in() -> Result<()> {
 
 /// All pages of a listing, and how often each family appeared.
 async fn walk(tenant: &Tenant, families: &Families) -> Result<BTreeMap<FamilyId, usize>> {
-    let (mut page, mut met) = (None::<String>, BTreeMap::new());
+    let mut page = None::<String>;
+    let mut met = BTreeMap::new();
     loop {
         let read = tenant.list_families(families, page.as_deref(), PATIENCE).await?.value;
         for view in read.families {
@@ -168,7 +171,8 @@ async fn what_matches_all_the_while_is_listed_exactly_once() -> Result<()> {
 
     // Families come, rotate and go while others walk through them.
     let stop = Arc::new(AtomicBool::new(false));
-    let (tenant, stopped) = (tenants[0].clone(), Arc::clone(&stop));
+    let tenant = tenants[0].clone();
+    let stopped = Arc::clone(&stop);
     let mut token = staying[100].token.clone();
     let churn = tokio::spawn(async move {
         while !stopped.load(Ordering::SeqCst) {

@@ -34,7 +34,8 @@ async fn a_leader_that_was_frozen_reads_nothing_from_before_a_revocation() -> Re
         let cut = other.revoke_where(Cut::of_subject(subject.as_str()), PATIENCE).await?;
         let reads: Vec<_> = (0..READS)
             .map(|n| {
-                let (tenant, token) = (tenant.clone(), families[n % 10].token.clone());
+                let tenant = tenant.clone();
+                let token = families[n % 10].token.clone();
                 tokio::spawn(async move { tenant.validate(&token, Check::new(), PATIENCE).await })
             })
             .collect();

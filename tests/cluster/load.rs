@@ -24,7 +24,8 @@ impl Load {
         let mut handles = Vec::new();
         for (n, family) in world.families("busy", callers).await?.into_iter().enumerate() {
             let tenant = world.clients[n % world.clients.len()].tenant(crate::world::TENANT)?;
-            let (stop, rotations) = (Arc::clone(&stop), Arc::clone(&rotations));
+            let stop = Arc::clone(&stop);
+            let rotations = Arc::clone(&rotations);
             handles.push(tokio::spawn(async move {
                 let mut token = family.token;
                 while !stop.load(Ordering::Relaxed) {

@@ -60,7 +60,8 @@ async fn who_waits_keeps_its_place_when_its_node_and_the_leader_die() -> Result<
 #[tokio::test]
 async fn a_flight_that_outlasts_its_callers_deadline_lands_for_the_others() -> Result<()> {
     let world = World::new(&[]).await?;
-    let (one, two) = (world.tenant_on(0)?, world.tenant_on(1)?);
+    let one = world.tenant_on(0)?;
+    let two = world.tenant_on(1)?;
     let flight = SingleFlight::new("refresh", b"what all callers know");
     let (begun, has_begun) = tokio::sync::oneshot::channel();
     let long = async |_: &jeton_client::Lease| {
@@ -74,7 +75,8 @@ async fn a_flight_that_outlasts_its_callers_deadline_lands_for_the_others() -> R
             has_begun.await?;
             Ok::<_, anyhow::Error>(two.single_flight(&flight, PATIENCE, again).await?)
         });
-    let (first, second) = (first?, second?);
+    let first = first?;
+    let second = second?;
     ensure!(*first.result == *second.result && second.shared, "{first:?}, {second:?}");
     Ok(())
 }
@@ -87,7 +89,8 @@ async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
     let mut after = Fence(0);
     for round in 0..3 {
         let callers = (0..100).map(|n| {
-            let (tenant, work) = (tenants[n % 3].clone(), work.clone());
+            let tenant = tenants[n % 3].clone();
+            let work = work.clone();
             let flight = SingleFlight::new("flight", b"what all callers know").after(after);
             tokio::spawn(async move {
                 let once = async |_: &jeton_client::Lease| {

@@ -30,7 +30,8 @@ async fn present(
     context: fn() -> RotateContext,
 ) -> Result<Vec<OpaqueRotation>> {
     let calls = tokens.iter().enumerate().map(|(n, token)| {
-        let (tenant, token) = (tenants[n % tenants.len()].clone(), token.clone());
+        let tenant = tenants[n % tenants.len()].clone();
+        let token = token.clone();
         let successor = mint();
         tokio::spawn(
             async move { tenant.rotate_opaque(&token, &successor, context(), PATIENCE).await },

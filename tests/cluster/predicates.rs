@@ -136,7 +136,8 @@ async fn nobody_is_saved_or_pulled_in_while_a_sweep_survives_its_leader() -> Res
 async fn a_wait_for_all_nodes_names_the_one_that_stands_still() -> Result<()> {
     let mut world = World::new(&[]).await?;
     let leader = world.cluster.leader(PATIENCE).await?;
-    let (frozen, asked) = ((leader + 1) % 3, (leader + 2) % 3);
+    let frozen = (leader + 1) % 3;
+    let asked = (leader + 2) % 3;
     let tenant = world.tenant_on(asked)?;
     let admin = world.cluster.client(asked)?.admin();
     let all = tenant.revoke_where(Cut::of_subject("alice"), PATIENCE).await?;

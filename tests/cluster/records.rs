@@ -45,11 +45,13 @@ async fn stampede(
     let start = Arc::new(Barrier::new(callers + 1));
     let calls: Vec<_> = (0..callers)
         .map(|nth| {
-            let (tenant, start) = (tenants[nth % tenants.len()].clone(), Arc::clone(&start));
+            let tenant = tenants[nth % tenants.len()].clone();
+            let start = Arc::clone(&start);
             let mut name = [0; 16];
             name[..8].copy_from_slice(&(nth as u64 + 1).to_be_bytes());
             name[8..].copy_from_slice(&digest(code).0[..8]);
-            let (name, consumption) = (RequestId(name), own(code));
+            let name = RequestId(name);
+            let consumption = own(code);
             tokio::spawn(async move {
                 start.wait().await;
                 (name, tenant.consume(consumption.request_id(name), PATIENCE).await)
@@ -192,7 +194,8 @@ async fn a_proof_is_fresh_once_and_pages_show_what_is_there() -> Result<()> {
         async move { tenant.put_record(new.index_key(digest("alice")), PATIENCE).await }
     });
     join_all(puts).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let (mut page, mut met) = (None, 0);
+    let mut page = None;
+    let mut met = 0;
     loop {
         let tenant = &tenants[met % tenants.len()];
         let key = digest("alice");

@@ -17,7 +17,8 @@ const KILLED_AT: usize = 3;
 #[tokio::test]
 async fn redis_apps_lose_nothing_when_the_leader_is_killed() -> Result<()> {
     let mut world = World::new(&[]).await?;
-    let (nodes, rounds) = (world.cluster.endpoints(), AtomicUsize::new(0));
+    let nodes = world.cluster.endpoints();
+    let rounds = AtomicUsize::new(0);
     let apps = timeout(PATIENCE * 2, redis_apps::run(&nodes, TENANT, 0, &rounds));
     let kill = async {
         while rounds.load(SeqCst) < KILLED_AT {

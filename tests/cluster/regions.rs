@@ -48,7 +48,8 @@ async fn scripts_of_all_regions_on_one_key_run_once_and_in_the_order_of_their_co
 -> Result<()> {
     let world = far_apart(&[]).await?;
     let callers = (0..6).map(async |caller| {
-        let (mut connection, own) = (redis(&world, caller % 3).await?, format!("own-{caller}"));
+        let mut connection = redis(&world, caller % 3).await?;
+        let own = format!("own-{caller}");
         let mut seen = Vec::new();
         for round in 1..=5 {
             let counted = count(&mut connection, &[&own, "shared", "shared", &own]).await?;
@@ -77,7 +78,8 @@ async fn a_pipeline_of_scripts_shares_entries_and_each_script_fails_alone() -> R
     ensure!(counted == [1; 40] && commands < 30, "{counted:?} in {commands} commands");
 
     let count = vec!["EVAL", COUNT, "1", "0"];
-    let (unknown, broken) = (vec!["EVALSHA", "nothing", "0"], vec!["EVAL", "error('no')", "0"]);
+    let unknown = vec!["EVALSHA", "nothing", "0"];
+    let broken = vec!["EVAL", "error('no')", "0"];
     let answers = connection.ask(&[count.clone(), unknown, count.clone(), broken, count]).await?;
     use RedisAnswer::{Error, Int};
     ensure!(matches!(answers[..], [Int(2), Error(_), Int(3), Error(_), Int(4)]), "{answers:?}");

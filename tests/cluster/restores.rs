@@ -51,7 +51,8 @@ async fn live(tenant: &Tenant) -> Result<Lives> {
         let calls = (0..REGION).map(|_| family(tenant, in_region("alice", region)));
         futures::future::join_all(calls).await.into_iter().collect::<Result<Vec<_>>>()
     };
-    let (european, american) = (many("eu").await?, many("us").await?);
+    let european = many("eu").await?;
+    let american = many("us").await?;
     tenant.create_session(NewSession::new("sid", "bob"), PATIENCE).await?;
     let bound = family(tenant, NewFamily::new("bob", CLIENT).session("sid")).await?;
     let loose = family(tenant, NewFamily::new("bob", CLIENT)).await?;
@@ -115,7 +116,8 @@ async fn restored(world: &mut World, backup: &Path, home: &Path) -> Result<Alone
 async fn what_was_revoked_suspended_or_bound_is_so_after_a_restore() -> Result<()> {
     // Sweeps by single rows: the backup finds them under way, if the machine is not too slow.
     let mut world = world(&["--revocation-step-rows", "1"]).await?;
-    let (cut, kept) = (live(&world.tenant()?).await?, world.clients[0].tenant(KEPT)?);
+    let cut = live(&world.tenant()?).await?;
+    let kept = world.clients[0].tenant(KEPT)?;
     let kept_lives = live(&kept).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("b");
@@ -147,7 +149,8 @@ async fn what_was_revoked_suspended_or_bound_is_so_after_a_restore() -> Result<(
     is_active(&tenant, &lives.loose).await?;
 
     // In the other one the restore has cut all, whatever else was said of it.
-    let (tenant, lives) = (alone.client.tenant(TENANT)?, &cut);
+    let tenant = alone.client.tenant(TENANT)?;
+    let lives = &cut;
     for issued in [&lives.european[0], &lives.american[0], &lives.bound, &lives.loose] {
         match validate(&tenant, issued).await? {
             Validation::Refused(Refusal::Revoked(by)) => {
@@ -178,16 +181,19 @@ async fn what_was_revoked_suspended_or_bound_is_so_after_a_restore() -> Result<(
 
 /// What an access token says that was made from a reply.
 fn of(subject: &str, position: Position) -> Claims<'_> {
-    let (subject, client, position) = (Some(subject), Some(CLIENT), Some(position));
+    let subject = Some(subject);
+    let client = Some(CLIENT);
+    let position = Some(position);
     Claims { subject, client, position, ..Claims::default() }
 }
 
 #[tokio::test]
 async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Result<()> {
     let mut world = world(&[]).await?;
-    let (tenant, kept) = (world.tenant()?, world.clients[0].tenant(KEPT)?);
-    let (view, kept_view) =
-        (tenant.view(ViewOptions::default())?, kept.view(ViewOptions::default())?);
+    let tenant = world.tenant()?;
+    let kept = world.clients[0].tenant(KEPT)?;
+    let view = tenant.view(ViewOptions::default())?;
+    let kept_view = kept.view(ViewOptions::default())?;
     let probe_every = Duration::from_millis(100);
     let mut watcher = tenant.watch(Begin::Now, probe_every, Duration::from_secs(1));
     let old = family(&tenant, NewFamily::new("alice", CLIENT)).await?;

@@ -128,7 +128,8 @@ async fn nothing_from_before_a_cut_succeeds_after_it() -> Result<()> {
 #[tokio::test]
 async fn a_strict_tenant_rejects_revocations_that_would_miss_their_aim() -> Result<()> {
     let world = World::new(&[]).await?;
-    let (tenant, seconds) = (world.tenant_on(0)?, UnixMs(1_800_000_000));
+    let tenant = world.tenant_on(0)?;
+    let seconds = UnixMs(1_800_000_000);
     let ann = || Cut::of_subject("ann");
     let twice = ann().attribute("role", "admin").attribute("role", "owner");
     for cut in [ann().subject("bob"), twice, ann().created_before(seconds)] {

@@ -54,7 +54,8 @@ fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
 fn decode_base64url(text: &[u8]) -> Vec<u8> {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let mut bytes = Vec::new();
-    let (mut buffer, mut bits) = (0_u32, 0);
+    let mut buffer = 0_u32;
+    let mut bits = 0;
     for character in text {
         let value = ALPHABET.iter().position(|known| known == character).expect("base64url");
         buffer = buffer << 6 | value as u32;
@@ -173,7 +174,8 @@ async fn a_dump_of_everything_holds_no_token() -> Result<()> {
     let tokens = Search::new(tokens.iter().flat_map(needles).chain([secret]).chain(texts));
     // The search finds what is there: the nodes' files do name the subject.
     let subject = Search::new([b"alice".to_vec()].into_iter());
-    let (mut searched, mut named) = (0, false);
+    let mut searched = 0;
+    let mut named = false;
     for path in &files {
         let bytes = std::fs::read(path)?;
         // Preallocated tails are zeros: nothing to find there.

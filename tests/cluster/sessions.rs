@@ -34,7 +34,8 @@ async fn nothing_of_a_session_succeeds_after_its_end() -> Result<()> {
     let world = World::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     for round in 0..6 {
-        let (session, subject) = (format!("sid-{round}"), format!("user-{round}"));
+        let session = format!("sid-{round}");
+        let subject = format!("user-{round}");
         let new = NewSession::new(session.as_str(), subject.as_str());
         tenants[round % 3].create_session(new, PATIENCE).await?;
         let families = bound(&tenants, &session, &subject).await?;

@@ -84,7 +84,8 @@ async fn poll(
     path: String,
     wanted: watch::Receiver<usize>,
 ) -> Result<ReceivedEvents> {
-    let (mut received, mut acked) = (ReceivedEvents::default(), Vec::<String>::new());
+    let mut received = ReceivedEvents::default();
+    let mut acked = Vec::<String>::new();
     let mut settled: Vec<String> = Vec::new();
     for round in 0_usize.. {
         let body = json!({ "ack": acked, "maxEvents": 7 });
@@ -150,7 +151,8 @@ async fn sign_out(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<Str
 #[tokio::test]
 async fn receivers_get_every_logout_in_order_over_kills_of_the_leader() -> Result<()> {
     let mut world = World::new(&["--receiver-hosts", "127.0.0.1:*"]).await?;
-    let (tenant, admin) = (world.tenant()?, world.clients[0].admin());
+    let tenant = world.tenant()?;
+    let admin = world.clients[0].admin();
     let nodes = world.cluster.endpoints().into_iter();
     let nodes: Vec<_> = nodes.map(|it| it.trim_start_matches("http://").to_owned()).collect();
     let change = IssuerChange::new().url(&format!("http://{}", nodes[0]));
@@ -162,10 +164,8 @@ async fn receivers_get_every_logout_in_order_over_kills_of_the_leader() -> Resul
     for logs_out in [false, true] {
         let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
         let url = format!("http://{}/events", listener.local_addr()?);
-        let (id, delivery) = match logs_out {
-            true => (CLIENT, Delivery::Logout(url)),
-            false => ("siem", Delivery::Push(url)),
-        };
+        let (id, delivery) =
+            if logs_out { (CLIENT, Delivery::Logout(url)) } else { ("siem", Delivery::Push(url)) };
         admin.set_stream(&Stream::new(TENANT, id, delivery), "", PATIENCE).await?;
         let received = Arc::new(Mutex::new(ReceivedEvents::default()));
         called.push((id, Arc::clone(&received), tokio::spawn(answer(listener, received))));

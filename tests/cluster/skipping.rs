@@ -66,7 +66,8 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     shell(dir, "command -v prlimit").await.context("this test needs prlimit of util-linux")?;
     let old = capped(&released, dir.join("old"))?;
     let new = capped(&binary()?, dir.join("new"))?;
-    let (settings, key) = (dir.join("jeton.toml"), dir.join("disk.key"));
+    let settings = dir.join("jeton.toml");
+    let key = dir.join("disk.key");
     std::fs::write(&key, "aTLbQm0R1rV9wq3cJ8yXe5uKfNhZs7Pd2GvB4oWiE6M=")?;
     let keys = format!("file:{}", key.display());
     let text = format!("state_memory_bytes = 50000000\nencryption_keys = [\"{keys}\"]\n");
@@ -120,7 +121,8 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     cluster.wait_ready(COME_UP).await?;
     risen(cluster).await?;
     let endpoints = format!("export JETON_ENDPOINTS={}\n", cluster.endpoints().join(","));
-    let (check, deadline) = (endpoints + &block("jeton cluster check")?, Instant::now() + PATIENCE);
+    let check = endpoints + &block("jeton cluster check")?;
+    let deadline = Instant::now() + PATIENCE;
     while let Err(error) = shell(dir, &check).await {
         ensure!(Instant::now() < deadline, "{error:#}");
         sleep(POLL).await;

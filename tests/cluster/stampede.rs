@@ -39,7 +39,8 @@ type Callers = Vec<JoinHandle<Result<Rotation, jeton_client::Error>>>;
 fn stampede(tenants: &[Tenant], token: &RefreshToken, answered: &Arc<Answered>) -> Callers {
     (0..CALLERS)
         .map(|n| {
-            let (tenant, token) = (tenants[n % tenants.len()].clone(), token.clone());
+            let tenant = tenants[n % tenants.len()].clone();
+            let token = token.clone();
             let answered = Arc::clone(answered);
             tokio::spawn(async move {
                 let rotation = tenant.rotate(&token, own(), PATIENCE).await;

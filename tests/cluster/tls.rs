@@ -39,7 +39,8 @@ pub async fn shell(dir: &Path, lines: &str) -> Result<String> {
     let mut bash = Command::new("bash");
     let output = bash.arg("-c").arg(script).current_dir(dir).stdin(Stdio::null()).output().await?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (printed, errors) = (text(&output.stdout), text(&output.stderr));
+    let printed = text(&output.stdout);
+    let errors = text(&output.stderr);
     ensure!(output.status.success(), "{lines}\n{printed}{errors}");
     Ok(printed)
 }
@@ -141,10 +142,12 @@ struct Load {
 
 impl Load {
     async fn start(config: Config, callers: usize) -> Result<Self> {
-        let (stop, rotated) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let rotated = Arc::<AtomicU64>::default();
         let client = Client::connect(config).await?;
         let callers = (0..callers).map(|caller| {
-            let (stop, rotated) = (Arc::clone(&stop), Arc::clone(&rotated));
+            let stop = Arc::clone(&stop);
+            let rotated = Arc::clone(&rotated);
             let tenant = client.tenant(TENANT);
             tokio::spawn(async move {
                 let tenant = tenant?;
@@ -197,7 +200,9 @@ impl Files {
 
     fn settings(&self, mode: &str, more: &str) -> Result<()> {
         let file = |name: &str| self.0.join(name).display().to_string();
-        let (certificate, key, ca) = (file("cert.pem"), file("key.pem"), file("ca.pem"));
+        let certificate = file("cert.pem");
+        let key = file("key.pem");
+        let ca = file("ca.pem");
         let port = |port: &str| {
             format!(
                 "{port}_tls = \"{mode}\"\n{port}_tls_certificate = \"{certificate}\"\n\

@@ -152,7 +152,8 @@ async fn siblings_share_a_rotation_inside_their_transactions_and_none_is_half_do
     let first = tenants[0].create_family(NewFamily::new("alice", CLIENT), PATIENCE).await?;
     let leader = world.cluster.leader(PATIENCE).await?;
     let calls = (0..SIBLINGS).map(|nth| {
-        let (tenant, token) = (tenants[nth % tenants.len()].clone(), first.token.clone());
+        let tenant = tenants[nth % tenants.len()].clone();
+        let token = first.token.clone();
         tokio::spawn(async move {
             let own_record = NewRecord::new("sibling", digest(nth.to_string())).create_only();
             tenant
@@ -275,7 +276,8 @@ async fn holders_that_dawdle_never_write_over_those_after_them() -> Result<()> {
     let holders = (0..HOLDERS).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         tokio::spawn(async move {
-            let (mut written, mut late) = (Vec::new(), 0);
+            let mut written = Vec::new();
+            let mut late = 0;
             for turn in 0..TURNS {
                 let lease = take(&tenant, ttl).await?;
                 // What is tested: between no time at all and twice the lease.
@@ -296,7 +298,8 @@ async fn holders_that_dawdle_never_write_over_those_after_them() -> Result<()> {
         world.cluster.restart(leader)?;
         world.cluster.wait_ready(COME_UP).await?;
     }
-    let (mut history, mut late) = (BTreeMap::new(), 0);
+    let mut history = BTreeMap::new();
+    let mut late = 0;
     for holder in join_all(holders).await {
         let (written, own_late) = holder??;
         late += own_late;

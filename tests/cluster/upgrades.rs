@@ -41,7 +41,8 @@ fn spec(released: &Path) -> ClusterSpec {
 
 /// Waits until callers have rotated this many times more.
 async fn go_on(recorder: &Recorder, more: u64) -> Result<()> {
-    let (wanted, deadline) = (recorder.totals().rotated + more, Instant::now() + PATIENCE);
+    let wanted = recorder.totals().rotated + more;
+    let deadline = Instant::now() + PATIENCE;
     while recorder.totals().rotated < wanted {
         ensure!(Instant::now() < deadline, "callers don't get on: {:?}", recorder.totals());
         tokio::time::sleep(POLL).await;
@@ -197,7 +198,8 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
     let upgrade = async |cluster: &mut Cluster| {
         go_on(&recorder, 200).await?;
         let first = cluster.leader(PATIENCE).await?;
-        let (second, last) = ((first + 1) % 3, (first + 2) % 3);
+        let second = (first + 1) % 3;
+        let last = (first + 2) % 3;
         // An old leader with a new follower, and the other way round.
         replace(cluster, second, &new).await?;
         lead(cluster, first).await?;

@@ -107,7 +107,9 @@ async fn a_watcher_gets_every_revocation_once_and_in_order_over_kills_and_restar
 
 /// What an access token says that was made from a reply.
 fn of(subject: &str, position: Position) -> Claims<'_> {
-    let (subject, client, position) = (Some(subject), Some(CLIENT), Some(position));
+    let subject = Some(subject);
+    let client = Some(CLIENT);
+    let position = Some(position);
     Claims { subject, client, position, ..Claims::default() }
 }
 

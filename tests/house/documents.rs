@@ -97,7 +97,8 @@ fn what_lists_of_steps_name_as_examples_stands_in_each_of_their_files() {
 fn links_in_the_documents_lead_somewhere() {
     let root = super::root();
     let read = |path: &Path| std::fs::read_to_string(path).expect("a readable document");
-    let (mut anchors, mut checked) = (BTreeMap::new(), 0);
+    let mut anchors = BTreeMap::new();
+    let mut checked = 0;
     for document in super::files(&root, "md") {
         let text = read(&document);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
@@ -198,9 +199,8 @@ fn texts_name_who_does_what() {
     for path in super::files(&root, "md").into_iter().chain(texts) {
         let text = std::fs::read_to_string(&path).expect("a readable text");
         let is_api = path.extension().is_some_and(|kind| kind == "proto");
-        let is_text = |line: &&str| match is_api {
-            true => line.trim_start().starts_with("//"),
-            false => !line.starts_with("    "),
+        let is_text = |line: &&str| {
+            if is_api { line.trim_start().starts_with("//") } else { !line.starts_with("    ") }
         };
         for line in prose(&text).filter(is_text) {
             let plain: String = line.split('`').step_by(2).collect();

@@ -191,7 +191,8 @@ fn only_a_permit_proposes_commands_for_callers() {
     let mut found = Vec::new();
     for path in super::files(&super::root().join("crates"), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");
-        let (name, code) = (super::shown(&path), text.replace(char::is_whitespace, ""));
+        let name = super::shown(&path);
+        let code = text.replace(char::is_whitespace, "");
         let calls = ["node.submit(", "node.propose(", "Node::submit", "Node::propose"];
         if name.starts_with("crates/server") && calls.iter().any(|call| code.contains(call)) {
             found.push(name);

@@ -213,7 +213,8 @@ fn circle(imports: &Imports<'_>, start: &str) -> Option<String> {
 /// The tokens of a file, without whatever `#[cfg(test)]` marks.
 fn production_tokens(text: &str) -> Vec<&str> {
     let all = tokens(text);
-    let (mut rest, mut kept) = (&all[..], Vec::new());
+    let mut rest = &all[..];
+    let mut kept = Vec::new();
     while let [token, after @ ..] = rest {
         rest = match rest.strip_prefix(&["#", "[", "cfg", "(", "test", ")", "]"]) {
             Some(marked) => &marked[item_length(marked)..],
@@ -228,7 +229,8 @@ fn production_tokens(text: &str) -> Vec<&str> {
 
 /// The number of tokens in the item, statement or field at the beginning of `code`.
 fn item_length(code: &[&str]) -> usize {
-    let (mut depth, mut has_generics) = (0, false);
+    let mut depth = 0;
+    let mut has_generics = false;
     for (at, token) in code.iter().enumerate() {
         match (*token, depth) {
             ("fn" | "impl" | "struct" | "enum" | "type", 0) => has_generics = true,

@@ -86,7 +86,8 @@ fn every_field_of_the_api_is_described() {
 fn each_name_that_the_codec_recognises_is_pinned_once() {
     let core = super::root().join("crates/core/src");
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("source is text");
-    let (since, old) = (read(&core.join("codec/since.rs")), read(&core.join("codec/old.rs")));
+    let since = read(&core.join("codec/since.rs"));
+    let old = read(&core.join("codec/old.rs"));
     let structures = since.lines().filter(|line| line.contains(": OF_") && !line.contains("cfg"));
     let structures = structures.filter_map(|line| line.split('"').nth(1));
     let enumerations = old.lines().filter(|line| line.contains("\" => Doubled"));

@@ -134,7 +134,10 @@ impl Faults {
         let (ends, cuts, round, counts) = Default::default();
         let recovery = liveness::recovery(timing);
         let rest = begin + PATIENCE - recovery - LAST_MAX;
-        let (next, begun, calm, has_standstills) = (begin, 0, false, false);
+        let next = begin;
+        let begun = 0;
+        let calm = false;
+        let has_standstills = false;
         Self {
             machines,
             stage,
@@ -251,7 +254,8 @@ impl Faults {
 
     /// The leader, or any of these nodes.
     fn victim(&self, up: &[usize]) -> Option<usize> {
-        let (prefers, any) = (chance(60), choose(|rng| up.choose(rng).copied()));
+        let prefers = chance(60);
+        let any = choose(|rng| up.choose(rng).copied());
         self.stage.leader.get().filter(|leader| prefers && up.contains(leader)).or(any)
     }
 
@@ -341,7 +345,8 @@ impl Faults {
         nodes.extend(chance(50).then_some(CALLERS));
         choose(|rng| nodes.shuffle(rng));
         nodes.sort_by_key(|node| *node != first);
-        let (one, others) = (nodes[0], &nodes[1..]);
+        let one = nodes[0];
+        let others = &nodes[1..];
         let minority = choose(|rng| rng.random_range(1..=nodes.len() / 2));
         match choose(|rng| rng.random_range(0..6)) {
             0 => vec![Cut::Both(one, others[0])],
@@ -392,10 +397,7 @@ impl Faults {
 
     /// Kills a process, or the power of its machine.
     fn crash(&mut self, sim: &mut Sim<'_>, node: usize) {
-        let loss = match chance(30) {
-            true => Loss::Nothing,
-            false => Loss::Some(choose(Rng::random)),
-        };
+        let loss = if chance(30) { Loss::Nothing } else { Loss::Some(choose(Rng::random)) };
         self.lose(sim, node, loss);
         let pause = if chance(30) { some(RESTART_MS) } else { some(LAST_MS) };
         self.ends.push((now() + pause, End::Start(node)));

@@ -30,7 +30,8 @@ impl Regions {
 
     /// The round trip between two nodes.
     pub fn between(self, a: usize, b: usize) -> Duration {
-        let (a, b) = (REGIONS[a - 1], REGIONS[b - 1]);
+        let a = REGIONS[a - 1];
+        let b = REGIONS[b - 1];
         Duration::from_millis(if a == b { 0 } else { self.0[a + b - 1] })
     }
 

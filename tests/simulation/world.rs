@@ -67,7 +67,9 @@ pub fn trace(what: &dyn Display, bytes: &[u8]) {
         if let Some(file) = words {
             let mut one = DefaultHasher::new();
             one.write(bytes);
-            let (now, len, digest) = (now().as_millis(), bytes.len(), one.finish());
+            let now = now().as_millis();
+            let len = bytes.len();
+            let digest = one.finish();
             writeln!(file, "{now:>7} {what} {len} {digest:016x}").expect("written");
         }
     });

@@ -128,13 +128,15 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
     let address = Address::parse(&redis.url).map_err(|why| {
         Usage::error(format!("the URL of Redis {why}: write redis://host:6379/0"))
     })?;
-    let (config, timeout) = (connect::config(&connection)?, connection.timeout);
+    let config = connect::config(&connection)?;
+    let timeout = connection.timeout;
     let client = jeton_client::Client::connect(config.clone()).await?;
     // The protocol would use the tenant "default" for an unknown one.
     client.admin().get_tenant(&tenant.tenant, timeout).await?;
     let tenant = client.tenant(&tenant.tenant)?;
     let clock = ClusterClock(client.admin().status(timeout).await?.clock, Instant::now());
-    let (db, place) = (address.db, format!("{}:{}", address.host, address.port));
+    let db = address.db;
+    let place = format!("{}:{}", address.host, address.port);
 
     let mut target = ClusterTarget::new(config, tenant.id().clone(), db, timeout);
     let access = Access { authorities: redis.redis_ca.clone(), patience: timeout };
@@ -149,7 +151,8 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
     let notes: Vec<String> = others.collect();
 
     let (printout, is_success) = if redis.dry_run {
-        let (mut overview, mut scan) = (Overview::default(), Scan::new(redis.selection()));
+        let mut overview = Overview::default();
+        let mut scan = Scan::new(redis.selection());
         while let Some(page) = scan.next_page(&mut source).await? {
             page.keys.iter().for_each(|key| overview.add(key, &owners));
         }
@@ -181,7 +184,8 @@ async fn copy(
     notes: &[String],
     format: Format,
 ) -> anyhow::Result<Counts> {
-    let (mut all, mut signals) = (Counts::default(), UnixSignals::stopping()?);
+    let mut all = Counts::default();
+    let mut signals = UnixSignals::stopping()?;
     let has_restarted = copier.has_redis_restarted() && !args.again;
     if has_restarted {
         say("Redis has restarted or failed over since the last run, so it may have lost data.");

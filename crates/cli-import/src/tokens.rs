@@ -163,14 +163,18 @@ async fn import(
     let mut file = ExportFile { args, source, repeats: Arc::default() };
     let mut reading = file.survey()?;
 
-    let (client, timeout) = (connect::client(connection).await?, connection.timeout);
-    let (admin, tenant) = (client.admin(), client.tenant(tenant)?);
+    let client = connect::client(connection).await?;
+    let timeout = connection.timeout;
+    let admin = client.admin();
+    let tenant = client.tenant(tenant)?;
     let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
-    let (asked, status) = (Instant::now(), admin.status(timeout).await?);
+    let asked = Instant::now();
+    let status = admin.status(timeout).await?;
     reading.now = status.clock;
     file.find_repeats(&reading)?;
     let end_max = reading.now.plus(settings.family_lifetime_max);
-    let (mut report, key) = (file.check(&reading, end_max)?, file.key()?);
+    let mut report = file.check(&reading, end_max)?;
+    let key = file.key()?;
     let transfer = |is_dry| {
         Arc::new(Transfer {
             tenant: tenant.clone(),
@@ -258,7 +262,8 @@ impl ExportFile<'_> {
 
     /// Finds out what the columns mean.
     fn survey(&mut self) -> anyhow::Result<Reading> {
-        let (args, mut survey) = (self.args, Survey::default());
+        let args = self.args;
+        let mut survey = Survey::default();
         for row in self.rows()? {
             if let Ok(row) = row? {
                 survey.add(&row, &args.choices()).map_err(|why| args.refuse(why))?;

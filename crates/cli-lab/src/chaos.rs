@@ -125,9 +125,10 @@ async fn test(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         seed,
         duration: Duration::from_secs(args.seconds),
         callers: args.callers as usize,
-        faults: match args.faults.is_empty() {
-            true => Fault::ALL.into(),
-            false => args.faults.into_iter().chain(upgrade).collect(),
+        faults: if args.faults.is_empty() {
+            Fault::ALL.into()
+        } else {
+            args.faults.into_iter().chain(upgrade).collect()
         },
         isolated,
         keep: args.keep,
@@ -201,9 +202,10 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
         .json_if("kept", report.kept.as_ref().map(|dir| dir.display().to_string()))
         .notes(report.kept.as_ref().map(|dir| format!("{kept}: {}", dir.display())))
         .json("ok", report.ok())
-        .note(match report.ok() {
-            true => "ok: every promise was kept",
-            false => "NOT OK: a promise was broken, or nothing happened",
+        .note(if report.ok() {
+            "ok: every promise was kept"
+        } else {
+            "NOT OK: a promise was broken, or nothing happened"
         })
 }
 

@@ -60,9 +60,12 @@ pub fn main() -> ExitCode {
         _ => Format::Table,
     };
     // Otherwise a typing mistake would be reported as a cluster that is down.
-    let mistaken = |exit: ExitCode| match admin::cluster::is_check_command(std::env::args_os()) {
-        true => Exit::Monitoring(CheckStatus::Unknown).into(),
-        false => exit,
+    let mistaken = |exit: ExitCode| {
+        if admin::cluster::is_check_command(std::env::args_os()) {
+            Exit::Monitoring(CheckStatus::Unknown).into()
+        } else {
+            exit
+        }
     };
     let prepared = precedence::apply(&root, &mut words);
     if let Err(error) = prepared.and_then(|()| environment::check(&root, &words)) {
@@ -113,7 +116,8 @@ async fn confirm_and_run(
     }
     // A spinner would overwrite what the user types.
     let reads_input = std::env::args_os().any(|word| word == "-");
-    let (doing, work) = (cli.command.doing(), Box::pin(run(cli, warnings)));
+    let doing = cli.command.doing();
+    let work = Box::pin(run(cli, warnings));
     match doing.filter(|_| !reads_input) {
         Some(doing) => progress::spinning(doing, work).await,
         None => work.await,

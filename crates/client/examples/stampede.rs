@@ -68,10 +68,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let failed = alone.iter().filter(|refreshed| refreshed.is_err()).count();
     println!("without help: {REQUESTS} refreshes upstream, {failed} users are signed out");
 
-    let (tenants, upstream) = (tenants().await?, Arc::new(Upstream::default()));
+    let tenants = tenants().await?;
+    let upstream = Arc::new(Upstream::default());
     let session = format!("refresh/session-{}", std::process::id());
     let requests = (0..REQUESTS).map(|request| {
-        let (tenant, upstream) = (tenants[request % PROCESSES].clone(), Arc::clone(&upstream));
+        let tenant = tenants[request % PROCESSES].clone();
+        let upstream = Arc::clone(&upstream);
         let flight = SingleFlight::new(&session, refresh_token.as_bytes());
         tokio::spawn(async move {
             let work = async |_: &jeton_client::Lease| {
@@ -80,7 +82,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             tenant.single_flight(&flight, DEADLINE, work).await
         })
     });
-    let (mut own, mut shared) = (0, 0);
+    let mut own = 0;
+    let mut shared = 0;
     for request in join_all(requests).await {
         let landed = request??;
         let expected = format!("the access token after {refresh_token}");

@@ -135,7 +135,8 @@ impl Admin {
     /// # Errors
     /// The errors of any read.
     pub async fn serves(&self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
-        let (to, deadline) = (Toward::Any, deadline.into());
+        let to = Toward::Any;
+        let deadline = deadline.into();
         // An empty request asks about the whole node. In the answer, field 1 has the value 1
         // (SERVING).
         let question = Box::new(|_| Bytes::new());
@@ -298,7 +299,8 @@ impl Admin {
         call: impl Fn(KeyedChannel) -> Answering<T>,
     ) -> Result<T, Error> {
         let config = self.client.config();
-        let (mut why, mut denied) = ("no endpoint was given".to_owned(), None);
+        let mut why = "no endpoint was given".to_owned();
+        let mut denied = None;
         for uri in &config.endpoints {
             let answered = async {
                 let channel = timeout(config.connect_timeout, node::channel(uri, config)).await;

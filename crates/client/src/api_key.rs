@@ -37,9 +37,10 @@ impl ApiKey {
         let text = if bearer { text[7..].trim() } else { text };
         let known = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
         let rest = text.strip_prefix(PREFIX).ok_or(NoApiKey)?;
-        match !rest.is_empty() && rest.len() <= 240 && rest.chars().all(known) {
-            true => Ok(Self(Zeroizing::new(text.to_owned()))),
-            false => Err(NoApiKey),
+        if !rest.is_empty() && rest.len() <= 240 && rest.chars().all(known) {
+            Ok(Self(Zeroizing::new(text.to_owned())))
+        } else {
+            Err(NoApiKey)
         }
     }
 

@@ -28,9 +28,10 @@ impl Checks {
 
     /// Fails if there were errors.
     pub(crate) fn done(&self) -> Result<(), Error> {
-        match self.0.is_empty() {
-            true => Ok(()),
-            false => Err(Error::InvalidArgument { violations: self.0.clone() }),
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::InvalidArgument { violations: self.0.clone() })
         }
     }
 }

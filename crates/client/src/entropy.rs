@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn the_operating_system_never_repeats_itself() {
-        let (mut one, mut two) = ([0; 32], [0; 32]);
+        let mut one = [0; 32];
+        let mut two = [0; 32];
         OsEntropy.fill(&mut one).unwrap();
         OsEntropy.fill(&mut two).unwrap();
         assert_ne!(one, two);

@@ -79,9 +79,10 @@ pub enum Error {
     },
     /// The cluster processed the request, and it failed or was rejected for another reason.
     /// Repeating alone won't help.
-    #[error("{message} ({code}{})", match reason.is_empty() || reason == code {
-        true => String::new(),
-        false => format!(", {reason}"),
+    #[error("{message} ({code}{})", if reason.is_empty() || reason == code {
+        String::new()
+    } else {
+        format!(", {reason}")
     })]
     Failed {
         /// The gRPC code's name: `NOT_FOUND`, `INTERNAL`, …

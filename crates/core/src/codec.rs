@@ -280,9 +280,10 @@ pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>
     let mut writer = Writer::after(Vec::with_capacity(512), is_brief);
     writer.bytes.push(form);
     row.write(&mut writer);
-    match form == Form::Grown as u8 {
-        true => later.write(&mut writer),
-        false => writer.bytes.extend_from_slice(&encoded),
+    if form == Form::Grown as u8 {
+        later.write(&mut writer)
+    } else {
+        writer.bytes.extend_from_slice(&encoded)
     }
     writer.bytes
 }

@@ -125,7 +125,9 @@ impl Context<'_> {
 
     /// Raises an event.
     pub(crate) fn event(&mut self, tenant: &TenantId, family: Option<FamilyId>, kind: EventKind) {
-        let (position, at, erases) = (self.position, self.now, self.erases);
+        let position = self.position;
+        let at = self.now;
+        let erases = self.erases;
         self.changes.extend(Change::of(family, &kind).map(|change| (tenant.clone(), change)));
         self.replies.event(Event { position, at, tenant: tenant.clone(), family, kind, erases });
     }

@@ -92,7 +92,8 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
 /// Returns what revoked a family or one of its roots, however long ago. An expiry does not count,
 /// but a revocation before the expiry does.
 pub(crate) fn killed(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
-    let (mut killed, mut next) = (None, Some((family, None)));
+    let mut killed = None;
+    let mut next = Some((family, None));
     while let Some((family, bound_at)) = next.take() {
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), family))? else {
             let denial =

@@ -84,20 +84,24 @@ mod tests {
 
     #[test]
     fn a_grant_is_held_until_lease_time_overtakes_it() {
-        let (tenant, lock) = (TenantId::new("acme").unwrap(), LockName::new("l").unwrap());
+        let tenant = TenantId::new("acme").unwrap();
+        let lock = LockName::new("l").unwrap();
         let create = CreateTenant {
             settings: TenantSettings::default(),
             key: KeyMaterial([7; 32]),
             reuse_name: false,
         };
         let holder = HolderId::new("a").unwrap();
-        let (ttl, wait) = (DurationMs(1_000), DurationMs(0));
+        let ttl = DurationMs(1_000);
+        let wait = DurationMs(0);
         let acquire = Acquire { lock: lock.clone(), holder, ttl, wait };
         let operations = [Operation::CreateTenant(create), Operation::Acquire(acquire)];
-        let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+        let mut machine = Machine::new();
+        let mut tables = MemTables::new();
         for (index, operation) in (1..).zip(operations) {
             let request = RequestName { id: RequestId([index; 16]), age: DurationMs(0) };
-            let (tenant, request) = (Some(tenant.clone()), Some(request));
+            let tenant = Some(tenant.clone());
+            let request = Some(request);
             let commands = vec![Arc::new(Command { tenant, request, operation })];
             let entry = Entry { stamp: UnixMs(1), lease_advance: DurationMs(5), commands };
             let index = LogIndex(u64::from(index));

@@ -121,7 +121,8 @@ impl Machine {
         clock::advance(&mut ctx, entry.stamp.min(CLOCK_MAX))?;
         outages::note_gap(&mut ctx, previous)?;
         self.meta.clock = ctx.now;
-        let (has_budgets, mut spent) = (level >= Level::OF_BUDGETS, Work::NONE);
+        let has_budgets = level >= Level::OF_BUDGETS;
+        let mut spent = Work::NONE;
         for (place, command) in entry.commands.iter().enumerate() {
             if has_budgets && spent > Work::ENTRY {
                 break;
@@ -137,7 +138,8 @@ impl Machine {
                 // position.
                 let max = limits::BATCH_COMMANDS_MAX;
                 let refusal = Refusal::limit("BATCH_COMMANDS_MAX", max);
-                let (position, at) = (self.meta.position, self.meta.clock);
+                let position = self.meta.position;
+                let at = self.meta.clock;
                 Reply { position, at, outcome: Err(refusal) }
             };
             spent += budget.spent();
@@ -161,7 +163,9 @@ impl Machine {
             level.admit(self.known)?;
         }
         if let Operation::DigestAt = command.operation {
-            let (position, at, digest) = (self.meta.position, self.meta.clock, self.meta.digest());
+            let position = self.meta.position;
+            let at = self.meta.clock;
+            let digest = self.meta.digest();
             replies.digest(position, digest);
             return Ok(Reply { position, at, outcome: Ok(Done::Digest(digest)) });
         }

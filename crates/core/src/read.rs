@@ -126,7 +126,8 @@ pub fn past_family(
 ) -> Result<FamilyView, Error> {
     let known = Tenant::known(tables, tenant)?;
     let loaded = family::load(known.rows(tables, now), family)?.ok_or(Refusal::NotFound)?;
-    let (absolute, idle) = (loaded.row.expires_at, loaded.row.idle_expires_at);
+    let absolute = loaded.row.expires_at;
+    let idle = loaded.row.idle_expires_at;
     let killed = loaded.revoked.clone().filter(|by| by.is_for_ever() && by.at <= idle);
     let view = family::view(family, loaded, now);
     let end = || killed.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);

@@ -110,7 +110,9 @@ fn put(
     spared: Spared,
 ) -> RowsResult<()> {
     let old: Option<Cutoff> = read_row(ctx.tables, &key)?;
-    let (position, at, reason) = (ctx.position, ctx.now, reason.cloned());
+    let position = ctx.position;
+    let at = ctx.now;
+    let reason = reason.cloned();
     assert!(old.as_ref().is_none_or(|old| old.position < position), "cutoffs only move forward");
     let series = old.map_or(Ok(None), |old| replaced::save(ctx, tenant, old))?;
     let cutoff = Cutoff { position, at, reason, spared, series };
@@ -175,10 +177,7 @@ pub(crate) fn cut_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Opti
     let mut first: Option<(RevocationCause, Cutoff)> = None;
     let mut look = |key: &[u8], compared: Position, cause| {
         let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
-        let spared = match Fault::LenientCutoff.is_planted() {
-            true => 8 << Position::PLACE_BITS,
-            false => 0,
-        };
+        let spared = if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
         let kills = compared.0 + spared < cutoff.position.0
             && cutoff.is_in_force(rows)?
             && !cutoff.spared.spares(roots);
@@ -223,7 +222,8 @@ pub(crate) fn cut_since(
     roots: &Roots<'_>,
     issued_at: UnixMs,
 ) -> RowsResult<Option<RevokedBy>> {
-    let (id, tenant) = (rows.id(), rows.tenant);
+    let id = rows.id();
+    let tenant = rows.tenant;
     let names = ids::names(roots.subject, roots.client, roots.device, roots.session);
     let masks = (0..MASKS).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0);
     let cutoffs = masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(names, mask)?)));
@@ -304,7 +304,8 @@ fn cut(
     spared: Spared,
 ) -> RowsResult<()> {
     let id = &tenant.id;
-    let (names, except) = (command.matching.keys(), spared.names());
+    let names = command.matching.keys();
+    let except = spared.names();
     let mask = mask_of(names);
     let spares = except != Except::default();
     let ended = ended::before(ctx, tenant, &command.matching, spares)?;

@@ -49,10 +49,11 @@ pub(crate) fn transact(
     let (ran, draft) = overlay::draft(ctx, |over| run(over, tenant, name, parts))?;
     match &ran {
         TransactionRun::Through(answers) => {
-            let max = match ctx.level >= Level::OF_GRANTS {
-                true => limits::TRANSACTION_REPLY_BYTES_MAX,
+            let max = if ctx.level >= Level::OF_GRANTS {
+                limits::TRANSACTION_REPLY_BYTES_MAX
+            } else {
                 // The limit in earlier releases.
-                false => 192 * 1024,
+                192 * 1024
             };
             if encode(answers).len() > max {
                 return Err(Refusal::limit("TRANSACTION_REPLY_BYTES_MAX", max).into());

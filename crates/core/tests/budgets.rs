@@ -50,8 +50,10 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> Report {
     let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
     state.index += 1;
     let index = LogIndex(state.index);
-    let (mut started, mut rows) = (Machine::restore(state.machine.meta()), state.tables.clone());
-    let (mut report, mut other) = (Report::default(), Report::default());
+    let mut started = Machine::restore(state.machine.meta());
+    let mut rows = state.tables.clone();
+    let mut report = Report::default();
+    let mut other = Report::default();
     state.machine.apply(&mut state.tables, index, &entry, &mut report).unwrap();
     started.apply(&mut rows, index, &entry, &mut other).unwrap();
     assert_eq!((report.work, state.machine.meta().digest()), (other.work, started.meta().digest()));
@@ -80,7 +82,8 @@ fn transaction(steps: Vec<RedisCommand>) -> Operation {
 }
 
 fn succeeds(state: &mut State, steps: Vec<RedisCommand>) {
-    let (count, first) = (steps.len(), format!("{:.80}", format!("{:?}", steps[0])));
+    let count = steps.len();
+    let first = format!("{:.80}", format!("{:?}", steps[0]));
     let Ok(Done::KeysRan(ran)) = within_budget(state, transaction(steps)) else {
         panic!("{count} times {first} was refused")
     };
@@ -133,9 +136,10 @@ fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
         (1, &format!("SSCAN long 0 MATCH {pattern}")),
     ] {
         let mut all = steps(1, |_| "SET marker 1".to_owned());
-        match line.contains("{}") {
-            true => all.extend(steps(count, |at| line.replace("{}", &format!("k{at}")))),
-            false => all.extend(vec![parse(line, 7).0.unwrap(); count]),
+        if line.contains("{}") {
+            all.extend(steps(count, |at| line.replace("{}", &format!("k{at}"))))
+        } else {
+            all.extend(vec![parse(line, 7).0.unwrap(); count])
         }
         assert_eq!(within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
         let marker = redis::find(&state.tables, state.now, &acme(), 0, b"marker").unwrap();
@@ -299,7 +303,8 @@ fn listings_and_counts_find_everything_with_the_smallest_budget() {
     let state = with_large_families();
     let subject = Some(SubjectId::new("alice").unwrap());
     let query = FamilyQuery { subject: subject.clone(), ..FamilyQuery::default() };
-    let (mut listed, mut after) = (0, None);
+    let mut listed = 0;
+    let mut after = None;
     loop {
         let budget = Budget::new(Work::NONE);
         let rows = Metered::new(&state.tables, &budget);

@@ -154,8 +154,10 @@ fn nodes_see_something_to_delete_in_what_a_jump_has_expired() {
     for line in before.into_iter().chain(["clock +40d", "digest"]) {
         story.execute(line);
     }
-    let (rows, now) = (story.store(), story.store().meta().clock);
-    let (tenant, kind) = (TenantId::new("acme").unwrap(), RecordKind::new("at").unwrap());
+    let rows = story.store();
+    let now = story.store().meta().clock;
+    let tenant = TenantId::new("acme").unwrap();
+    let kind = RecordKind::new("at").unwrap();
     let key = KeyDigest(row_digest(b"story", b"t").to_be_bytes());
     assert!(read::record(rows, now, &tenant, &kind, &key).is_err());
     assert!(!read::record_to_delete(rows, now, &tenant, &kind, &key).unwrap().expired);

@@ -166,7 +166,8 @@ fn a_full_set_of_an_older_level_grows_and_a_command_reads_only_its_part() {
     (1..8).for_each(|part| assert_eq!(run(&mut state, &add(part)), [RedisAnswer::Int(4_000)]));
     run(&mut state, "SADD few 7-padded-to-a-long-identifier");
     for (line, is) in [("SCARD s", 32_000), ("SISMEMBER s x", 0), ("SINTERCARD 2 s few", 1)] {
-        let (budget, steps) = (Budget::new(Work::ORDINARY), [parse(line, 0).0.unwrap()]);
+        let budget = Budget::new(Work::ORDINARY);
+        let steps = [parse(line, 0).0.unwrap()];
         let rows = Metered::new(&state.tables, &budget);
         let answers = redis::answer(&rows, state.now, &acme(), 0, &steps, true).unwrap();
         assert_eq!((answers, budget.is_spent()), (vec![RedisAnswer::Int(is)], false), "{line}");
@@ -180,7 +181,9 @@ fn a_full_set_of_an_older_level_grows_and_a_command_reads_only_its_part() {
 
 #[test]
 fn a_scan_finds_each_member_that_stays_while_others_come_and_go() {
-    let (mut state, mut cursor, mut found) = (state(Level::KNOWN), "0".to_owned(), Vec::new());
+    let mut state = state(Level::KNOWN);
+    let mut cursor = "0".to_owned();
+    let mut found = Vec::new();
     run(&mut state, &format!("SADD s{}", words(0..2_000, " stays#")));
     for step in 0.. {
         run(&mut state, &fill(["SADD s| m#", "SREM s| m#"][step % 2], step as u64));
@@ -198,7 +201,8 @@ fn a_scan_finds_each_member_that_stays_while_others_come_and_go() {
 
 #[test]
 fn members_of_the_largest_size_may_differ_only_at_their_end() {
-    let (mut state, start) = (state(Level::KNOWN), "x".repeat(256 * 1024 - 1));
+    let mut state = state(Level::KNOWN);
+    let start = "x".repeat(256 * 1024 - 1);
     for command in ["ZADD z 1", "ZREM z"] {
         for last in "314059268".chars() {
             assert_eq!(run(&mut state, &format!("{command} {start}{last}")), [true.into()]);
@@ -211,7 +215,8 @@ fn members_of_the_largest_size_may_differ_only_at_their_end() {
 
 #[test]
 fn newer_commands_and_pages_keep_their_bytes() {
-    let (mut state, mut lines) = (state(Level::KNOWN), Vec::new());
+    let mut state = state(Level::KNOWN);
+    let mut lines = Vec::new();
     for line in NEWER_LINES {
         let command = parse(line, 0).0.unwrap();
         assert_eq!(command.level(), Level::OF_BUDGETS, "{line}");

@@ -136,7 +136,8 @@ pub fn resume(state: &mut State, name: &str) {
 }
 
 fn exported(state: &State, name: &str) -> usize {
-    let (mut place, mut count) = (None, 0);
+    let mut place = None;
+    let mut count = 0;
     loop {
         let (rows, next) = page(&state.tables, &acme(), &subject(name), place.as_ref(), 3).unwrap();
         count += rows.len();
@@ -154,7 +155,8 @@ fn nothing_of_an_erased_subject_is_left_but_what_the_manual_names() {
         state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         life(&mut state, "alice", 1);
         life(&mut state, "bobby", 100);
-        let (alice, bobby) = (traces(&state, "alice"), traces(&state, "bobby"));
+        let alice = traces(&state, "alice");
+        let bobby = traces(&state, "bobby");
         assert_eq!(alice, bobby);
         for kind in ["family", "session", "record", "cutoff", "suspension", "reauthentication"] {
             assert!(alice.contains_key(kind), "{kind}: {alice:?}");
@@ -199,7 +201,8 @@ fn a_suspension_outlives_an_erasure_without_its_reason() {
     for rows_max in [1, 1_000] {
         let mut state = State::new();
         state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
-        let (what, reason) = (Suspendable::Subject(subject("alice")), Some("fraud".into()));
+        let what = Suspendable::Subject(subject("alice"));
+        let reason = Some("fraud".into());
         state.ask(Operation::Suspend(Suspend { what, reason })).unwrap();
         for _ in 0..2 {
             erase_all(&mut state, "alice", rows_max);
@@ -257,7 +260,8 @@ fn large_values_come_on_pages_that_fit_into_an_answer() {
         let roots = RecordRoots { subject: Some(subject("alice")), ..RecordRoots::default() };
         state.ask(record(key, &"x".repeat(200_000), roots)).unwrap();
     }
-    let (mut place, mut count) = (None, 0);
+    let mut place = None;
+    let mut count = 0;
     loop {
         let alice = subject("alice");
         let (rows, next) = page(&state.tables, &acme(), &alice, place.as_ref(), 64).unwrap();

@@ -200,7 +200,8 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
 }
 
 fn deny() -> RevokeAccessToken {
-    let (jti, client) = (Jti::new("jti-1").unwrap(), ClientId::new("web").unwrap());
+    let jti = Jti::new("jti-1").unwrap();
+    let client = ClientId::new("web").unwrap();
     RevokeAccessToken { jti, client, expires_at: Some(STAMP.plus(DurationMs::from_secs(60))) }
 }
 
@@ -394,7 +395,8 @@ fn what_has_grown_keeps_its_bytes() {
         assert_eq!(codec::decode_entry(&hex::decode(&bytes).unwrap()).unwrap(), *entry, "{name}");
     }
 
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -424,7 +426,8 @@ fn what_has_grown_keeps_its_bytes() {
         .collect();
     let kept = golden("rows-2.txt", &lines);
     for (key, value) in kept {
-        let (key, value) = (hex::decode(&key).unwrap(), hex::decode(&value).unwrap());
+        let key = hex::decode(&key).unwrap();
+        let value = hex::decode(&value).unwrap();
         inspect::check(&key, &value.clone().into()).unwrap();
         let shown = inspect::json(&key, &value.into());
         assert!(!shown.contains("damaged"), "{shown}");
@@ -512,7 +515,8 @@ fn entries_keep_their_bytes() {
 /// Every kind of row: a tenant, its keys, cutoffs, a suspension, a session with its indexes,
 /// families, one with a full ring, replies, a lock with a waiter and a result, the indexes.
 fn history() -> (Machine, MemTables) {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let order = [0, 2, 3, 4, 5, 5, 5, 5, 5, 5, 7, 10, 13, 20, 21, 25, 22, 23];
     let mut replies = Ignored(Vec::new());
     for (at, operation) in order.into_iter().enumerate() {
@@ -594,7 +598,8 @@ fn the_level_keeps_its_bytes() {
     let command =
         Command { tenant: None, request: None, operation: Operation::RaiseLevel(Level(1)) };
     let entry = Entry { commands: vec![Arc::new(command)], ..entry(0, Operation::DigestAt) };
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     machine.apply(&mut tables, LogIndex(1), &entry, &mut Ignored(Vec::new())).unwrap();
     let mut lines = vec![("raise level".to_owned(), hex::encode(&codec::encode_entry(&entry)))];
     lines.extend(tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))));
@@ -607,7 +612,8 @@ fn the_level_keeps_its_bytes() {
 
 #[test]
 fn identities_and_names_of_members_keep_their_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let named = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
@@ -644,8 +650,10 @@ fn identities_and_names_of_members_keep_their_bytes() {
 
 #[test]
 fn how_far_audit_logs_have_come_keeps_its_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
-    let (key, code) = (KeyMaterial([0xa5; 32]), Mac([0xc0; 16]));
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    let key = KeyMaterial([0xa5; 32]);
+    let code = Mac([0xc0; 16]);
     let note = NoteAudit { node: 2, key: key.clone(), sequence: 300, code };
     let asked = [Operation::RaiseLevel(Level::OF_AUDIT), Operation::NoteAudit(note.clone())];
     let entries = asked.map(|operation| entry(0, operation));
@@ -669,7 +677,8 @@ fn how_far_audit_logs_have_come_keeps_its_bytes() {
 
 #[test]
 fn clients_of_oauth_keep_their_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -714,7 +723,8 @@ fn clients_of_oauth_keep_their_bytes() {
 
 #[test]
 fn rows_of_issuers_and_streams_keep_their_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -726,7 +736,8 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
         signs_from: STAMP,
         ends_at: Some(STAMP),
     };
-    let (url, endpoints) = ("https://id.example".into(), "https://jeton.example".into());
+    let url = "https://id.example".into();
+    let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
     let authorization = Some(Hidden(b"Bearer secret".to_vec()));
     let stream = Stream {
@@ -793,7 +804,8 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
     }
     assert_eq!(rows.len(), 6, "a list has a row for each token, and one for all");
     for (key, value) in rows {
-        let (key, value) = (hex::decode(key).unwrap(), hex::decode(value).unwrap().into());
+        let key = hex::decode(key).unwrap();
+        let value = hex::decode(value).unwrap().into();
         let shown = inspect::json(&key, &value);
         let hidden = !shown.contains("secret") && !shown.contains("165");
         assert!(hidden && !shown.contains("damaged"), "{shown}");
@@ -803,7 +815,8 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
 /// Rows of kinds that no file above has. To add a kind, add operations that write it.
 #[test]
 fn other_kinds_of_rows_keep_their_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -841,7 +854,8 @@ fn other_kinds_of_rows_keep_their_bytes() {
 
 #[test]
 fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -850,7 +864,8 @@ fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
     let delete = Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 1 });
     let asked = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS), delete];
     for (at, operation) in asked.into_iter().enumerate() {
-        let (index, entry) = (LogIndex(at as u64 + 1), entry(at, operation));
+        let index = LogIndex(at as u64 + 1);
+        let entry = entry(at, operation);
         machine.apply(&mut tables, index, &entry, &mut Ignored(Vec::new())).unwrap();
     }
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "deleted_tenant");
@@ -860,12 +875,15 @@ fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
 
 #[test]
 fn the_setting_for_local_checks_keeps_its_bytes() {
-    let (mut machine, mut tables, mut lines) = (Machine::new(), MemTables::new(), Vec::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    let mut lines = Vec::new();
     let [first, second] = ["session", "at"].map(|kind| RecordKind::new(kind).unwrap());
     let all =
         [SetLocalChecks::Off, SetLocalChecks::On(vec![first]), SetLocalChecks::AddKind(second)];
     for (at, set) in all.into_iter().enumerate() {
-        let (index, entry) = (LogIndex(at as u64 + 1), entry(at, Operation::SetLocalChecks(set)));
+        let index = LogIndex(at as u64 + 1);
+        let entry = entry(at, Operation::SetLocalChecks(set));
         machine.apply(&mut tables, index, &entry, &mut Ignored(Vec::new())).unwrap();
         lines.push((format!("entry {at}"), hex::encode(&codec::encode_entry(&entry))));
     }
@@ -887,7 +905,9 @@ fn reports_and_their_indexes_keep_their_bytes() {
 
 #[test]
 fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
-    let (mut machine, mut tables, mut index) = (Machine::new(), MemTables::new(), 0);
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    let mut index = 0;
     let mut apply = |tables: &mut MemTables, after_s, operation| {
         index += 1;
         let mut entry = entry(index, operation);
@@ -978,7 +998,8 @@ fn a_reusable_name_of_a_tenant_keeps_its_bytes() {
 
 #[test]
 fn a_repeated_cutoff_keeps_its_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -1005,7 +1026,8 @@ fn a_repeated_cutoff_keeps_its_bytes() {
 
 #[test]
 fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -1030,15 +1052,18 @@ fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
 /// Tokens contain the indices. So the same tokens must always be shown at the same ones.
 #[test]
 fn indices_in_status_lists_are_spread_and_stay() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
-    let (private, signs_from) = (Hidden(vec![165; 3]), STAMP);
+    let private = Hidden(vec![165; 3]);
+    let signs_from = STAMP;
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
-    let (url, endpoints) = ("https://id.example".into(), "https://jeton.example".into());
+    let url = "https://id.example".into();
+    let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
     let token = || TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
     let asked = [
@@ -1116,7 +1141,8 @@ fn interruptions_and_the_default_grace_keep_their_bytes() {
 
 #[test]
 fn a_jump_of_the_clock_keeps_its_bytes() {
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     let raise = entry(0, Operation::RaiseLevel(Level::OF_CLOCK));
     let mut later = entry(1, Operation::DigestAt);
     later.stamp = later.stamp.plus(DurationMs::from_secs(3_600));
@@ -1138,7 +1164,8 @@ fn a_jump_of_the_clock_keeps_its_bytes() {
 fn tokens_keep_their_text() {
     let key = KeyMaterial(std::array::from_fn(|at| at as u8));
     let secret = Secret::new([0x5e; 32]);
-    let (family, generation) = (FamilyId([0xfa; 16]), Generation(258));
+    let family = FamilyId([0xfa; 16]);
+    let generation = Generation(258);
     let tenant_tag = tenant_tag(&acme());
     let mac = mac::compute(&key, &acme(), family, generation, secret.digest());
     let token = NativeToken { kid: Kid(3), tenant_tag, family, generation, secret, mac };

@@ -100,16 +100,21 @@ impl App {
 
     fn restore(&mut self) {
         let State { machine, tables, index, now, .. } = &mut self.state;
-        let (mut survey, mut copy, now) = (Survey::default(), MemTables::new(), *now);
+        let mut survey = Survey::default();
+        let mut copy = MemTables::new();
+        let now = *now;
         for (key, value) in tables.rows() {
             if let Some(value) = backup::strip(key, value).unwrap() {
                 survey.add(key, &value).unwrap();
                 copy.put(key.to_vec(), value.to_vec());
             }
         }
-        let (cluster, meta, release) = (ClusterId([1; 16]), machine.meta().clone(), "test".into());
+        let cluster = ClusterId([1; 16]);
+        let meta = machine.meta().clone();
+        let release = "test".into();
         let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
-        let (base, keep) = (now.0 * 1_000, Default::default());
+        let base = now.0 * 1_000;
+        let keep = Default::default();
         let plan = Plan {
             base,
             index: LogIndex(2),
@@ -172,7 +177,8 @@ fn the_final_value_decides_whichever_commands_wrote_it() {
         ("HSET s id alice x 1 ; HDEL s id", "nobody"),
     ] {
         for entries in [PLAIN, PREFIXED] {
-            let (mut together, mut singly) = (App::new(entries), App::new(entries));
+            let mut together = App::new(entries);
+            let mut singly = App::new(entries);
             together.run(lines);
             lines.split(" ; ").for_each(|line| drop(singly.run(line)));
             assert_eq!([together.owner("s"), singly.owner("s")], [owner; 2], "{lines}");
@@ -641,7 +647,8 @@ fn a_revocation_counts_its_records_and_keys() {
         app.run(&format!("SET s{number} @alice"));
     }
     for (number, subject, client) in [(1, "alice", "web"), (2, "alice", "tv"), (3, "bob", "web")] {
-        let (subject, client) = (SubjectId::new(subject).ok(), ClientId::new(client).ok());
+        let subject = SubjectId::new(subject).ok();
+        let client = ClientId::new(client).ok();
         let roots = RecordRoots { subject, client, ..RecordRoots::default() };
         app.state.ask(crate::erasure::record(number, "value", roots)).unwrap();
     }
@@ -685,8 +692,8 @@ fn rules_owners_and_marks_keep_their_bytes() {
 
 #[test]
 fn a_session_in_pages_or_with_a_long_name_ends_with_its_user_and_can_not_outgrow_that() {
-    let (many, name) =
-        (String::from_iter((0..300).map(|at| format!(" f{at} v"))), "s".repeat(9_000));
+    let many = String::from_iter((0..300).map(|at| format!(" f{at} v")));
+    let name = "s".repeat(9_000);
     for (rules, field) in [(PREFIXED, "id alice"), (&["id"], "any @alice")] {
         let mut app = App::new(rules);
         app.run(&format!("HSET {name} {field}{many}"));

@@ -61,7 +61,8 @@ fn a_level_is_raised_and_never_lowered() {
 
 #[test]
 fn a_release_that_knows_less_stops_at_the_entry_and_at_the_state() {
-    let (mut machine, mut tables) = (Machine::new().knowing(NEXT), MemTables::new());
+    let mut machine = Machine::new().knowing(NEXT);
+    let mut tables = MemTables::new();
     let mut older = Machine::new();
     let beyond = BeyondLevel { in_force: NEXT, known: Level::KNOWN };
     let refused = apply(&mut older, &mut tables, 1, Operation::RaiseLevel(NEXT)).unwrap_err();
@@ -91,7 +92,8 @@ fn a_backup_keeps_the_level_and_one_of_a_newer_release_is_refused() {
     }
     assert_eq!(survey.level, Level::KNOWN);
 
-    let (mut newer, mut tables) = (Machine::new().knowing(NEXT), MemTables::new());
+    let mut newer = Machine::new().knowing(NEXT);
+    let mut tables = MemTables::new();
     apply(&mut newer, &mut tables, 1, Operation::RaiseLevel(NEXT)).unwrap();
     // The level comes first, so it is reported before any row that this release can't read.
     tables.put(vec![0x3f, 0, 0], vec![9, 9, 9]);
@@ -102,7 +104,8 @@ fn a_backup_keeps_the_level_and_one_of_a_newer_release_is_refused() {
 
 #[test]
 fn a_row_of_an_unknown_kind_names_a_newer_release() {
-    let (key, value) = ([0x3f, 0, 0], vec![9, 9, 9].into());
+    let key = [0x3f, 0, 0];
+    let value = vec![9, 9, 9].into();
     let refused = inspect::check(&key, &value).unwrap_err();
     assert!(refused.to_string().contains("a newer release wrote it"), "{refused}");
     assert!(inspect::json(&key, &value).contains("a newer release wrote it"));

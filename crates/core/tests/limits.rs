@@ -129,7 +129,8 @@ fn seen(until: DurationMs) -> Operation {
 }
 
 fn acquire(lock: &str, holder: &str, ttl: DurationMs, wait: DurationMs) -> Operation {
-    let (lock, holder) = (LockName::new(lock).unwrap(), HolderId::new(holder).unwrap());
+    let lock = LockName::new(lock).unwrap();
+    let holder = HolderId::new(holder).unwrap();
     Operation::Acquire(Acquire { lock, holder, ttl, wait })
 }
 
@@ -147,7 +148,8 @@ type Case = (&'static str, Operation, Operation);
 
 /// Limits on what a request carries. The refusal names the field.
 fn cases() -> Vec<Case> {
-    let (minute, none) = (DurationMs(60_000), SettingsChange::default());
+    let minute = DurationMs(60_000);
+    let none = SettingsChange::default();
     let life = |n| settings(SettingsChange { family_lifetime_max: Some(n), ..none.clone() });
     let access = |n| settings(SettingsChange { access_ttl_max: Some(n), ..none.clone() });
     let burst = |n| settings(SettingsChange { rotation_burst: Some(n), ..none.clone() });
@@ -160,7 +162,8 @@ fn cases() -> Vec<Case> {
     let name = |n| family(|f| f.attributes = vec![(text(n), text(1))]);
     let value = |n| family(|f| f.attributes = vec![(text(1), text(n))]);
     let grace = |n: DurationMs| family(|f| f.grace = Some(n.into()));
-    let (scope, policy) = (CapScope::Subject, CapPolicy::EvictOldest);
+    let scope = CapScope::Subject;
+    let policy = CapPolicy::EvictOldest;
     let cap = |max| family(|f| f.cap = Some(FamilyCap { max, scope, policy }));
     let seal = |n| rotate(|r| r.seal = bytes(n));
     let reason = |n| {
@@ -359,7 +362,8 @@ fn a_tenant_has_256_kinds_with_settings_which_can_still_be_changed() {
 
 #[test]
 fn ten_thousand_wait_for_a_lock() {
-    let (hour, minute) = (LEASE_TTL_MAX, DurationMs(60_000));
+    let hour = LEASE_TTL_MAX;
+    let minute = DurationMs(60_000);
     let mut state = State::new();
     state.ask(acquire("l", "holder", hour, DurationMs(0))).unwrap();
     for n in 0..LOCK_WAITERS_MAX {
@@ -443,7 +447,8 @@ fn issuers_and_streams_have_limits() {
         };
         let keys = (0..keys).map(key).collect();
         let issuer = Issuer { url: url.into(), endpoints: "https://j".into(), keys };
-        let (tenant, issuer) = (acme(), Some(issuer));
+        let tenant = acme();
+        let issuer = Some(issuer);
         Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer, version: 0 }))
     };
     let long = |len: usize| format!("https://{}", "a".repeat(len - 8));
@@ -465,7 +470,8 @@ fn issuers_and_streams_have_limits() {
             opaque_subjects: false,
             redirected: false,
         };
-        let (tenant, id) = (acme(), StreamId::new(&id.to_string()).unwrap());
+        let tenant = acme();
+        let id = StreamId::new(&id.to_string()).unwrap();
         Operation::SetStream(Box::new(SetStream { tenant, id, stream: Some(stream), version: 0 }))
     };
     assert_eq!(stream(0, STREAM_BYTES_MAX).check(), Ok(()));
@@ -485,7 +491,8 @@ fn issuers_and_streams_have_limits() {
     let acknowledge = |ahead: usize| {
         let event = |n| EventPosition { position: Position(u64::MAX), part: n };
         let ahead = (0..ahead as u64).map(event).collect();
-        let (tenant, id) = (acme(), StreamId::new("1").unwrap());
+        let tenant = acme();
+        let id = StreamId::new("1").unwrap();
         let acknowledged = Acknowledged { ahead, ..Acknowledged::default() };
         Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents { tenant, id, acknowledged }))
     };
@@ -497,7 +504,8 @@ fn issuers_and_streams_have_limits() {
     assert_eq!(kept.unwrap().1.ahead.len(), ACKNOWLEDGED_AHEAD_MAX);
 
     let signal = |bytes: usize| {
-        let (event, details) = ("e".into(), format!("{}{{}}", " ".repeat(bytes - 2)).into());
+        let event = "e".into();
+        let details = format!("{}{{}}", " ".repeat(bytes - 2)).into();
         Operation::SendSignal(Box::new(Signal { subject: None, stream: None, event, details }))
     };
     assert_eq!(signal(SIGNAL_BYTES_MAX).check(), Ok(()));
@@ -523,7 +531,8 @@ fn identities_and_members_are_bounded() {
     let mut state = State::new();
     state.ask(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
     let identity = |n: usize| {
-        let (name, identity) = (IdentityName::new(&n.to_string()).unwrap(), Identity::default());
+        let name = IdentityName::new(&n.to_string()).unwrap();
+        let identity = Identity::default();
         Operation::SetIdentity(Box::new(SetIdentity { name, identity: Some(identity), version: 0 }))
     };
     let client = |n: usize| {
@@ -571,7 +580,8 @@ fn keys_of_the_redis_protocol_have_limits() {
             other => format!("{other:?}"),
         }
     };
-    let (now, x) = (DurationMs(0), |count: usize| "x".repeat(count));
+    let now = DurationMs(0);
+    let x = |count: usize| "x".repeat(count);
     assert!(!run(KEY_DATABASES - 1, KEYS_TTL, "GET a").contains("Err"));
     assert!(run(KEY_DATABASES, now, "GET a").contains("is out of range"));
     assert!(run(0, DurationMs(KEYS_TTL.0 + 1), "GET a").contains("StaleRequest"));

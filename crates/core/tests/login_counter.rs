@@ -75,7 +75,8 @@ fn counted(counter: &mut LoginCounter, now: UnixMs) -> Counts {
 
 /// What is active, as reads answer for each family and session that has a row.
 fn all(tables: &MemTables, now: UnixMs) -> Counts {
-    let (mut counts, now) = (Counts::new(), UnixMs(now.0 / 1_000 * 1_000));
+    let mut counts = Counts::new();
+    let now = UnixMs(now.0 / 1_000 * 1_000);
     for (key, value) in tables.rows() {
         let row: Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let field = |name: &str| row[name].as_str().unwrap_or_default().to_owned();
@@ -115,7 +116,8 @@ fn login(state: &mut State, id: u64, change: impl FnOnce(&mut CreateFamily)) {
 /// What random histories don't have: exchanged tokens, grants, and suspended clients.
 #[test]
 fn what_depends_on_another_login_is_counted_with_it() {
-    let (mut state, mut counting) = (State::new(), Counting::default());
+    let mut state = State::new();
+    let mut counting = Counting::default();
     state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let web = |counting: &mut Counting, state: &State| {
         counting.follow(&state.tables, state.now);

@@ -31,7 +31,8 @@ fn order(replies: &[(String, String)]) -> Option<String> {
 /// Climbs the ladders of a file, and returns them as they were answered, and the orders shown.
 fn climb(text: &str) -> (String, String) {
     let mut story = Story::over(Memory::default());
-    let (mut output, mut orders) = (Vec::new(), String::new());
+    let mut output = Vec::new();
+    let mut orders = String::new();
     for paragraph in text.trim_end().split("\n\n") {
         output.push(run(paragraph, &mut story));
         orders.extend(order(&story.take_replies()));

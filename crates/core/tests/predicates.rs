@@ -202,15 +202,16 @@ impl World {
 
     fn head(&self, name: u8) -> Presented {
         let (generation, digest) = self.heads.get(&name).copied().unwrap_or((0, self.digest()));
-        let (kid, family) = (Kid(1), self.family_id(name));
+        let kid = Kid(1);
+        let family = self.family_id(name);
         let generation = Generation(generation);
         Presented::Native(PresentedToken { kid, family, generation, digest })
     }
 
     /// Does a step, and says what was answered.
     fn step(&mut self, step: &Step) -> Option<Reply> {
-        let (subject, digest) =
-            (|of: u8| SubjectId::new(&format!("u{of}")).unwrap(), self.digest());
+        let subject = |of: u8| SubjectId::new(&format!("u{of}")).unwrap();
+        let digest = self.digest();
         let (operation, id) = match step {
             Step::Pause { ms } => {
                 self.now = self.now.plus(DurationMs(*ms));
@@ -307,9 +308,10 @@ impl World {
             }
             Step::Suspend { name, on } => {
                 let what = Suspendable::Family(self.family_id(*name));
-                let operation = match on {
-                    true => Operation::Suspend(Suspend { what, reason: None }),
-                    false => Operation::Resume(Resume { what }),
+                let operation = if on {
+                    Operation::Suspend(Suspend { what, reason: None })
+                } else {
+                    Operation::Resume(Resume { what })
                 };
                 (operation, None)
             }
@@ -349,11 +351,14 @@ impl World {
 
     /// What the step means, as the contract says it.
     fn learn(&mut self, step: &Step, operation: &Operation, reply: &Reply) {
-        let (created, created_at) = (reply.position, reply.at);
+        let created = reply.position;
+        let created_at = reply.at;
         let Ok(done) = &reply.outcome else { return };
         match (step, operation) {
             (Step::Session { name, subject, region }, _) => {
-                let (subject, region, session) = (*subject, *region, Some(*name));
+                let subject = *subject;
+                let region = *region;
+                let session = Some(*name);
                 let known = ModelObject {
                     subject,
                     device: 1,
@@ -370,7 +375,9 @@ impl World {
                 Step::Create { name, subject, session, ip, region },
                 Operation::CreateFamily(create),
             ) => {
-                let (subject, region, session) = (*subject, *region, *session);
+                let subject = *subject;
+                let region = *region;
+                let session = *session;
                 let ip = (*ip > 0).then_some(*ip);
                 let known = ModelObject {
                     subject,
@@ -477,7 +484,9 @@ impl World {
 
     /// All that can be read.
     fn seen(&self) -> Vec<String> {
-        let (tables, id, now) = (&self.tables, tenant(), self.now);
+        let tables = &self.tables;
+        let id = tenant();
+        let now = self.now;
         let mut seen = Vec::new();
         for name in 0..6 {
             let family = self.family_id(name);
@@ -518,7 +527,8 @@ proptest! {
     fn a_revocation_hits_what_matches_where_it_is_made(
         steps in prop::collection::vec(step(), 1..90),
     ) {
-        let (mut world, mut counting) = (World::new(true), Counting::default());
+        let mut world = World::new(true);
+        let mut counting = Counting::default();
         for step in &steps {
             world.step(step);
             world.check();
@@ -530,7 +540,8 @@ proptest! {
     /// The sweep marks rows, and no caller notices.
     #[test]
     fn a_sweep_of_revocations_changes_no_answer(steps in prop::collection::vec(step(), 1..90)) {
-        let (mut swept, mut unswept) = (World::new(true), World::new(false));
+        let mut swept = World::new(true);
+        let mut unswept = World::new(false);
         for step in &steps {
             prop_assert_eq!(swept.step(step), unswept.step(step), "step {:?}", step);
             prop_assert_eq!(swept.seen(), unswept.seen(), "step {:?}", step);

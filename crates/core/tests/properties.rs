@@ -20,7 +20,8 @@ use crate::login_counter::Counting;
 use crate::world::{self, Answers, Lists, Step, World, lock_steps, record_steps, steps};
 
 pub fn restored_goes_on(world: &World, keep: bool) {
-    let (mut survey, mut tables) = (Survey::default(), MemTables::new());
+    let mut survey = Survey::default();
+    let mut tables = MemTables::new();
     for (key, value) in world.tables.rows() {
         let shown: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         assert!(shown.get("damaged").is_none(), "{shown}");
@@ -31,11 +32,13 @@ pub fn restored_goes_on(world: &World, keep: bool) {
     }
     assert!(!survey.kinds.contains_key("other"), "every kind has a name: {:?}", survey.kinds);
     let meta = world.machine.meta().clone();
-    let (cluster, now) = (ClusterId([1; 16]), meta.clock);
+    let cluster = ClusterId([1; 16]);
+    let now = meta.clock;
     let release = String::new();
     let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
     let keep = survey.tenants.iter().filter(|_| keep).cloned().collect();
-    let (base, index) = (1 << 50, LogIndex(2));
+    let base = 1 << 50;
+    let index = LogIndex(2);
     let plan = Plan { base, index, now, proofs_until: now, keep, ends_credentials: true };
     let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
     assert_eq!(world::digest(&tables), meta.rows, "the digest follows");
@@ -99,7 +102,8 @@ proptest! {
     /// Counts of active logins follow each write, and agree with a look at every row.
     #[test]
     fn active_logins_are_counted_beside_every_history(steps in steps(80)) {
-        let (mut world, mut counting) = (World::default(), Counting::default());
+        let mut world = World::default();
+        let mut counting = Counting::default();
         for step in &steps {
             world.step(step);
             counting.follow(&world.tables, world.now);
@@ -150,7 +154,8 @@ proptest! {
         often in 1_usize..6,
         rows in 1_u32..40,
     ) {
-        let (mut swept, mut unswept) = (World::default(), World::default());
+        let mut swept = World::default();
+        let mut unswept = World::default();
         for (at, step) in steps.iter().enumerate() {
             if at % often == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
@@ -164,13 +169,15 @@ proptest! {
     /// The sweep reclaims space, and no caller notices.
     #[test]
     fn a_sweep_changes_no_answer(steps in steps(60), often in 1_usize..6, rows in 1_u32..40) {
-        let (mut swept, mut unswept) = (World::default(), World::default());
+        let mut swept = World::default();
+        let mut unswept = World::default();
         for (at, step) in steps.iter().enumerate() {
             if at % often == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
                 unswept.maintain(Operation::DigestAt);
             }
-            let (with, without) = (swept.step(step), unswept.step(step));
+            let with = swept.step(step);
+            let without = unswept.step(step);
             prop_assert_eq!(with, without, "step {:?}", step);
             prop_assert_eq!(swept.views(), unswept.views());
             prop_assert_eq!(swept.listings(), unswept.listings());
@@ -182,9 +189,11 @@ proptest! {
     /// Native and opaque tokens obey one table: the same script is answered alike.
     #[test]
     fn native_and_opaque_families_agree(steps in steps(80)) {
-        let (mut native, mut opaque) = (World::of_kind(false), World::of_kind(true));
+        let mut native = World::of_kind(false);
+        let mut opaque = World::of_kind(true);
         for step in steps.iter().filter(|step| step.is_of_both_kinds()) {
-            let (one, other) = (native.step(step), opaque.step(step));
+            let one = native.step(step);
+            let other = opaque.step(step);
             let plain = |replies: Vec<Reply>| replies.into_iter().map(world::kindless).collect();
             let (one, other): (Vec<_>, Vec<_>) = (plain(one), plain(other));
             prop_assert_eq!(one, other, "step {:?}", step);
@@ -207,7 +216,8 @@ proptest! {
         for step in &steps {
             world.step(step);
         }
-        let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+        let mut machine = Machine::new();
+        let mut tables = MemTables::new();
         let mut answers = Answers::default();
         for (at, (index, bytes)) in world.log.iter().enumerate() {
             if at == away {
@@ -234,7 +244,8 @@ proptest! {
             // A fence is a position, and those are others in other entries.
             .filter(|command| !names_a_fence(&command.operation)).collect();
         let run = |size: usize| {
-            let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+            let mut machine = Machine::new();
+            let mut tables = MemTables::new();
             let mut answers = Answers::default();
             for (at, commands) in commands.chunks(size).enumerate() {
                 let commands = commands.to_vec();
@@ -257,10 +268,12 @@ proptest! {
     ) {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
-        let (compare, parts) = (world.comparisons(&steps), world.parts(&steps));
+        let compare = world.comparisons(&steps);
+        let parts = world.parts(&steps);
         let transaction = world.transaction(compare, parts);
         world.apply(vec![transaction]);
-        let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+        let mut machine = Machine::new();
+        let mut tables = MemTables::new();
         for (index, bytes) in &world.log {
             let mut bytes = bytes.to_vec();
             if index % 3 == 0 {
@@ -429,7 +442,8 @@ fn an_entry_that_is_too_long_is_refused() {
     let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
     assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());
     let mut answers = Answers::default();
-    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
     machine.apply(&mut tables, LogIndex(1), &entry, &mut answers).unwrap();
     assert_eq!(answers.replies.iter().filter(|reply| reply.outcome.is_ok()).count(), 1_024);
     assert_eq!(answers.replies.len(), 3_000);

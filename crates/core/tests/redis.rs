@@ -205,7 +205,8 @@ fn commands_and_keys_keep_their_bytes() {
     let bytes = hex::decode(&kept[commands - 1].1).unwrap();
     assert_eq!(codec::decode_entry(&bytes).unwrap(), whole);
     for (key, row) in &kept[commands..] {
-        let (key, row) = (hex::decode(key).unwrap(), hex::decode(row).unwrap().into());
+        let key = hex::decode(key).unwrap();
+        let row = hex::decode(row).unwrap().into();
         let shown = inspect::json(&key, &row);
         assert!(!shown.contains("damaged") && !shown.contains("text"), "{shown}");
     }
@@ -218,11 +219,13 @@ fn a_refused_command_changes_nothing() {
     state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let mut ask =
         |line: &str| answers(state.ask(run(vec![parse(line, 0).0.unwrap()]))).swap_remove(0);
-    let (half, name) = ("x".repeat(200_000), "x".repeat(2_000));
+    let half = "x".repeat(200_000);
+    let name = "x".repeat(2_000);
     for line in ["SET a v".to_owned(), format!("RPUSH l {half}"), format!("RPUSH m {half}")] {
         assert!(!matches!(ask(&line), RedisAnswer::Error(_)));
     }
-    let (rename, set) = (format!("RENAME a {name}"), format!("MSET a w {name} w"));
+    let rename = format!("RENAME a {name}");
+    let set = format!("MSET a w {name} w");
     for line in [rename, set, "LMOVE l m LEFT LEFT".to_owned()] {
         assert!(matches!(ask(&line), RedisAnswer::Error(_)));
     }
@@ -258,7 +261,8 @@ proptest! {
     /// no entry of the expiry index.
     #[test]
     fn every_history_of_keys_keeps_its_promises(steps in steps(), rows_max in 1_u32..9) {
-        let (mut swept, mut unswept) = (State::new(), State::new());
+        let mut swept = State::new();
+        let mut unswept = State::new();
         for state in [&mut swept, &mut unswept] {
             state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
             // Until then a sweep removes nothing: the first clock might be wrong.
@@ -316,7 +320,8 @@ fn the_keys_of_an_erased_subject_are_removed() {
         state.ask(Operation::RunKeys(Box::new(run))).unwrap();
     }
     assert_eq!(of_keys(&state), 4, "two keys, and when they end");
-    let (mut place, subject) = (None, SubjectId::new("alice").unwrap());
+    let mut place = None;
+    let subject = SubjectId::new("alice").unwrap();
     loop {
         let tenant = acme();
         let step = EraseSubject { tenant, subject: subject.clone(), place, rows_max: 100 };

@@ -64,7 +64,8 @@ impl World {
         self.index += 1;
         self.now = self.now.plus(DurationMs(1_000));
         let request = RequestName { id: RequestId([name; 16]), age: DurationMs(age) };
-        let (tenant, request) = (Some(tenant()), Some(request));
+        let tenant = Some(tenant());
+        let request = Some(request);
         let commands = vec![Arc::new(Command { tenant, request, operation })];
         let entry = Entry { stamp: self.now, lease_advance: DurationMs(1), commands };
         let mut replies = Kept::default();
@@ -74,7 +75,8 @@ impl World {
     }
 
     fn seen(&mut self, name: u8, age: u64, ends: UnixMs) -> Result<Done, Refusal> {
-        let (kind, issuer) = (RecordKind::new("dpop").unwrap(), IssuerId::new("web").unwrap());
+        let kind = RecordKind::new("dpop").unwrap();
+        let issuer = IssuerId::new("web").unwrap();
         let key = KeyDigest([name; 16]);
         let command = SeenOnce { kind, issuer, key, expires_at: ends, issued_at: None };
         self.ask(name, age, Operation::SeenOnce(command))
@@ -102,12 +104,14 @@ impl World {
     }
 
     fn has(&self, kind: &str) -> bool {
-        let (kind, key) = (RecordKind::new(kind).unwrap(), KeyDigest([1; 16]));
+        let kind = RecordKind::new(kind).unwrap();
+        let key = KeyDigest([1; 16]);
         jeton_core::read::record(&self.tables, self.now, &tenant(), &kind, &key).is_ok()
     }
 
     fn fence(&mut self, name: u8) -> u64 {
-        let (lock, holder) = (LockName::new("l").unwrap(), HolderId::new("h").unwrap());
+        let lock = LockName::new("l").unwrap();
+        let holder = HolderId::new("h").unwrap();
         let command = Acquire { lock, holder, ttl: DurationMs(60_000), wait: DurationMs(0) };
         match self.ask(name, 0, Operation::Acquire(command)) {
             Ok(Done::Granted(granted)) => granted.fence.0,
@@ -116,7 +120,8 @@ impl World {
     }
 
     fn back_up(&self) -> (Header, Survey, MemTables) {
-        let (mut survey, mut tables) = (Survey::default(), MemTables::new());
+        let mut survey = Survey::default();
+        let mut tables = MemTables::new();
         for (key, value) in self.tables.rows() {
             if let Some(value) = backup::strip(key, value).unwrap() {
                 survey.add(key, &value).unwrap();
@@ -183,7 +188,8 @@ fn a_proof_that_may_have_been_seen_is_a_replay() {
     let known = ends(&world, 700_000);
     assert_eq!(world.seen(2, 0, known), Ok(Done::Fresh));
     let mut restored = world.restore(false);
-    let (early, late) = (ends(&restored, 600_000), ends(&restored, 600_001));
+    let early = ends(&restored, 600_000);
+    let late = ends(&restored, 600_001);
     assert_eq!(restored.seen(3, 0, early), Err(Refusal::Replay));
     assert_eq!(restored.seen(4, 0, late), Ok(Done::Fresh));
     // Waived: only what the backup knows.
@@ -446,7 +452,8 @@ fn places_in_a_list_are_not_given_twice_over_a_restore() {
         world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let key =
             SigningKey { id: "k".into(), private: Hidden(vec![1]), signs_from: NOW, ends_at: None };
-        let (url, endpoints) = ("https://i".into(), "https://j".into());
+        let url = "https://i".into();
+        let endpoints = "https://j".into();
         let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
         let set = SetIssuer { tenant: tenant(), issuer, version: 0 };
         world.ask(3, 0, Operation::SetIssuer(Box::new(set))).unwrap();
@@ -495,7 +502,8 @@ fn a_token_from_before_a_restore_is_not_imported_after_it_unless_logins_were_kep
         let mut world = World::new();
         world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let mut world = world.restore(keep);
-        let (subject, client) = (SubjectId::new("alice").unwrap(), ClientId::new("web").unwrap());
+        let subject = SubjectId::new("alice").unwrap();
+        let client = ClientId::new("web").unwrap();
         let new = CreateFamily::new(FamilyId([1; 16]), SecretDigest([1; 16]), subject, client);
         let issued_at = Some(world.now.plus(DurationMs(after_ms)));
         let answer = world.ask(3, 0, CreateFamily { opaque: true, issued_at, ..new }.into());

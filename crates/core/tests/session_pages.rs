@@ -83,7 +83,8 @@ fn a_session_has_no_more_clients_than_can_be_listed() {
     for client in 0..limits::SESSION_CLIENTS_MAX {
         store.bind(client).unwrap();
     }
-    let (before, rows) = (store.0.tables.clone(), store.0.tables.rows().count());
+    let before = store.0.tables.clone();
+    let rows = store.0.tables.rows().count();
     let refusal = store.bind(limits::SESSION_CLIENTS_MAX).unwrap_err();
     assert!(matches!(refusal, Refusal::LimitReached { max: 1_024, .. }), "{refusal:?}");
     // Nothing but the memory of the refusal was added: its reply, and when that is forgotten.
@@ -93,7 +94,8 @@ fn a_session_has_no_more_clients_than_can_be_listed() {
     let mut seen = Vec::new();
     let mut after = None;
     loop {
-        let (tables, s) = (&store.0.tables, sid("s"));
+        let tables = &store.0.tables;
+        let s = sid("s");
         let page = read::session_clients(tables, T0, &acme(), &s, after.as_ref(), 1_000);
         let page = page.unwrap();
         seen.extend(page.rows);
@@ -112,7 +114,8 @@ fn a_page_of_sessions_looks_at_a_bounded_number() {
     for session in 0..300 {
         store.session(&format!("t{session:03}")).unwrap();
     }
-    let (mut seen, mut after) = (Vec::new(), None);
+    let mut seen = Vec::new();
+    let mut after = None;
     loop {
         let page = read::sessions(&store.0.tables, T0, &acme(), &alice(), after.as_ref(), 50, true);
         let page = page.unwrap();

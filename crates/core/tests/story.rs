@@ -497,7 +497,8 @@ impl<S: Store> Story<S> {
         let decoded = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
         assert_eq!(decoded, entry, "an entry survives its bytes");
         self.follower.apply(index, &decoded, &mut Silent);
-        let (meta, rows) = (self.store.meta(), self.store.rows());
+        let meta = self.store.meta();
+        let rows = self.store.rows();
         assert_eq!(self.follower.meta(), meta);
         assert_eq!(self.follower.rows(), rows);
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
@@ -534,7 +535,8 @@ impl<S: Store> Story<S> {
         else {
             return None;
         };
-        let (meta, tenant) = (self.store.meta(), &self.tenant);
+        let meta = self.store.meta();
+        let tenant = &self.tenant;
         let known = DecodedTenants::default().get(&self.store, tenant).unwrap();
         Some(
             read::try_rotation(&self.store, meta, self.now, known.as_ref(), name, operation)

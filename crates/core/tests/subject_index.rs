@@ -33,9 +33,11 @@ const DAY_S: u64 = 86_400;
 fn state_at(level: Level) -> State {
     let mut state = State::new();
     state.ask(Operation::RaiseLevel(level)).unwrap();
-    let (private, signs_from) = (Hidden(vec![165; 3]), T0);
+    let private = Hidden(vec![165; 3]);
+    let signs_from = T0;
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
-    let (url, endpoints) = ("https://id.example".into(), "https://jeton.example".into());
+    let url = "https://id.example".into();
+    let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
     let set = SetIssuer { tenant: acme(), issuer, version: 0 };
     state.ask(Operation::SetIssuer(Box::new(set))).unwrap();
@@ -143,7 +145,8 @@ impl CountedTables<'_> {
 fn counted(state: &mut State, operation: Operation) -> (Done, Work) {
     let commands = vec![state.command("acme", operation, DurationMs(0))];
     let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
-    let (mut tables, mut answers) = (CountedTables::new(&mut state.tables), Answers::default());
+    let mut tables = CountedTables::new(&mut state.tables);
+    let mut answers = Answers::default();
     state.index += 1;
     state.machine.apply(&mut tables, LogIndex(state.index), &entry, &mut answers).unwrap();
     (answers.replies.remove(0).outcome.unwrap(), tables.work.get())
@@ -151,7 +154,8 @@ fn counted(state: &mut State, operation: Operation) -> (Done, Work) {
 
 /// Erases alice. Returns the work of each entry.
 fn counted_erasure(state: &mut State) -> Vec<Work> {
-    let (mut place, mut steps) = (None, Vec::new());
+    let mut place = None;
+    let mut steps = Vec::new();
     loop {
         let subject = subject("alice");
         let step = EraseSubject { tenant: acme(), subject, place, rows_max: 1_000 };
@@ -167,7 +171,9 @@ fn counted_erasure(state: &mut State) -> Vec<Work> {
 
 /// Exports alice. Returns her rows in the order of their keys, and the work of each page.
 fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<Work>) {
-    let (mut place, mut all, mut pages) = (None, Vec::new(), Vec::new());
+    let mut place = None;
+    let mut all = Vec::new();
+    let mut pages = Vec::new();
     loop {
         let tables = CountedTables::new(&mut state.tables);
         let (rows, next) =
@@ -234,10 +240,12 @@ fn the_work_for_a_subject_does_not_depend_on_the_rows_of_others() {
             steps.iter().map(|work| (work.reads, work.writes)).collect()
         };
         let old = counted_erasure(&mut without_index(&state));
-        let (export, erasure) = (counted_export(&mut state, 64).1, counted_erasure(&mut state));
+        let export = counted_export(&mut state, 64).1;
+        let erasure = counted_erasure(&mut state);
         (rows(export), rows(erasure), old.len())
     };
-    let (few, many) = (work(1), work(200));
+    let few = work(1);
+    let many = work(200);
     assert_eq!((&few.0, &few.1), (&many.0, &many.1));
     assert_eq!(many.1.len(), 1, "one entry is enough");
     assert!(many.2 > few.2, "without the index, others count");
@@ -310,7 +318,8 @@ fn an_erasure_may_be_at_any_step_when_the_level_rises() {
     let mut whole = without_index(&before);
     let steps = counted_erasure(&mut whole).len();
     for taken in 1..steps {
-        let (mut state, mut place) = (without_index(&before), None);
+        let mut state = without_index(&before);
+        let mut place = None;
         (0..taken).for_each(|_| place = erase(&mut state, "alice", place.take(), 1_000));
         state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         assert!(is_backfilling(&state));
@@ -362,15 +371,18 @@ fn a_family_that_has_left_its_indexes_is_erased_with_its_records() {
 
 /// Replaces the state with one that is restored from its backup.
 fn restore(state: &mut State, keep: bool) {
-    let (mut survey, mut tables) = (Survey::default(), MemTables::new());
+    let mut survey = Survey::default();
+    let mut tables = MemTables::new();
     for (key, value) in state.tables.rows() {
         let Some(value) = backup::strip(key, value).unwrap() else { continue };
         survey.add(key, &value).unwrap();
         tables.put(key.to_vec(), value.to_vec());
     }
     let meta = state.machine.meta().clone();
-    let (base, now) = (meta.base + 1, state.now);
-    let (cluster, release) = (ClusterId([1; 16]), String::new());
+    let base = meta.base + 1;
+    let now = state.now;
+    let cluster = ClusterId([1; 16]);
+    let release = String::new();
     let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
     let keep = keep.then(acme).into_iter().collect();
     let index = LogIndex(state.index);
@@ -389,8 +401,10 @@ fn happen(state: &mut State, (what, who, one, other): Event) {
     let fid = |nth: u64| FamilyId(number(nth % 6));
     let has = |bit: u64| other >> bit & 1 == 1;
     let lifetime = has(4).then_some(DurationMs::from_secs(3_600));
-    let (kind, key) = (RecordKind::new("code").unwrap(), KeyDigest(number(one % 8)));
-    let (redis_key, second_key) = (format!("k{}", one % 4), format!("k{}", other % 4));
+    let kind = RecordKind::new("code").unwrap();
+    let key = KeyDigest(number(one % 8));
+    let redis_key = format!("k{}", one % 4);
+    let second_key = format!("k{}", other % 4);
     let operation = match what {
         0..3 => Operation::CreateSession(Box::new(CreateSession {
             session: sid(one),
@@ -516,7 +530,8 @@ fn the_index_and_its_places_keep_their_bytes() {
     let ours =
         state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("subject_"));
     let mut lines: Vec<_> = ours.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
-    let (mut place, mut places) = (erase(&mut state, "alice", None, 1_000), Vec::new());
+    let mut place = erase(&mut state, "alice", None, 1_000);
+    let mut places = Vec::new();
     while let Some(next) = place {
         places.push(hex::encode(&codec::encode(&next)));
         place = erase(&mut state, "alice", Some(next), 1);

@@ -20,7 +20,8 @@ fn apply(world: &mut World, later: DurationMs, operation: Operation) -> bool {
     world.log.push((index, Default::default()));
     let commands = vec![Arc::new(Command { tenant: None, request: None, operation })];
     let stamp = world.machine.meta().clock.plus(later);
-    let (entry, mut said) = (Entry { stamp, lease_advance: later, commands }, Answers::default());
+    let entry = Entry { stamp, lease_advance: later, commands };
+    let mut said = Answers::default();
     world.machine.apply(&mut world.tables, LogIndex(index), &entry, &mut said).unwrap();
     assert_eq!(world.machine.meta().rows, world::digest(&world.tables));
     matches!(said.replies[0].outcome.as_ref().unwrap(), Done::Swept { more: true, .. })
@@ -55,7 +56,8 @@ proptest! {
             world.step(step);
         }
         apply(&mut world, DurationMs(0), Operation::RaiseLevel(Level::KNOWN));
-        let (others, now) = (rows(&world, false), world.machine.meta().clock);
+        let others = rows(&world, false);
+        let now = world.machine.meta().clock;
         while apply(&mut world, DurationMs(0), deletion(rows_max)) && !is_interrupted {}
         if is_interrupted {
             restored_goes_on(&world, true);

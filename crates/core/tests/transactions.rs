@@ -27,7 +27,8 @@ struct Tally {
 
 /// Two worlds with the same history: one for a transaction, one for its operations.
 fn worlds(history: &[Step]) -> (World, World) {
-    let (mut one, mut other) = (World::default(), World::default());
+    let mut one = World::default();
+    let mut other = World::default();
     for step in history {
         one.step(step);
         other.step(step);
@@ -39,7 +40,8 @@ fn worlds(history: &[Step]) -> (World, World) {
 /// A transaction, and what its operations do alone.
 fn check(history: &[Step], compared: &[Step], parts: &[Step], tally: &mut Tally) {
     let (mut one, mut other) = worlds(history);
-    let (compare, parts) = (one.comparisons(compared), one.parts(parts));
+    let compare = one.comparisons(compared);
+    let parts = one.parts(parts);
     let _ = (other.comparisons(compared), other.parts(&[]));
     if parts.is_empty() {
         return;
@@ -122,7 +124,9 @@ fn random_transactions_come_to_every_end() {
     let mut tally = Tally::default();
     for round in 0..400 {
         let mut some = |max| part_steps(max).new_tree(&mut runner).unwrap().current();
-        let (history, compared, parts) = (some(40), some(3), some(5));
+        let history = some(40);
+        let compared = some(3);
+        let parts = some(5);
         let compared = if round % 3 == 0 { &compared[..] } else { &[] };
         check(&history, compared, &parts, &mut tally);
     }
@@ -184,7 +188,8 @@ fn there_are_as_many_comparisons_as_their_limit_and_not_one_more() {
     let mut world = World::default();
     let max = limits::TRANSACTION_COMPARISONS_MAX;
     let absent = |at: usize| {
-        let (kind, key) = (RecordKind::new("none").unwrap(), KeyDigest([at as u8; 16]));
+        let kind = RecordKind::new("none").unwrap();
+        let key = KeyDigest([at as u8; 16]);
         Comparison::RecordAbsent { kind, key }
     };
     let compare = |count: usize| (0..count).map(absent).collect::<Vec<_>>();

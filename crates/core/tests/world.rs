@@ -421,7 +421,8 @@ impl World {
             self.maintain(Operation::DigestAt);
         }
         let judged = self.judged(command);
-        let (before, events) = (self.tables.clone(), self.said.events.len());
+        let before = self.tables.clone();
+        let events = self.said.events.len();
         self.enter(vec![Arc::clone(command)]);
         let reply = self.said.replies.last().unwrap().clone();
         match judged {
@@ -443,7 +444,8 @@ impl World {
 
     fn judged(&self, command: &Command) -> Option<RotationRead> {
         let Operation::Rotate(operation) = &command.operation else { return None };
-        let (tenant, name) = (command.tenant.as_ref().unwrap(), command.request.as_ref().unwrap());
+        let tenant = command.tenant.as_ref().unwrap();
+        let name = command.request.as_ref().unwrap();
         let meta = self.machine.meta();
         let known = DecodedTenants::default().get(&self.tables, tenant).unwrap();
         Some(
@@ -455,7 +457,8 @@ impl World {
     fn enter(&mut self, commands: Vec<Arc<Command>>) {
         let index = self.log.last().map_or(1, |(index, _)| index + 1);
         let lease_advance = std::mem::take(&mut self.leased);
-        let (replies, notices) = (self.said.replies.len(), self.said.notices.len());
+        let replies = self.said.replies.len();
+        let notices = self.said.notices.len();
         let entry = Entry { stamp: self.now, lease_advance, commands };
         self.log.push((index, codec::encode_entry(&entry)));
         self.machine.apply(&mut self.tables, LogIndex(index), &entry, &mut self.said).unwrap();

@@ -223,9 +223,10 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     spec.dir = Some(dir.clone());
     spec.flags = FLAGS.map(Into::into).into();
     let has_redis_subjects = knows_flag(&spec.binary, REDIS_SUBJECTS).await?;
-    match has_redis_subjects {
-        true => spec.flags.push(format!("{REDIS_SUBJECTS}={USER_FIELD}").into()),
-        false => log("Redis sessions with users are left out: the older release has none"),
+    if has_redis_subjects {
+        spec.flags.push(format!("{REDIS_SUBJECTS}={USER_FIELD}").into())
+    } else {
+        log("Redis sessions with users are left out: the older release has none")
     }
     spec.settings.clone_from(&plan.settings);
     spec.wrong_clocks = true;
@@ -277,7 +278,8 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         Err(_) if !report.violations.is_empty() => None,
         Err(error) => Some(error),
     };
-    let (faults, history) = (run.timeline.into_inner(), run.recorder.take());
+    let faults = run.timeline.into_inner();
+    let history = run.recorder.take();
     let evidence = Evidence { violations: &report.violations, faults: &faults, history: &history };
     if plan.keep {
         evidence.write(&dir)?;
@@ -396,13 +398,15 @@ impl Run<'_> {
             machines: self.machines,
             recorder: &self.recorder,
             rng: StdRng::seed_from_u64(self.plan.seed),
-            old: match kinds.contains(&Fault::Upgrade) {
-                true => (0..cluster.len()).collect(),
-                false => BTreeSet::new(),
+            old: if kinds.contains(&Fault::Upgrade) {
+                (0..cluster.len()).collect()
+            } else {
+                BTreeSet::new()
             },
         };
         kinds.retain(|fault| *fault != Fault::Upgrade);
-        let (mut round, mut last) = (Vec::new(), None);
+        let mut round = Vec::new();
+        let mut last = None;
         let end = Instant::now() + self.plan.duration;
         injector.rest(cluster).await?;
         let happened = |fault: &Fault| self.report.lock().faults.contains_key(fault);
@@ -427,7 +431,8 @@ impl Run<'_> {
                 self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
                 let done = injector.inject(fault, cluster).await?;
                 let names: Vec<&str> = done.nodes.iter().map(|node| cluster.name(*node)).collect();
-                let (now, names) = (Tick::now(), names.join(", "));
+                let now = Tick::now();
+                let names = names.join(", ");
                 self.timeline
                     .lock()
                     .push(format!("{now}  {fault} has ended: {names}: {}", done.proof));

@@ -80,7 +80,8 @@ pub struct CheckedLogin {
 impl CheckedLogin {
     /// Logs a new user in, whose login will end in this way.
     pub async fn new(at: &Client, tenant: &'static str, number: u64, way: Way) -> Result<Self> {
-        let (store, name) = (at.tenant(tenant)?, &*format!("checked-{number}"));
+        let store = at.tenant(tenant)?;
+        let name = &*format!("checked-{number}");
         let record = |kind| NewRecord::new(kind, digest(name)).lifetime(LIFETIME);
         let session = store.create_session(NewSession::new(name, name), PATIENCE);
         try_join(session, store.put_record(record("code"), PATIENCE)).await?;
@@ -121,7 +122,9 @@ impl CheckedLogin {
     }
 
     async fn end(&self, at: &Client) -> Result<()> {
-        let (store, name, first) = (at.tenant(self.tenant)?, &*self.name, &self.first);
+        let store = at.tenant(self.tenant)?;
+        let name = &*self.name;
+        let first = &self.first;
         match self.way {
             Way::RevokeFamily => _ = store.revoke_family(first.family, None, PATIENCE).await?,
             Way::RevokeToken => _ = store.revoke_token(&first.token, name, PATIENCE).await?,
@@ -138,7 +141,8 @@ impl CheckedLogin {
                 ensure!(matches!(reuse, Rotation::Refused(_)), "a spent token gets {reuse:?}");
             }
             Way::Cap => {
-                let (scope, policy) = (CapScope::Subject, CapPolicy::EvictOldest);
+                let scope = CapScope::Subject;
+                let policy = CapPolicy::EvictOldest;
                 let new = NewFamily::new(name, name).cap(FamilyCap { max: 1, scope, policy });
                 store.create_family(new, PATIENCE).await?;
             }
@@ -165,7 +169,8 @@ impl CheckedLogin {
 
     /// Whether each of the [`THINGS`] is active; `None` if the node doesn't answer.
     async fn check(&self, node: &Tenant, within: Duration) -> [Option<bool>; 3] {
-        let (name, usual) = (&*self.name, Consistency::default());
+        let name = &*self.name;
+        let usual = Consistency::default();
         let claims = [Claims {
             subject: Some(name),
             client: Some(name),

@@ -234,7 +234,8 @@ impl Cluster {
             args.extend(["--audit-log".into(), home.join(AUDIT_LOG).into()]);
         }
         self.spec.apply_settings(self.nodes.len(), &mut args)?;
-        let (binary, log) = (self.spec.binary.clone(), home.join("log"));
+        let binary = self.spec.binary.clone();
+        let log = home.join("log");
         let network = host.network.clone();
         let process = Process::start(ProcessSpec { binary, args, log, network })?;
         if let Some(relays) = &mut self.relays {

@@ -69,8 +69,10 @@ impl RoundTrips {
 
     /// The round trip between two nodes, which count from 0.
     pub fn between(&self, a: usize, b: usize) -> Duration {
-        let (a, b) = (a % self.regions, b % self.regions);
-        let (low, high) = (a.min(b), a.max(b));
+        let a = a % self.regions;
+        let b = b % self.regions;
+        let low = a.min(b);
+        let high = a.max(b);
         if low == high { Duration::ZERO } else { self.pairs[high * (high - 1) / 2 + low] }
     }
 }
@@ -117,12 +119,13 @@ impl Relays {
         pid: Arc<AtomicU32>,
     ) -> Result<()> {
         let network = network.map(File::open).transpose().context("can't open a node's network")?;
-        let (round_trips, pids) = (self.round_trips.clone(), Arc::clone(&self.pids));
+        let round_trips = self.round_trips.clone();
+        let pids = Arc::clone(&self.pids);
         let cut_off = self.cut_off.subscribe();
         let relay = Relay { node: self.running.len(), inner, round_trips, pids, cut_off };
         self.pids.lock().push(pid);
-        let ((running, dropped), (bound, listens)) =
-            (oneshot::channel(), std::sync::mpsc::channel());
+        let (running, dropped) = oneshot::channel();
+        let (bound, listens) = std::sync::mpsc::channel();
         self.running.push(running);
         // A thread of its own can enter the network, and busy callers don't delay it.
         std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
@@ -177,7 +180,8 @@ impl Relay {
         sleep(round_trip).await;
         let node = TcpStream::connect(self.inner).await?;
         caller.set_nodelay(true).and(node.set_nodelay(true))?;
-        let ((calls, to_caller), (answers, to_node)) = (caller.into_split(), node.into_split());
+        let (calls, to_caller) = caller.into_split();
+        let (answers, to_node) = node.into_split();
         let delay = (round_trip / 2).saturating_sub(TIMERS_LATE);
         let link = Link { delay, ends: [from, self.node], cut_off: self.cut_off };
         tokio::try_join!(carry(calls, to_node, link.clone()), carry(answers, to_caller, link))
@@ -188,7 +192,8 @@ impl Relay {
 /// Whether a process has the connection from one port to another.
 fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
     let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
-    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
+    let from = format!(":{from:04X}");
+    let to = format!(":{to:04X}");
     let sockets: Vec<String> = table
         .lines()
         .filter_map(|line| {

@@ -41,7 +41,8 @@ impl Pki {
     pub fn node(&self, name: &str, home: &Path) -> Result<Vec<OsString>> {
         let names = [name, "localhost", "127.0.0.1"].map(str::to_owned);
         let issued = self.authority.issue(Purpose::Node, &names, LIFETIME)?;
-        let (certificate, key) = (home.join("cert.pem"), home.join("key.pem"));
+        let certificate = home.join("cert.pem");
+        let key = home.join("key.pem");
         jeton_pki::write(&certificate, &issued.certificate, true, "")?;
         jeton_pki::write(&key, &issued.key, true, "")?;
         let mut flags = Vec::new();

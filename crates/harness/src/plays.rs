@@ -88,9 +88,10 @@ impl<'p, O: Operation> Caller<'p, O> {
 
     /// Most callers are patient. Who isn't often knows nothing of what became of the call.
     fn deadline(&mut self) -> Duration {
-        match self.rng.random_bool(0.04) {
-            true => Duration::from_millis(self.rng.random_range(1..8)),
-            false => PATIENCE,
+        if self.rng.random_bool(0.04) {
+            Duration::from_millis(self.rng.random_range(1..8))
+        } else {
+            PATIENCE
         }
     }
 
@@ -129,7 +130,8 @@ async fn play<O: Operation>(
     object: u64,
     scene: impl AsyncFn(&mut Caller<'_, O>) -> Result<()>,
 ) -> Result<usize> {
-    let (recording, scene) = (&Recording::default(), &scene);
+    let recording = &Recording::default();
+    let scene = &scene;
     let callers = (0..CALLERS).map(|number| -> Pin<Box<dyn Future<Output = Result<()>> + '_>> {
         // Boxed, so that the binary has the code that joins them once.
         Box::pin(async move {
@@ -224,7 +226,8 @@ async fn family(setup: Setup<'_>, object: u64) -> Result<usize> {
 }
 
 async fn lock(setup: Setup<'_>, object: u64) -> Result<usize> {
-    let (name, holders) = (format!("lock-{object}"), AtomicU32::new(0));
+    let name = format!("lock-{object}");
+    let holders = AtomicU32::new(0);
     play(setup, object, async |caller: &mut Caller<'_, Lock>| {
         let tenant = caller.tenant();
         let deadline = caller.deadline();
@@ -242,7 +245,8 @@ async fn lock(setup: Setup<'_>, object: u64) -> Result<usize> {
         }
         let holder = holders.fetch_add(1, Ordering::Relaxed);
         let new = NewLease::new(name.as_str()).holder(holder.to_string().as_str()).ttl(LONG / 60);
-        let (recording, invoked) = (caller.recording, caller.recording.invoke());
+        let recording = caller.recording;
+        let invoked = caller.recording.invoke();
         let lease = match tenant.acquire(new, deadline).await {
             Ok(Acquisition::Granted(lease)) => lease,
             Ok(Acquisition::Held { holder: by, .. }) => {
@@ -294,7 +298,8 @@ fn number(value: &[u8]) -> u32 {
 }
 
 async fn record(setup: Setup<'_>, object: u64) -> Result<usize> {
-    let (key, values) = (digest(format!("record-{object}")), AtomicU32::new(1));
+    let key = digest(format!("record-{object}"));
+    let values = AtomicU32::new(1);
     play(setup, object, async |caller: &mut Caller<'_, Record>| {
         let tenant = caller.tenant();
         let deadline = caller.deadline();
@@ -397,7 +402,8 @@ async fn session(setup: Setup<'_>, object: u64) -> Result<usize> {
 }
 
 async fn subject(setup: Setup<'_>, object: u64) -> Result<usize> {
-    let (name, logins) = (format!("user-{object}"), AtomicU32::new(0));
+    let name = format!("user-{object}");
+    let logins = AtomicU32::new(0);
     let known = Mutex::new(Vec::new());
     play(setup, object, async |caller: &mut Caller<'_, Subject>| {
         let tenant = caller.tenant();
@@ -442,7 +448,8 @@ async fn subject(setup: Setup<'_>, object: u64) -> Result<usize> {
 
 /// Two callers revoke users one after the other; a watcher at each node receives them.
 async fn watch(setup: Setup<'_>, object: u64) -> Result<usize> {
-    let (recording, revoked) = (Recording::<Watch>::default(), AtomicU32::new(0));
+    let recording = Recording::<Watch>::default();
+    let revoked = AtomicU32::new(0);
     let Setup { tenants, rest } = setup;
     let prefix = format!("watched-{object}-");
     let over = Mutex::new(None);
@@ -454,7 +461,8 @@ async fn watch(setup: Setup<'_>, object: u64) -> Result<usize> {
         while !matches!(watcher.next().await, Notice::Fresh { .. }) {}
     }
     let receive = watchers.into_iter().enumerate().map(async |(caller, mut watcher)| {
-        let (mut place, mut invoked) = (0, recording.invoke());
+        let mut place = 0;
+        let mut invoked = recording.invoke();
         loop {
             let subjects = match watcher.next().await {
                 Notice::Changed(entry) => entry.changes.into_iter().filter_map(|change| {
@@ -478,9 +486,11 @@ async fn watch(setup: Setup<'_>, object: u64) -> Result<usize> {
         for nth in 0..CALLS {
             sleep(rest / 2).await;
             let subject = revoked.fetch_add(1, Ordering::Relaxed);
-            let (tenant, invoked) = (&tenants[(caller + nth) % tenants.len()], recording.invoke());
+            let tenant = &tenants[(caller + nth) % tenants.len()];
+            let invoked = recording.invoke();
             let cut = Cut::of_subject(format!("{prefix}{subject}").as_str());
-            let (caller, asked) = (caller + 10, Watch::Revoke { subject });
+            let caller = caller + 10;
+            let asked = Watch::Revoke { subject };
             match tenant.revoke_where(cut, PATIENCE).await {
                 Ok(_) | Err(Error::Refused(_)) => recording.answered(caller, invoked, asked),
                 Err(error) if error.outcome_unknown() => recording.unknown(caller, invoked, &asked),

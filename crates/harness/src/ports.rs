@@ -52,7 +52,8 @@ mod tests {
         let a = free_address().unwrap();
         let b = free_address().unwrap();
         assert_ne!(a, b);
-        let (one, two) = (TcpListener::bind(a).unwrap(), TcpListener::bind(b).unwrap());
+        let one = TcpListener::bind(a).unwrap();
+        let two = TcpListener::bind(b).unwrap();
         assert_eq!(one.local_addr().unwrap(), a);
         assert_eq!(two.local_addr().unwrap(), b);
     }

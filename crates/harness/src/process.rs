@@ -54,7 +54,8 @@ pub struct Process {
 impl Process {
     /// Starts the process.
     pub fn start(spec: ProcessSpec) -> Result<Self> {
-        let (child, cpu_before) = (None, Duration::ZERO);
+        let child = None;
+        let cpu_before = Duration::ZERO;
         let mut process =
             Self { spec, child, _stdin: None, cpu_before, latest_pid: Arc::default() };
         process.restart()?;

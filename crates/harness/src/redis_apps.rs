@@ -33,7 +33,8 @@ pub async fn run(
 ) -> Result<usize> {
     let (holders, journal) = Default::default();
     let shared = Shared { nodes, tenant, object, rounds, holders, journal };
-    let (mut reader, journal) = (App::new(&shared, APPS).redis, &shared.journal);
+    let mut reader = App::new(&shared, APPS).redis;
+    let journal = &shared.journal;
     // A `SET` with an unknown outcome may still arrive after the value was taken.
     let mut maybe_set_twice = BTreeSet::new();
     for round in 0..ROUNDS {
@@ -43,7 +44,9 @@ pub async fn run(
     }
     let apps = try_join_all((0..APPS).map(|number| App::new(&shared, number).work())).await?;
 
-    let (mut counted, mut unsure, mut maybe_won) = (0, 0, BTreeSet::new());
+    let mut counted = 0;
+    let mut unsure = 0;
+    let mut maybe_won = BTreeSet::new();
     let mut winners = BTreeMap::new();
     for (number, known) in apps.into_iter().enumerate() {
         for session in known.sessions {
@@ -149,7 +152,8 @@ impl<'s> App<'s> {
     }
 
     async fn work(mut self) -> Result<AppResult> {
-        let (mut known, shared) = (AppResult::default(), self.shared);
+        let mut known = AppResult::default();
+        let shared = self.shared;
         for round in 0..ROUNDS {
             shared.rounds.fetch_max(round, SeqCst);
             let session = format!("session:{}:{}:{round}", shared.object, self.number);

@@ -37,7 +37,8 @@ impl Journal {
 
     /// The last commands on a key, each on a new line.
     pub fn of(&self, key: &str) -> String {
-        let (all, word) = (self.0.lock(), format!(" {key} "));
+        let all = self.0.lock();
+        let word = format!(" {key} ");
         let lines: Vec<&str> =
             all.iter().map(String::as_str).filter(|it| it.contains(&word)).collect();
         lines[lines.len().saturating_sub(PRINTED_MAX)..].concat()

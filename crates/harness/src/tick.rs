@@ -29,7 +29,8 @@ impl Tick {
 /// The time of the day in UTC.
 impl fmt::Display for Tick {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, micros) = (self.0 / 1_000_000 % 86_400, self.0 % 1_000_000);
+        let seconds = self.0 / 1_000_000 % 86_400;
+        let micros = self.0 % 1_000_000;
         write!(f, "{:02}:{:02}:{:02}.{micros:06}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
     }
 }

@@ -59,7 +59,8 @@ impl WebApp<'_> {
     pub async fn run(self, object: u64) -> Result<usize> {
         let mut rng = StdRng::seed_from_u64(object);
         let ending = [Ending::Logout, Ending::Revocation, Ending::Erasure][rng.random_range(0..3)];
-        let (user, journal) = (format!("visitor-{object}"), Journal::default());
+        let user = format!("visitor-{object}");
+        let journal = Journal::default();
         let neighbour = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
         kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));
@@ -70,7 +71,8 @@ impl WebApp<'_> {
         });
         let mut logins = try_join_all(logins).await?;
 
-        let (first, (ended, is_over)) = (logins[0].history.name.clone(), watch::channel(false));
+        let first = logins[0].history.name.clone();
+        let (ended, is_over) = watch::channel(false);
         let end = async {
             sleep(Duration::from_millis(rng.random_range(0..WORK_MS_MAX * 2))).await;
             let call =
@@ -81,7 +83,8 @@ impl WebApp<'_> {
         let requests = try_join_all(logins.iter_mut().map(|login| login.serve(is_over.clone())));
         let (call, _) = try_join(end, requests).await?;
 
-        let (mut calls, mut violations) = (1, Vec::new());
+        let mut calls = 1;
+        let mut violations = Vec::new();
         for Login { user: owner, mut history, .. } in logins {
             let is_ended = owner == user && (ending != Ending::Logout || history.name == first);
             history.ended = is_ended.then_some((ending, call));
@@ -202,8 +205,10 @@ impl<'a> Login<'a> {
 
     /// Makes one call, and records it.
     async fn access(&mut self, access: Access, client: usize) -> Result<LoginSeen> {
-        let (tenant, key) = (self.app.tenant(client)?, digest(&self.history.name));
-        let (invoked, fresh) = (Tick::now(), Consistency::Linearizable);
+        let tenant = self.app.tenant(client)?;
+        let key = digest(&self.history.name);
+        let invoked = Tick::now();
+        let fresh = Consistency::Linearizable;
         let seen = match (self.history.kind, access) {
             (LoginKind::WebSession, Access::Read) => {
                 let read = tenant.get_record(KIND, key, fresh, PATIENCE).await;

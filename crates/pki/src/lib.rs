@@ -131,7 +131,8 @@ impl Authority {
     /// # Errors
     /// [`PkiError`] names the file.
     pub fn read(dir: &Path) -> Result<Self, PkiError> {
-        let (at, key_at) = (dir.join(AUTHORITY), dir.join(AUTHORITY_KEY));
+        let at = dir.join(AUTHORITY);
+        let key_at = dir.join(AUTHORITY_KEY);
         let certificate = read(&at)?;
         let key = read(&key_at)?;
         let key = KeyPair::from_pem(&key);
@@ -210,7 +211,8 @@ impl Authority {
 /// # Errors
 /// [`PkiError`] names the unusable file.
 pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError> {
-    let (authority, at) = (Authority::read(dir)?, dir.join(AUTHORITY));
+    let authority = Authority::read(dir)?;
+    let at = dir.join(AUTHORITY);
     let now = ASN1Time::now().to_datetime();
     let revoked = |serial: &[u8], revocation_time| RevokedCertParams {
         serial_number: SerialNumber::from_slice(serial),
@@ -218,8 +220,10 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         reason_code: None,
         invalidity_date: None,
     };
-    let (mut kept, mut all) = (String::new(), BTreeMap::new());
-    let (begin, end) = (format!("-----BEGIN {LIST}-----"), format!("-----END {LIST}-----"));
+    let mut kept = String::new();
+    let mut all = BTreeMap::new();
+    let begin = format!("-----BEGIN {LIST}-----");
+    let end = format!("-----END {LIST}-----");
     for part in authority.certificate().split_inclusive(&end) {
         let Some((before, text)) = part.split_once(&begin) else {
             kept.push_str(part);
@@ -238,7 +242,8 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
             continue;
         }
         for one in list.iter_revoked_certificates() {
-            let (serial, at) = (one.raw_serial(), one.revocation_date.to_datetime());
+            let serial = one.raw_serial();
+            let at = one.revocation_date.to_datetime();
             all.insert(serial.to_vec(), revoked(serial, at));
         }
     }

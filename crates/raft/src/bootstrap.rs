@@ -178,10 +178,11 @@ pub async fn form(
     let by_name = progress.flags.by_name();
     let expect = if by_name { 0 } else { progress.flags.expect };
     join_handler.expect(expect, first_members.clone());
-    let (calls, join_handler) = (JoinClient::new(connector), Arc::clone(join_handler));
+    let calls = JoinClient::new(connector);
+    let join_handler = Arc::clone(join_handler);
     let plan = Arc::clone(&join_handler).plan().await.map_err(BootstrapError::Plan)?;
-    let (identity, forming) =
-        (join_handler.identity(), plan.as_ref().map(|plan| plan.members.clone()));
+    let identity = join_handler.identity();
+    let forming = plan.as_ref().map(|plan| plan.members.clone());
     progress.change(|state| {
         (state.phase, state.identity, state.forming) = (Phase::Waiting, identity, forming);
     });
@@ -388,7 +389,8 @@ impl Bootstrap {
     async fn probe_named_nodes(&self) -> Result<(), BootstrapError> {
         let flags = &self.progress.flags;
         let found = resolver::all_behind(self.resolver.as_ref(), &flags.join).await;
-        let (named, is_resolved) = (found.nodes, found.failures.is_empty());
+        let named = found.nodes;
+        let is_resolved = found.failures.is_empty();
         self.progress.change(|state| state.unresolved = found.failures.into_iter().collect());
         let found: Vec<_> = found.addresses.into_iter().collect();
         let visits = self.probe_all(&found).await;
@@ -468,7 +470,8 @@ impl Bootstrap {
         let remembered = visit.known.members.iter().find(|(_, member)| member.peer_addr == *own);
         match remembered.filter(|_| visit.known.leader.is_some()) {
             Some((node, _)) => {
-                let (node, address) = (*node, own.clone());
+                let node = *node;
+                let address = own.clone();
                 Err(BootstrapError::Remembered { cluster, node, address })
             }
             None => Ok(Some(cluster)),
@@ -479,7 +482,8 @@ impl Bootstrap {
     /// added.
     fn consider(&self, visit: &ProbeAnswer) -> Result<(), BootstrapError> {
         let Some(cluster) = self.formed_elsewhere(visit)? else { return Ok(()) };
-        let (own, at) = (&self.join_handler.own().peer_addr, &visit.own.peer_addr);
+        let own = &self.join_handler.own().peer_addr;
+        let at = &visit.own.peer_addr;
         self.progress.change(|state| state.foreign = Some((cluster, at.clone())));
         if self.join_handler.see(cluster, at) {
             tracing::info!(
@@ -539,7 +543,8 @@ impl Bootstrap {
             }
         };
         if visit.formed && visit.identity.is_some_and(|found| found.cluster == place.cluster) {
-            let (cluster, address) = (place.cluster, address.to_owned());
+            let cluster = place.cluster;
+            let address = address.to_owned();
             return Err(BootstrapError::LostLog { cluster, address });
         }
         let offer = Offer {
@@ -592,7 +597,8 @@ fn first_members(flags: &Flags, own: &str) -> Result<Vec<String>, BootstrapError
         return Ok(Vec::new());
     }
     let addresses = list_of(flags, own);
-    let (named, expect) = (addresses.len(), flags.expect);
+    let named = addresses.len();
+    let expect = flags.expect;
     if expect as u64 > FIRST_MEMBERS_MAX {
         let words = format!("a cluster starts with at most {FIRST_MEMBERS_MAX} nodes");
         return Err(BootstrapError::Config(words));

@@ -176,7 +176,8 @@ impl Starting {
             let started = (&mut self.task.0).await;
             let (parts, resources) =
                 started.map_err(|join| StartError::Consensus(join.to_string()))??;
-            let (resources, runtime) = (Mutex::new(Some(resources)), self.runtime);
+            let resources = Mutex::new(Some(resources));
+            let runtime = self.runtime;
             Ok(Node { inner: Arc::new(Inner { parts, resources, runtime }) })
         })
     }
@@ -206,7 +207,8 @@ impl Node {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
             let opened = runtime.handle.spawn(start::begin(config, seams)).await;
             let opened = opened.map_err(|join| StartError::Consensus(join.to_string()))??;
-            let (progress, disk) = (Arc::clone(&opened.progress), Arc::clone(&opened.seams.disk));
+            let progress = Arc::clone(&opened.progress);
+            let disk = Arc::clone(&opened.seams.disk);
             let task = runtime.handle.spawn(opened.finish());
             Ok(Starting { progress, disk, task: AbortOnDrop(task), runtime })
         })
@@ -646,7 +648,8 @@ async fn stop(parts: &Parts, resources: NodeResources) {
         tracing::warn!(%error, "the last checkpoint failed: the next start replays the log");
     }
     let log = replica.log().clone();
-    let (checkpointer, data_dir) = (resources.checkpointer, resources.data_dir);
+    let checkpointer = resources.checkpointer;
+    let data_dir = resources.data_dir;
     let watch = resources.watch;
     let state = replica.state().clone();
     let closed = worker::run("jeton-stop", move || {

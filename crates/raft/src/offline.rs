@@ -401,7 +401,8 @@ fn restore_on(
     dir.stamp(cluster, NODE)?;
     let disk = encryption::open(&dir, &restore.encryption_keys, &random::random)?;
     let place = &Target { disk, log: place.log.clone() };
-    let (log_dir, state_dir) = (restore.data_dir.join("log"), restore.data_dir.join("state"));
+    let log_dir = restore.data_dir.join("log");
+    let state_dir = restore.data_dir.join("state");
     for made in [&log_dir, &state_dir] {
         place.disk.create_dir_all(made).map_err(io_error("create", made))?;
     }
@@ -424,7 +425,8 @@ fn write_state(
     let members = BTreeMap::from([(NODE, member)]);
     let membership = RaftMembership::new(vec![BTreeSet::from([NODE])], members)
         .unwrap_or_else(|_| unreachable!("its one voter is a member"));
-    let (disk, options) = (Arc::clone(&place.disk), StateOptions::default());
+    let disk = Arc::clone(&place.disk);
+    let options = StateOptions::default();
     let opened = State::open(Arc::clone(&disk), dir, options);
     let (state, _) = opened.map_err(OfflineError::State)?;
     let mut meta = verified.header.meta.clone();

@@ -156,7 +156,8 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
         if Fault::UnconfirmedRead.is_planted() {
-            let (index, stamp) = (self.replica.applied_now(), self.replica.machine_clock());
+            let index = self.replica.applied_now();
+            let stamp = self.replica.machine_clock();
             let index = ConfirmedIndex { index, term: 0, stamp };
             return Ok(ConfirmedRound { index, sent: Instant::now(), is_proof: false });
         }

@@ -279,9 +279,10 @@ impl Replica {
         self.stamps().report(self.id(), self.clock.wall(), now);
         // A new leader may have applied a jump, and not yet the entry that undoes it. If its stamps
         // followed that state, the clock would jump again.
-        let seen = match self.progress.term.load(Ordering::Acquire) < term {
-            true => self.with_view(|view, meta| clock::surely(view, meta.clock)).flatten().ok(),
-            false => None,
+        let seen = if self.progress.term.load(Ordering::Acquire) < term {
+            self.with_view(|view, meta| clock::surely(view, meta.clock)).flatten().ok()
+        } else {
+            None
         };
         self.stamps.stamp(&configs, seen.unwrap_or_else(|| self.machine_clock()), now)
     }

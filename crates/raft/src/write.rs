@@ -116,7 +116,8 @@ impl Writes {
         let mut waiting = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
         waiting.received = received;
         waiting.since = received.map_or(waiting.since, |received| received.min(waiting.since));
-        let (needed, in_force) = (waiting.level, self.replica.progress().levels.in_force());
+        let needed = waiting.level;
+        let in_force = self.replica.progress().levels.in_force();
         if needed > in_force {
             waiting.answer(Err(ProposeError::BeyondLevel { needed, in_force }));
             return;
@@ -133,9 +134,10 @@ impl Writes {
             }
             Ok(Some(read)) => {
                 waiting.uncounted = self.replica.standstills().look();
-                match matches!(read, RotationRead::Settled(_)) || waiting.uncounted.0 > 0 {
-                    true => self.settle([waiting]),
-                    false => self.enqueue(waiting),
+                if matches!(read, RotationRead::Settled(_)) || waiting.uncounted.0 > 0 {
+                    self.settle([waiting])
+                } else {
+                    self.enqueue(waiting)
                 }
             }
             Err(error) => self.fail_read(waiting, &error),

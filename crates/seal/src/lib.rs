@@ -190,7 +190,9 @@ pub fn draw(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> Drawn {
     Hkdf::<Sha256>::new(Some(tenant.as_str().as_bytes()), &from)
         .expand(b"jeton/mint/1", &mut drawn[..])
         .expect("64 bytes are below HKDF's limit of 8,160");
-    let (mut request, mut family, mut secret) = ([0; 16], [0; 16], Zeroizing::new([0; 32]));
+    let mut request = [0; 16];
+    let mut family = [0; 16];
+    let mut secret = Zeroizing::new([0; 32]);
     request.copy_from_slice(&drawn[..16]);
     family.copy_from_slice(&drawn[16..32]);
     secret.copy_from_slice(&drawn[32..]);
@@ -278,7 +280,8 @@ mod tests {
 
     #[test]
     fn a_sealed_text_opens_with_the_presented_one_and_nowhere_else() {
-        let (names, other_tenant) = (named("acme", "web"), named("acmf", "web"));
+        let names = named("acme", "web");
+        let other_tenant = named("acmf", "web");
         let other_client = named("acme", "app");
         let here = text_place(&names, OPAQUE);
         let sealed = seal_text(here, NEXT.as_bytes(), &NONCE);
@@ -308,7 +311,8 @@ mod tests {
 
     #[test]
     fn the_same_name_draws_the_same_family_and_any_other_another() {
-        let (acme, other) = (named("acme", "web").tenant, named("acmf", "web").tenant);
+        let acme = named("acme", "web").tenant;
+        let other = named("acmf", "web").tenant;
         let same = draw(&[1; 32], &acme, RequestId([7; 16]));
         let again = draw(&[1; 32], &acme, RequestId([7; 16]));
         assert_eq!((same.request, same.family), (again.request, again.family));

@@ -110,7 +110,9 @@ impl Caller {
 
     /// The same caller at an endpoint of OAuth, which may have found it to be a client.
     pub fn at_endpoint(&self, client: Option<AuthenticatedClient>, revokes: bool) -> Arc<Self> {
-        let (remote, trace, key) = (Arc::clone(&self.remote), self.trace, self.key);
+        let remote = Arc::clone(&self.remote);
+        let trace = self.trace;
+        let key = self.key;
         Arc::new(Self { client, revokes, remote, trace, key, ..Self::default() })
     }
 
@@ -145,9 +147,10 @@ impl Caller {
 impl PresentedKey {
     /// The text of a key that came on this connection.
     fn on(remote: &Remote, text: &[u8]) -> Self {
-        match remote.shown.is_encrypted() || remote.is_near {
-            true => Self::Key(KeyHash(Sha256::digest(text).into())),
-            false => Self::Open,
+        if remote.shown.is_encrypted() || remote.is_near {
+            Self::Key(KeyHash(Sha256::digest(text).into()))
+        } else {
+            Self::Open
         }
     }
 }
@@ -268,9 +271,10 @@ impl Access {
         request: http::Request<Body>,
         answer: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
     ) -> ResponseFuture {
-        match self.audit.is_on() && audit::is_audited(request.uri().path()) {
-            true => self.audit.call(self.actor(caller), request, answer),
-            false => answer(request),
+        if self.audit.is_on() && audit::is_audited(request.uri().path()) {
+            self.audit.call(self.actor(caller), request, answer)
+        } else {
+            answer(request)
         }
     }
 

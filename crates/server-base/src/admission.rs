@@ -95,7 +95,8 @@ impl Admission {
         let counted = match action.counting {
             Counting::Never => None,
             counting => {
-                let (users, tenant) = (&caller.remote.users, tenant.unwrap_or_default());
+                let users = &caller.remote.users;
+                let tenant = tenant.unwrap_or_default();
                 let revokes = caller.revokes || counting == Counting::AsRevocation;
                 let entered = self.limits.enter(&requester.share, users, tenant, revokes);
                 entered.map_err(|refusal| Denial::Limited(refusal.failure, refusal.until))?
@@ -158,9 +159,10 @@ impl Admission {
 
     /// Fails once the node is draining. This is for what needs no caller, such as Redis' `INFO`.
     pub fn check_not_draining(&self) -> Result<(), Failure> {
-        match self.is_draining() {
-            true => Err(failures::shutting_down().leader(failures::leader(&self.node))),
-            false => Ok(()),
+        if self.is_draining() {
+            Err(failures::shutting_down().leader(failures::leader(&self.node)))
+        } else {
+            Ok(())
         }
     }
 

@@ -121,7 +121,9 @@ impl Audit {
     }
 
     fn with(writer: Option<AuditWriter>, clock: Arc<dyn Clock>, required: bool) -> Arc<Self> {
-        let (node, refusals, logouts) = (OnceLock::new(), Mutex::default(), Mutex::default());
+        let node = OnceLock::new();
+        let refusals = Mutex::default();
+        let logouts = Mutex::default();
         Arc::new(Self { writer, clock, required, node, refusals, logouts })
     }
 
@@ -226,7 +228,8 @@ impl Audit {
         if head.sequence == reported {
             return reported;
         }
-        let (sequence, code) = (head.sequence, head.code);
+        let sequence = head.sequence;
+        let code = head.code;
         let note = NoteAudit { node: node.id(), key: head.key, sequence, code };
         let operation = Operation::NoteAudit(note);
         let command = Command { tenant: None, request: None, operation };

@@ -123,7 +123,8 @@ impl HttpResponse {
                 drop(timeout(DRAIN_TIMEOUT, read_excerpt(body)).await);
                 String::new()
             };
-            let (why, after) = (without_tokens(&text, &secrets), retry_after(&head.headers));
+            let why = without_tokens(&text, &secrets);
+            let after = retry_after(&head.headers);
             io::Result::Ok(Self { status: head.status, why, after })
         });
         let late = |_| format!("{action} got no answer within {} s", within.as_secs_f32());
@@ -216,7 +217,8 @@ mod tests {
     #[tokio::test]
     async fn a_receiver_that_never_finishes_its_answer_is_given_up_and_disconnected() {
         let refusal = "HTTP/1.1 500 No\r\nContent-Length: 999999\r\n\r\n";
-        let (endless, late) = (format!("{refusal}{}", "x".repeat(9_000)), "within 10 s");
+        let endless = format!("{refusal}{}", "x".repeat(9_000));
+        let late = "within 10 s";
         let answers =
             [("", late), ("HTTP/1.1 200 OK\r\nA", late), (refusal, late), (&endless, "500")];
         for (begin, outcome) in answers {

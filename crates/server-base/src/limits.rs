@@ -102,7 +102,8 @@ impl Shares {
 
 impl InForce {
     fn of(all: &[Limit]) -> Self {
-        let (mut identities, mut tenants) = (Shares::new("identity"), Shares::new("tenant"));
+        let mut identities = Shares::new("identity");
+        let mut tenants = Shares::new("tenant");
         for limit in all {
             let (shares, name) = match &limit.of {
                 Limited::Identity(name) => (&mut identities, name),
@@ -153,7 +154,8 @@ impl Limits {
         if caller_share.share.is_none() && tenant.is_none() {
             return Ok(None);
         }
-        let (now, times) = (Instant::now(), if revokes { 2 } else { 1 });
+        let now = Instant::now();
+        let times = if revokes { 2 } else { 1 };
         if let Some(share) = caller_share.share.as_ref().filter(|share| !uses(share, connection)) {
             return Err(self.refuse(share, ReachedLimit::Connections, now));
         }
@@ -200,7 +202,8 @@ mod tests {
 
     fn limit(of: Limited, per_second: u32, in_flight: u32, connections: u32) -> Limit {
         let set = |limit: u32| Some(limit).filter(|limit| *limit > 0);
-        let (per_second, in_flight) = (set(per_second), set(in_flight));
+        let per_second = set(per_second);
+        let in_flight = set(in_flight);
         Limit { of, per_second, in_flight, connections: set(connections) }
     }
 
@@ -214,8 +217,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_asks_too_much_in_a_second_is_refused_until_time_has_passed() {
-        let (limits, line) = (limits(&[limit(EACH, 10, 0, 0)]), Mutex::default());
-        let (web, other) = (limits.caller_share("web"), limits.caller_share("other"));
+        let limits = limits(&[limit(EACH, 10, 0, 0)]);
+        let line = Mutex::default();
+        let web = limits.caller_share("web");
+        let other = limits.caller_share("other");
         let enter = |caller_share| limits.enter(caller_share, &line, "acme", false);
         let within = (0..20).take_while(|_| enter(&web).is_ok()).count();
         assert_eq!(within, 10, "a second's worth at once");
@@ -233,9 +238,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_is_in_flight_counts_until_it_was_answered() {
-        let (one, a) = (Limited::Identity(Some("web".into())), Limited::Tenant(Some("a".into())));
-        let (limits, line) = (limits(&[limit(one, 0, 2, 0), limit(a, 0, 3, 0)]), Mutex::default());
-        let (web, other) = (limits.caller_share("web"), limits.caller_share("other"));
+        let one = Limited::Identity(Some("web".into()));
+        let a = Limited::Tenant(Some("a".into()));
+        let limits = limits(&[limit(one, 0, 2, 0), limit(a, 0, 3, 0)]);
+        let line = Mutex::default();
+        let web = limits.caller_share("web");
+        let other = limits.caller_share("other");
         let enter = |caller_share, tenant| limits.enter(caller_share, &line, tenant, false);
         let first = enter(&web, "a").expect("room");
         let _second = enter(&web, "a").expect("room");
@@ -253,8 +261,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn revocations_are_refused_last() {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
-            let (limits, line) =
-                (limits(&[limit(EACH, per_second, in_flight, 0)]), Mutex::default());
+            let limits = limits(&[limit(EACH, per_second, in_flight, 0)]);
+            let line = Mutex::default();
             let web = limits.caller_share("web");
             let mut held = Vec::new();
             while let Ok(counted) = limits.enter(&web, &line, "a", false) {
@@ -273,8 +281,8 @@ mod tests {
     async fn the_operator_is_warned_before_anything_is_refused() {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
             let tenant = Limited::Tenant(Some("a".into()));
-            let (limits, line) =
-                (limits(&[limit(tenant, per_second, in_flight, 0)]), Mutex::default());
+            let limits = limits(&[limit(tenant, per_second, in_flight, 0)]);
+            let line = Mutex::default();
             let web = limits.caller_share("web");
             let held: Vec<_> = (0..8).map(|_| limits.enter(&web, &line, "a", false)).collect();
             assert_eq!((limits.near.total(), limits.refused.total()), (0, 0));
@@ -289,7 +297,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn invented_names_take_a_bounded_room() {
         let limits = limits(&[limit(Limited::Tenant(None), 5, 0, 0)]);
-        let (web, line) = (limits.caller_share("web"), Mutex::default());
+        let web = limits.caller_share("web");
+        let line = Mutex::default();
         for number in 0..3 * CALLERS_MAX {
             limits.enter(&web, &line, &number.to_string(), false).expect("its first one");
             assert!(limits.in_force.load().tenants.seen.lock().len() <= CALLERS_MAX);
@@ -298,8 +307,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn refusals_leave_one_after_another() {
-        let (limits, line) = (limits(&[limit(EACH, 1, 0, 0)]), Mutex::default());
-        let (web, now) = (limits.caller_share("web"), Instant::now());
+        let limits = limits(&[limit(EACH, 1, 0, 0)]);
+        let line = Mutex::default();
+        let web = limits.caller_share("web");
+        let now = Instant::now();
         limits.enter(&web, &line, "a", false).expect("the first one");
         let until = |_| limits.enter(&web, &line, "a", false).expect_err("too many").until;
         let waits: Vec<_> = (0..9_000).map(until).map(|until| until - now).collect();
@@ -311,7 +322,8 @@ mod tests {
     #[tokio::test]
     async fn connections_count_by_who_uses_them() {
         let limits = limits(&[limit(EACH, 0, 0, 1)]);
-        let (first, second) = (Mutex::default(), Mutex::default());
+        let first = Mutex::default();
+        let second = Mutex::default();
         let enter = |name: &str, connection: &Mutex<_>| {
             limits.enter(&limits.caller_share(name), connection, "a", false)
         };

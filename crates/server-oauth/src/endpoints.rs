@@ -144,10 +144,7 @@ async fn answer(
     };
     let answered = async {
         let asked = ask(endpoints, tenant.as_deref(), request, revokes).await?;
-        match revokes {
-            true => revoke::revoke(&asked).await,
-            false => introspect::introspect(&asked).await,
-        }
+        if revokes { revoke::revoke(&asked).await } else { introspect::introspect(&asked).await }
     };
     let mut answer = answered.await.unwrap_or_else(|error: OAuthError| error.into_response());
     answer.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
@@ -178,9 +175,10 @@ async fn ask(
     // The configuration was checked, so this can't fail.
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
     let caller = client_caller(&client, &parts, revokes);
-    let action = match revokes {
-        true => Action::method("/oauth2/revoke").for_clients_with(ClientRight::Revoke),
-        false => Action::method("/oauth2/introspect").for_clients_with(ClientRight::Introspect),
+    let action = if revokes {
+        Action::method("/oauth2/revoke").for_clients_with(ClientRight::Revoke)
+    } else {
+        Action::method("/oauth2/introspect").for_clients_with(ClientRight::Introspect)
     };
     // Its operations are admitted one by one, and count then.
     let admission = &endpoints.dispatcher.services().admission;
@@ -251,7 +249,8 @@ async fn refuse_wrong_client(sent: Unproved<'_>) {
     let Unproved { endpoints, tenant, request, .. } = sent;
     let words = "unknown client id, or wrong secret";
     let failure = Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, words);
-    let (caller, path) = (access::caller(&request.extensions), request.uri.path());
+    let caller = access::caller(&request.extensions);
+    let path = request.uri.path();
     let tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
     let access = &endpoints.dispatcher.services().access;
     access.refused(path, &caller, tenant.as_ref(), failure);

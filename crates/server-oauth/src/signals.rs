@@ -56,7 +56,8 @@ impl Transmitter {
         http_client: HttpClient,
         status_list_ttl: Duration,
     ) -> Arc<Self> {
-        let (services, retries) = (Arc::clone(dispatcher.services()), Retries::default());
+        let services = Arc::clone(dispatcher.services());
+        let retries = Retries::default();
         let status_lists = StatusLists::new(status_list_ttl);
         Arc::new(Self { services, dispatcher, token_keys, http_client, retries, status_lists })
     }

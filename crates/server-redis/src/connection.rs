@@ -137,12 +137,14 @@ impl Session {
             let _ = out.send().await;
             return;
         }
-        let (mut requests, mut arrived) = (Requests::default(), BytesMut::new());
+        let mut requests = Requests::default();
+        let mut arrived = BytesMut::new();
         // The most that an incomplete request has taken of the current buffer.
         let mut input = self.server.pinned.claim(None);
         let mut closed = pin!(closing.wait_for(|closing| *closing));
         while self.forward_messages(&mut out).await.is_ok() {
-            let (mut taken, mut broken) = (Vec::new(), None);
+            let mut taken = Vec::new();
+            let mut broken = None;
             while taken.len() < REQUESTS_MAX {
                 match requests.next(&mut arrived) {
                     Ok(Some(request)) => taken.push(request),
@@ -224,7 +226,8 @@ impl Session {
                     continue;
                 }
             };
-            let (name, args) = (lower(&words[0]), &words[1..]);
+            let name = lower(&words[0]);
+            let args = &words[1..];
             if let Some(answer) = self.answer_as_subscriber(&name, args) {
                 group.answer(answer);
                 continue;
@@ -299,7 +302,8 @@ impl Session {
             if let Some(answers) = self.scripts_together(commands).await {
                 return answers;
             }
-            let (name, args) = (lower(&commands[0][0]), &commands[0][1..]);
+            let name = lower(&commands[0][0]);
+            let args = &commands[0][1..];
             vec![self.other_command(&name, args).await]
         };
         let answers: Vec<RedisAnswer> = tokio::select! {
@@ -374,12 +378,14 @@ impl Session {
     /// Admits a command that counts towards no limit, and returns the tenant whose keys the client
     /// uses. This looks up the client's identity again, and logs it in if it needs no password.
     pub(super) async fn authorize(&mut self) -> Result<TenantId, RedisError> {
-        let (server, until) = (Arc::clone(&self.server), Instant::now() + PATIENCE);
+        let server = Arc::clone(&self.server);
+        let until = Instant::now() + PATIENCE;
         if self.tenant.is_none() && !(server.access.is_on() && self.caller.is_anonymous()) {
             // A client certificate is enough; without access control, so is nothing.
             return self.log_in(b"", b"").await;
         }
-        let (admission, action) = (&server.services()?.admission, Action::method(METHOD));
+        let admission = &server.services()?.admission;
+        let action = Action::method(METHOD);
         let tenant = self.tenant.as_ref();
         match (admission.admit_after_catch_up(&self.caller, tenant, action, until).await, tenant) {
             (Ok(_), Some(tenant)) => Ok(tenant.clone()),
@@ -423,7 +429,8 @@ impl Session {
             return Ok(tenant);
         }
         let caller = Arc::new(Caller::with_key(password, &self.slot.remote));
-        let (admission, action) = (&self.server.services()?.admission, Action::method(METHOD));
+        let admission = &self.server.services()?.admission;
+        let action = Action::method(METHOD);
         let admitted = admission.admit_after_catch_up(&caller, named.as_ref(), action, until).await;
         admitted.map_err(error_of)?;
         let tenant = match named {

@@ -59,7 +59,8 @@ async fn open(
     server: Arc<RedisServer>,
     others: mpsc::Sender<Connection>,
 ) {
-    let (mut closing, slot) = (server.closing.clone(), connection.connect_info());
+    let mut closing = server.closing.clone();
+    let slot = connection.connect_info();
     let first = async {
         connection.opened().await?;
         // A certificate identifies a caller that has no request yet.
@@ -112,7 +113,8 @@ fn is_redis(start: &[u8]) -> Option<bool> {
     let start = &start[blanks.count()..];
     let is_in_name = |byte: &&u8| byte.is_ascii_alphabetic() || b"._".contains(byte);
     let name_bytes = start.iter().take(NAME_BYTES_MAX).take_while(is_in_name).count();
-    let (name, rest) = (lower(&start[..name_bytes]), &start[name_bytes..]);
+    let name = lower(&start[..name_bytes]);
+    let rest = &start[name_bytes..];
     let is_command = RedisCommandSpec::find(&name).is_some() || is_of_redis(&name);
     if !rest.first()?.is_ascii_whitespace() || !is_command || rest.starts_with(b" /") {
         return Some(start[0] == b'*');

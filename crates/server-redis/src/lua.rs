@@ -108,7 +108,8 @@ impl Interpreter {
     }
 
     fn interpret(&self, script: &Script) -> mlua::Result<RedisAnswer> {
-        let (lua, budget) = (&self.lua, &*self.budget);
+        let lua = &self.lua;
+        let budget = &*self.budget;
         if lua.used_memory() > GARBAGE_BYTES {
             lua.gc_collect()?;
         }
@@ -161,7 +162,8 @@ fn error_answer(text: &str) -> RedisAnswer {
 fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     for (name, raises) in [("call", true), ("pcall", false)] {
-        let (budget, commands) = (Rc::clone(budget), Rc::clone(commands));
+        let budget = Rc::clone(budget);
+        let commands = Rc::clone(commands);
         let call = move |lua: &Lua, parts: MultiValue| {
             budget.spend(COMMAND_STEPS)?;
             let words = values::words_of(&budget, &parts)?;

@@ -143,7 +143,8 @@ mod tests {
             claim.add(bytes).map(|()| claim)
         };
         let fill = |name| std::iter::from_fn(|| claim(name, 1 << 20).ok()).collect::<Vec<_>>();
-        let (first, mut second) = (fill("first"), fill("second"));
+        let first = fill("first");
+        let mut second = fill("second");
         assert_eq!((first.len(), second.len()), (128, 64));
         let refusal = second[0].add(1).unwrap_err();
         assert_eq!((refusal.limit(), second[0].bytes()), (Some("PINNED_BYTES_MAX"), 1 << 20));

@@ -40,11 +40,14 @@ pub(crate) async fn propose(
     if run.db != RunKeys::SCRIPTS_DB {
         subjects.add_to(&mut run, node, tenant);
     }
-    let (begun, id) = (Instant::now(), random::random().map_err(error_of)?);
-    let (until, operation) = (begun + PATIENCE, Operation::RunKeys(Box::new(run)));
+    let begun = Instant::now();
+    let id = random::random().map_err(error_of)?;
+    let until = begun + PATIENCE;
+    let operation = Operation::RunKeys(Box::new(run));
     loop {
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(0) });
-        let (tenant_id, operation) = (Some(tenant.clone()), operation.clone());
+        let tenant_id = Some(tenant.clone());
+        let operation = operation.clone();
         let command = Command { tenant: tenant_id, request, operation };
         let error = match permit.propose_since(node, command, begun, until).await {
             Ok(reply) => return answers(services, tenant, reply),

@@ -199,7 +199,8 @@ impl Scripts {
         waiting.entry(turn.clone()).or_default().push_back(jobs);
         if is_first {
             // A task of its own: it also runs the scripts of others, whatever becomes of this one.
-            let (scripts, services) = (Arc::clone(self), Arc::clone(services));
+            let scripts = Arc::clone(self);
+            let services = Arc::clone(services);
             tokio::spawn(KeyWorker { scripts, services, turn: turn.clone() }.work_off());
         }
     }

@@ -133,10 +133,11 @@ impl App {
     /// Returns a function that reloads certificates and keys. If it gets a configuration, it also
     /// applies the settings in [`TAKEN_ANEW`].
     pub fn rereading(&self) -> impl Fn(Option<&Config>) + Send + Sync + 'static {
-        let (certificates, token_keys) =
-            (self.parts.certificates.clone(), self.parts.token_keys.clone());
+        let certificates = self.parts.certificates.clone();
+        let token_keys = self.parts.token_keys.clone();
         let client_keys = self.parts.client_keys.clone();
-        let (limits, access) = (Arc::clone(&self.parts.limits), Arc::clone(&self.parts.access));
+        let limits = Arc::clone(&self.parts.limits);
+        let access = Arc::clone(&self.parts.access);
         move |config| {
             certificates.reload();
             token_keys.reload();

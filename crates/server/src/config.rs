@@ -456,7 +456,8 @@ impl Config {
     /// The documented file with all defaults, as `jeton config default` prints it.
     #[must_use]
     pub fn default_file() -> String {
-        let (defaults, all_set) = (Self::default(), Self::default().with_timers_set());
+        let defaults = Self::default();
+        let all_set = Self::default().with_timers_set();
         let mut file = String::from(
             "# Settings of a Jeton server. Every key is optional; these are the defaults.\n\
              # JETON_<KEY> in the environment wins over this file, and a flag over both.\n",

@@ -77,7 +77,8 @@ fn complain(status: &Status, complained: &mut BTreeSet<&'static str>) {
     let own: Vec<&Trouble> = own.map(|(_, trouble)| trouble).collect();
     for trouble in &own {
         if complained.insert(trouble.kind.name()) {
-            let (problem, todo) = (trouble.kind.name(), trouble.advice.as_str());
+            let problem = trouble.kind.name();
+            let todo = trouble.advice.as_str();
             warn!(problem, todo, "{trouble}");
         }
     }

@@ -66,10 +66,7 @@ impl Port {
 
     /// Answers a request whose caller was checked.
     pub(crate) fn answer(&self, request: Request<Body>) -> ResponseFuture {
-        match is_grpc(&request) {
-            true => self.grpc.answer(request),
-            false => self.web.answer(request),
-        }
+        if is_grpc(&request) { self.grpc.answer(request) } else { self.web.answer(request) }
     }
 }
 
@@ -91,22 +88,22 @@ pub(crate) fn before_start<B>(progress: &StartProgress, request: &Request<B>) ->
 
 /// Answers a request with a failure, in the format of the request.
 pub(crate) fn refuse(request: &Request<Body>, failure: Failure) -> Response<Body> {
-    match is_grpc(request) {
-        true => Status::from(failure).into_http(),
-        false => server_sent_events::trouble(request, failure).map(Body::new),
+    if is_grpc(request) {
+        Status::from(failure).into_http()
+    } else {
+        server_sent_events::trouble(request, failure).map(Body::new)
     }
 }
 
 /// The deadline of a request, by gRPC or HTTP.
 pub(crate) fn deadline(request: &Request<Body>) -> Instant {
     let headers = request.headers();
-    match is_grpc(request) {
-        true => deadline::within(headers, Duration::from_millis(DEADLINE_MS_MAX)),
-        false => {
-            // A malformed deadline is refused later.
-            let usual = Duration::from_millis(json::DEADLINE_MS_DEFAULT);
-            Instant::now() + json::deadline(headers).unwrap_or(usual)
-        }
+    if is_grpc(request) {
+        deadline::within(headers, Duration::from_millis(DEADLINE_MS_MAX))
+    } else {
+        // A malformed deadline is refused later.
+        let usual = Duration::from_millis(json::DEADLINE_MS_DEFAULT);
+        Instant::now() + json::deadline(headers).unwrap_or(usual)
     }
 }
 

@@ -111,7 +111,8 @@ fn decode(bytes: &[u8]) -> Option<Lives> {
     let (count, rest) = rest.split_first_chunk::<8>()?;
     let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
     let (own, rest) = rest.split_at_checked(count.checked_mul(8)?)?;
-    let (own, met) = (own.as_chunks::<8>().0, rest.as_chunks::<MET_BYTES>());
+    let own = own.as_chunks::<8>().0;
+    let met = rest.as_chunks::<MET_BYTES>();
     let (met, []) = met else { return None };
     let met = met.iter().map(|bytes| {
         let (node, rest) = bytes.split_first_chunk::<8>()?;

@@ -162,7 +162,8 @@ impl Stream {
 
     /// Derives the keys; `bound` is the beginning of the header.
     fn derive(passphrase: &Passphrase, bound: &[u8; BOUND_BYTES]) -> io::Result<Self> {
-        let (cost, salt) = (bound[10], &bound[11..]);
+        let cost = bound[10];
+        let salt = &bound[11..];
         let params = scrypt::Params::new(cost, 8, 1, 32).map_err(cipher_error)?;
         let mut secret = Zeroizing::new([0; 32]);
         scrypt::scrypt(&passphrase.0, salt, &params, &mut *secret).map_err(cipher_error)?;

@@ -161,9 +161,10 @@ fn check_clear_files(
     has_proof: bool,
 ) -> Result<Option<PathBuf>, EncryptionError> {
     match clear_file(dir)? {
-        Some(file) if refuses_clear(operator, has_proof) => Err(match has_proof {
-            true => EncryptionError::Clear { file },
-            false => EncryptionError::Required { file },
+        Some(file) if refuses_clear(operator, has_proof) => Err(if has_proof {
+            EncryptionError::Clear { file }
+        } else {
+            EncryptionError::Required { file }
         }),
         clear => Ok(clear),
     }

@@ -208,7 +208,8 @@ impl History {
         mut read: impl FnMut(Vec<Entry>) -> bool,
     ) -> Option<UnixMs> {
         let names = self.names().unwrap_or_default();
-        let (mut since, mut more) = (None, true);
+        let mut since = None;
+        let mut more = true;
         let mut next = names.last().map(|name| written(*name));
         for name in names.into_iter().rev() {
             let wanted = if more { prefixes.to_vec() } else { Vec::new() };
@@ -339,7 +340,8 @@ impl History {
         if self.failed.contains(&name) {
             return Err(io::Error::other("it failed before"));
         }
-        let (path, is_today) = (self.path(name), self.today == Some(name));
+        let path = self.path(name);
+        let is_today = self.today == Some(name);
         let patience = self.patience;
         let db = self.open.entry(name).or_insert_with(|| Database::new(path, is_today, patience));
         let answer = db.call(patience, call);

@@ -188,7 +188,8 @@ impl RaftLog {
         dir: &Path,
         options: LogOptions,
     ) -> Result<(Self, LogReport), LogError> {
-        let (min, max) = (4 << 10, 1 << 30);
+        let min = 4 << 10;
+        let max = 1 << 30;
         if !(min..=max).contains(&options.segment_bytes) {
             return Err(LogError::SegmentBytes { got: options.segment_bytes, min, max });
         }

@@ -135,9 +135,10 @@ impl Parts<'_> {
         let Some(stamp) = self.dir.stamped().filter(|stamp| stamp.incarnation.is_some()) else {
             return Ok(());
         };
-        match RaftLog::exists(self.dir.disk().as_ref(), self.log)? {
-            true => Ok(()),
-            false => Err(self.log_lost(stamp)),
+        if RaftLog::exists(self.dir.disk().as_ref(), self.log)? {
+            Ok(())
+        } else {
+            Err(self.log_lost(stamp))
         }
     }
 
@@ -203,12 +204,14 @@ impl Parts<'_> {
     }
 
     fn log_lost(&self, Stamp { cluster, node, .. }: Stamp) -> OwnershipError {
-        let (log, dir) = (self.log.to_owned(), self.dir.path().to_owned());
+        let log = self.log.to_owned();
+        let dir = self.dir.path().to_owned();
         OwnershipError::LogLost { log, dir, node, cluster }
     }
 
     fn exchanged(&self, Stamp { cluster, node, .. }: Stamp, part: &Path) -> OwnershipError {
-        let (part, dir) = (part.to_owned(), self.dir.path().to_owned());
+        let part = part.to_owned();
+        let dir = self.dir.path().to_owned();
         OwnershipError::Exchanged { part, dir, node, cluster }
     }
 

@@ -44,7 +44,8 @@ fn killed_process_loses_nothing_until_the_power_goes() {
 
 #[test]
 fn power_cut_may_keep_any_sectors() {
-    let (mut kept_all, mut kept_some) = (0, 0);
+    let mut kept_all = 0;
+    let mut kept_some = 0;
     for seed in 0..100 {
         let disk = mem();
         let file = disk.create_new(&path("a")).unwrap();
@@ -150,7 +151,9 @@ fn what_nobody_may_write_can_be_read() {
 #[test]
 fn a_discarded_file_stays_whole_for_its_readers_and_its_other_names() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, link, content) = (dir.path().join("a"), dir.path().join("b"), vec![7; 9 << 20]);
+    let path = dir.path().join("a");
+    let link = dir.path().join("b");
+    let content = vec![7; 9 << 20];
     let create = || RealDisk.create_new(&path).unwrap().write_at(&content, 0).unwrap();
     create();
     let reader = RealDisk.open(&path).unwrap();

@@ -164,7 +164,8 @@ fn a_wrong_or_a_missing_key_is_refused_with_what_to_do() {
     let error = refused(&disk, &["b", "c"]);
     assert!(matches!(error, EncryptionError::WrongKey { .. }), "{error}");
     assert!(error.to_string().contains("Add that one at the end of the list"), "{error}");
-    let (keys, copy) = (Path::new(DIR).join("KEYS"), disk.fork());
+    let keys = Path::new(DIR).join("KEYS");
+    let copy = disk.fork();
     disk.flip_bit(&keys, 900);
     assert!(matches!(refused(&disk, &["a"]), EncryptionError::Damaged { .. }));
     disk.remove(&keys).unwrap();
@@ -177,7 +178,8 @@ fn a_wrong_or_a_missing_key_is_refused_with_what_to_do() {
 /// A file of the state: written in pieces, read anywhere, and cut off at each length.
 #[test]
 fn a_file_is_read_as_it_was_written_and_never_otherwise() {
-    let (below, path) = (MemDisk::new(), Path::new("/file"));
+    let below = MemDisk::new();
+    let path = Path::new("/file");
     let keyring = Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]));
     let disk = EncryptedDisk::new(Arc::new(below.clone()), keyring);
     let content: Vec<u8> = (0..9_000_u32).map(|at| (at / 251 + at) as u8).collect();
@@ -363,7 +365,8 @@ fn an_operator_may_turn_encryption_on_again_before_it_is_off() {
 
 #[test]
 fn a_change_is_not_complete_before_the_history_has_its_new_key() {
-    let (disk, logins) = (used(&["off"]), Path::new(DIR).join("logins"));
+    let disk = used(&["off"]);
+    let logins = Path::new(DIR).join("logins");
     disk.create_dir_all(&logins).unwrap();
     plant(&disk, &logins.join("KEY"), &[7; 32]);
     let node = Node::start(&disk, &["a"]).unwrap();

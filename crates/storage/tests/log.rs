@@ -85,7 +85,8 @@ fn entries(first: u64, count: u64) -> Vec<Bytes> {
 fn all(log: &RaftLog) -> Vec<(u64, Bytes)> {
     let state = log.state();
     let Some((first, last)) = state.first.zip(state.last) else { return Vec::new() };
-    let (mut found, mut next) = (Vec::new(), first);
+    let mut found = Vec::new();
+    let mut next = first;
     while next <= last {
         let piece = log.read(next, last + 1, 300).unwrap();
         next = piece.last().expect("a range with entries gives one at least").0 + 1;

@@ -36,7 +36,8 @@ impl Node {
         let shared = || -> Arc<dyn Disk> { Arc::new(disk.clone()) };
         let data = DataDir::open(shared(), dir(), Expect::default())?;
         data.stamp(CLUSTER, 3)?;
-        let (log_dir, state_dir) = (log_dir(), state_dir());
+        let log_dir = log_dir();
+        let state_dir = state_dir();
         let parts = Parts { dir: &data, log: &log_dir, state: &state_dir };
         parts.check_log_exists()?;
         let source =

@@ -122,7 +122,8 @@ impl Store for OnDisk {
 }
 
 fn check(path: &Path, engine: StateEngine) {
-    let (name, text) = (path.display(), std::fs::read_to_string(path).unwrap());
+    let name = path.display();
+    let text = std::fs::read_to_string(path).unwrap();
     let mut story = Story::over(OnDisk::new(engine));
     let output = run(&text, &mut story);
     for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {

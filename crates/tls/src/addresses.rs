@@ -31,7 +31,8 @@ pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
-    let (what, host) = (format!("the addresses of {host}"), host.to_owned());
+    let what = format!("the addresses of {host}");
+    let host = host.to_owned();
     let look_up = aside(&what, {
         let what = what.clone();
         move || {
@@ -53,12 +54,13 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         if let Some(address) = next {
             trying.spawn(TcpStream::connect(address));
         }
-        let tried = match is_last {
-            true => trying.join_next().await,
-            false => match timeout(NEXT_AFTER, trying.join_next()).await {
+        let tried = if is_last {
+            trying.join_next().await
+        } else {
+            match timeout(NEXT_AFTER, trying.join_next()).await {
                 Ok(tried) => tried,
                 Err(_) => continue,
-            },
+            }
         };
         match tried {
             Some(Ok(Ok(stream))) => {
@@ -78,7 +80,8 @@ fn by_turns(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
     let (mut one, mut other): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|address| address.is_ipv6() == first_is_v6);
-    let (mut one, mut other) = (one.drain(..), other.drain(..));
+    let mut one = one.drain(..);
+    let mut other = other.drain(..);
     let mut ordered = Vec::new();
     loop {
         let pair = [one.next(), other.next()];

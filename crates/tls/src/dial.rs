@@ -91,7 +91,8 @@ impl ClientTls {
         host: &str,
         connect: impl Future<Output = io::Result<S>>,
     ) -> io::Result<Dialed> {
-        let (files, own) = (self.files.authorities.to_string_lossy(), Arc::clone(self));
+        let files = self.files.authorities.to_string_lossy();
+        let own = Arc::clone(self);
         let made = aside(&files, move || own.config()).await?.map_err(io::Error::other)?;
         let name = self.server_name.as_deref().unwrap_or(host);
         let stream = shake(Arc::clone(&made.client), name, connect.await?).await;
@@ -124,7 +125,9 @@ impl ClientTls {
         };
         let protocol: &[u8] = if self.http1 { b"http/1.1" } else { b"h2" };
         client.alpn_protocols = vec![protocol.to_vec()];
-        let (digest, client, revoked) = (material.digest, Arc::new(client), material.revoked);
+        let digest = material.digest;
+        let client = Arc::new(client);
+        let revoked = material.revoked;
         let made = Arc::new(CachedConfig { digest, client, revoked });
         self.made.store(Some(Arc::clone(&made)));
         Ok(made)

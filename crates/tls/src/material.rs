@@ -178,9 +178,10 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>
     if !found.is_empty() {
         return Ok(found);
     }
-    Err(wrong(match has(text, b"PRIVATE KEY-----") {
-        true => "contains a private key and no certificate: are the two files mixed up?",
-        false => "contains no certificate: one begins with -----BEGIN CERTIFICATE-----",
+    Err(wrong(if has(text, b"PRIVATE KEY-----") {
+        "contains a private key and no certificate: are the two files mixed up?"
+    } else {
+        "contains no certificate: one begins with -----BEGIN CERTIFICATE-----"
     }))
 }
 
@@ -228,7 +229,8 @@ fn own(
 /// The problem with a certificate's validity period, if there is one.
 fn untimely(der: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
-    let (begins, ends) = (parsed.validity().not_before, parsed.validity().not_after);
+    let begins = parsed.validity().not_before;
+    let ends = parsed.validity().not_after;
     let now = i64::try_from(UnixTime::now().as_secs()).ok()?;
     if ends.timestamp() < now {
         return Some(format!("expired on {ends}: renew it"));

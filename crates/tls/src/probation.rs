@@ -138,7 +138,8 @@ impl OpenConnections {
     /// on probation may hold `bytes_max` together.
     #[must_use]
     pub fn new(room: usize, closing: usize, bytes_max: usize) -> Arc<Self> {
-        let (sockets, handshakes) = (Semaphore::new(room + closing), Semaphore::new(closing / 2));
+        let sockets = Semaphore::new(room + closing);
+        let handshakes = Semaphore::new(closing / 2);
         let counts = Mutex::default();
         Arc::new(Self { room, bytes_max, sockets: Arc::new(sockets), handshakes, counts })
     }
@@ -378,8 +379,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_has_its_time_to_identify_itself_and_sending_does_not_prolong_it() {
-        let (port, begun) = (OpenConnections::new(9, 9, 1 << 20), Instant::now());
-        let (stranger, known) = (from(&port, 1), from(&port, 1));
+        let port = OpenConnections::new(9, 9, 1 << 20);
+        let begun = Instant::now();
+        let stranger = from(&port, 1);
+        let known = from(&port, 1);
         sleep(IDENTIFY_WITHIN - MOMENT).await;
         stranger.receive(1);
         known.pass(9);

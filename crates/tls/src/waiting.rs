@@ -75,7 +75,8 @@ impl Waits {
 
     /// Counts a second, and returns the lines that are due. Of equal waits, the oldest is logged.
     fn tick(&mut self) -> Vec<String> {
-        let (mut seen, mut lines) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut lines = Vec::new();
         for (what, advice, seconds) in self.open.values_mut() {
             *seconds += 1;
             if seen.insert(what.clone()) && *seconds % LOGGED_EVERY_S == LOGGED_AFTER_S {

@@ -317,7 +317,8 @@ async fn a_clients_certificate_is_no_nodes() {
 
 #[tokio::test]
 async fn another_authority_is_not_believed_on_either_side() {
-    let (office, stranger) = (Office::new(), Office::new());
+    let office = Office::new();
+    let stranger = Office::new();
     let port = port(Mode::Require, Callers::Members, office.node(&["127.0.0.1"]));
     let foreign = stranger.files("web", Purpose::Client, &["web.example"]);
     let (uri, _served) = answer(&port).await;
@@ -411,7 +412,8 @@ fn files_as_people_save_them_work_or_are_refused_with_the_cause() {
     let office = Office::new();
     let files = office.node(&["127.0.0.1"]);
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();
-    let (certificate, key) = (read(&files.certificate), read(&files.key));
+    let certificate = read(&files.certificate);
+    let key = read(&files.key);
     let marked = format!("\u{feff}{certificate}");
     let windows = certificate.replace('\n', "\r\n");
     let annotated = format!("subject=/CN=node\nissuer=/CN=test\n{certificate}");
@@ -423,7 +425,8 @@ fn files_as_people_save_them_work_or_are_refused_with_the_cause() {
         .flat_map(u16::to_le_bytes)
         .collect();
     let under_passphrase = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-    let (c, k) = (certificate.as_bytes(), key.as_bytes());
+    let c = certificate.as_bytes();
+    let k = key.as_bytes();
     for (certificate, key, words) in [
         (k, c, "contains a private key and no certificate: are the two files mixed up?"),
         (c, c, "contains a certificate and no private key"),

@@ -185,7 +185,8 @@ pub fn names<'a>(
     device: Option<&'a DeviceId>,
     session: Option<&'a SessionId>,
 ) -> [Option<&'a str>; 4] {
-    let (subject, client) = (subject.map(SubjectId::as_str), client.map(ClientId::as_str));
+    let subject = subject.map(SubjectId::as_str);
+    let client = client.map(ClientId::as_str);
     [subject, client, device.map(DeviceId::as_str), session.map(SessionId::as_str)]
 }
 

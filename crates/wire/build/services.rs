@@ -60,7 +60,8 @@ fn way(method: &Method) -> &'static str {
 }
 
 fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Result {
-    let (module, name) = (module(service), &service.name);
+    let module = module(service);
+    let name = &service.name;
     write!(
         out,
         "pub mod {module}_client {{
@@ -76,13 +77,15 @@ fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Res
     )?;
     for method in &service.methods {
         let Method { name, proto_name, input_type, output_type, .. } = method;
-        let (request, into) = match method.client_streaming {
-            true => ("IntoStreamingRequest<Message = ", "into_streaming_request"),
-            false => ("IntoRequest<", "into_request"),
+        let (request, into) = if method.client_streaming {
+            ("IntoStreamingRequest<Message = ", "into_streaming_request")
+        } else {
+            ("IntoRequest<", "into_request")
         };
-        let answer = match method.server_streaming {
-            true => format!("Streaming<super::{output_type}>"),
-            false => format!("super::{output_type}"),
+        let answer = if method.server_streaming {
+            format!("Streaming<super::{output_type}>")
+        } else {
+            format!("super::{output_type}")
         };
         let way = way(method);
         write!(
@@ -116,8 +119,10 @@ fn server(
     methods: &[&Method],
     out: &mut String,
 ) -> std::fmt::Result {
-    let (module, name) = (module(service), &service.name);
-    let (mut declared, mut served) = (String::new(), String::new());
+    let module = module(service);
+    let name = &service.name;
+    let mut declared = String::new();
+    let mut served = String::new();
     for method in methods {
         let Method { name, proto_name, input_type, output_type, .. } = method;
         let mut answer = format!("super::{output_type}");
@@ -128,9 +133,10 @@ fn server(
             )?;
             answer = format!("Self::{proto_name}Stream");
         }
-        let request = match method.client_streaming {
-            true => format!("Streaming<super::{input_type}>"),
-            false => format!("super::{input_type}"),
+        let request = if method.client_streaming {
+            format!("Streaming<super::{input_type}>")
+        } else {
+            format!("super::{input_type}")
         };
         let way = way(method);
         write!(

@@ -90,10 +90,7 @@ pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Viola
 /// Returns a name in the form in which certificates are read: DNS names in lower case, URIs
 /// unchanged.
 fn certificate(name: &str) -> Arc<str> {
-    match name.contains(':') {
-        true => Arc::from(name),
-        false => name.to_ascii_lowercase().into(),
-    }
+    if name.contains(':') { Arc::from(name) } else { name.to_ascii_lowercase().into() }
 }
 
 choice!(

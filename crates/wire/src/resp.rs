@@ -189,7 +189,8 @@ fn line(arrived: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Proto
 /// Takes a request that is written in one line, as people do.
 fn inline(arrived: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     let Some(line) = line(arrived, INLINE_BYTES_MAX)? else { return Ok(None) };
-    let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
+    let mut words = Vec::new();
+    let mut rest = line.trim_ascii();
     while !rest.is_empty() {
         words.push(inline_word(&mut rest).ok_or(ProtocolError::Quotes)?.into());
         rest = rest.trim_ascii_start();
@@ -199,7 +200,8 @@ fn inline(arrived: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
 
 /// Takes a word of such a line. It may have quotes and escapes, as in `redis-cli`.
 fn inline_word(rest: &mut &[u8]) -> Option<Vec<u8>> {
-    let (mut word, mut quote) = (Vec::new(), None);
+    let mut word = Vec::new();
+    let mut quote = None;
     while let Some(&byte) = rest.split_off_first() {
         match (quote, byte) {
             (None, b'"' | b'\'') => quote = Some(byte),
@@ -339,8 +341,11 @@ mod tests {
 
     /// Feeds the parser pieces, and returns what it took out of them.
     fn parse(bytes: &[u8], pieces: &[usize]) -> Result<Vec<Request>, ProtocolError> {
-        let (mut requests, mut arrived) = (Requests::default(), BytesMut::new());
-        let (mut found, mut rest, mut pieces) = (Vec::new(), bytes, pieces.iter().cycle());
+        let mut requests = Requests::default();
+        let mut arrived = BytesMut::new();
+        let mut found = Vec::new();
+        let mut rest = bytes;
+        let mut pieces = pieces.iter().cycle();
         while !rest.is_empty() {
             let piece = pieces.next().map_or(rest.len(), |piece| (*piece).clamp(1, rest.len()));
             arrived.extend_from_slice(&rest[..piece]);

@@ -73,7 +73,8 @@ fn change(change: &Change) -> v1::RevocationChange {
         }
         Change::Reauthentication { subject } => Some(Pb::ReauthenticationOf(subject.to_wire())),
         Change::AccessTokenRevoked { jti, client } => {
-            let (jti, client) = (jti.to_wire(), client.to_wire());
+            let jti = jti.to_wire();
+            let client = client.to_wire();
             Some(Pb::AccessTokenRevoked(v1::AccessTokenRevoked { jti, client }))
         }
         Change::Suspended { what } => Some(Pb::Suspended(root(what))),
@@ -158,7 +159,8 @@ mod tests {
         let subject = SubjectId::new("alice").expect("a good id");
         let client = ClientId::new("web").expect("a good id");
         let session = SessionId::new("sid").expect("a good id");
-        let (family, jti) = (FamilyId([7; 16]), Jti::new("t").expect("a good id"));
+        let family = FamilyId([7; 16]);
+        let jti = Jti::new("t").expect("a good id");
         let roots = [
             Suspendable::Subject(subject.clone()),
             Suspendable::Client(client.clone()),

@@ -101,7 +101,8 @@ impl Contender {
             let Ok(Acquisition::Granted(lease)) = self.tenant.acquire(new, PATIENCE).await else {
                 continue;
             };
-            let (lock, fence) = (self.lock, lease.fence());
+            let lock = self.lock;
+            let fence = lease.fence();
             report(HolderReport::Granted { lock, fence: fence.0, at_ns: clock_ns() });
             if let Some(spent) = self.spent.replace(fence)
                 && below(&self.dice, 4)? == 0
@@ -118,7 +119,8 @@ impl Contender {
 
     /// Holds it for so long, or as long as the guard says that it is held.
     async fn be_careful(&mut self, lease: Lease, long: Duration) -> Result<()> {
-        let (lock, fence) = (self.lock, lease.fence());
+        let lock = self.lock;
+        let fence = lease.fence();
         let ends = Instant::now() + long;
         let mut until_ns = 0;
         loop {
@@ -152,7 +154,8 @@ impl Contender {
 
     /// Lets its lease run out, or not quite, and writes without a look at it.
     async fn be_reckless(&mut self, lease: Lease) -> Result<()> {
-        let (lock, fence) = (self.lock, lease.fence());
+        let lock = self.lock;
+        let fence = lease.fence();
         let until_ns = instant_ns(lease.until());
         // Nobody renews it from here on.
         drop(lease.into_name());
@@ -167,14 +170,16 @@ impl Contender {
     /// is what the writer's guard says, once there is an answer.
     async fn write(&mut self, fence: Fence, writer: Writer, held: impl Fn() -> bool) {
         self.nth += 1;
-        let (lock, name) = (self.lock, lock_name(self.lock));
+        let lock = self.lock;
+        let name = lock_name(self.lock);
         let value = format!("{}/{}", fence.0, self.nth);
         let put = NewRecord::new(KIND, digest(&name)).value(value);
         let guarded = self.tenant.transact().when(When::lock_held(&name, fence));
         report(HolderReport::Sent { lock, writer });
         // Of what has failed nobody knows whether it happened.
         let Ok(done) = guarded.then(Step::put_record(put)).send(PATIENCE).await else { return };
-        let (fence, position) = (fence.0, done.position.0);
+        let fence = fence.0;
+        let position = done.position.0;
         match done.outcome.as_deref() {
             Ok([Performed::RecordPut { version }]) => {
                 report(HolderReport::Wrote { lock, fence, writer, version: *version, position });

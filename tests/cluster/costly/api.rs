@@ -77,8 +77,8 @@ impl Call {
 
     /// Its field in an operation of a pipeline, if it has one.
     fn operation(&self) -> Option<FieldDescriptor> {
-        let (input, operation) =
-            (self.method.input(), API.get_message_by_name("jeton.v1.Operation")?);
+        let input = self.method.input();
+        let operation = API.get_message_by_name("jeton.v1.Operation")?;
         operation.fields().find(|field| field.kind().as_message() == Some(&input))
     }
 
@@ -102,7 +102,8 @@ impl Call {
         let count = count.min(MESSAGE_BYTES_MAX / (self.json.bytes.len() + 64));
         let name = field.json_name();
         let first = Template::fixed(format!(r#"{{"operations":[{{"{name}":"#));
-        let (next, end) = (Template::fixed(format!(r#"}},{{"{name}":"#)), Template::fixed("}]}"));
+        let next = Template::fixed(format!(r#"}},{{"{name}":"#));
+        let end = Template::fixed("}]}");
         let others = (1..count).flat_map(|_| [&next, &self.json]);
         let body = Template::join([&first, &self.json].into_iter().chain(others).chain([&end]));
         Ok(Request { operations: count, ..json_request(&method("Pipeline")?, &body) })
@@ -139,7 +140,8 @@ pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         loop {
             // The API has no numbers of a fixed width.
-            let ((number, kind), value) = (decode_key(&mut bytes).ok()?, decode_varint(&mut bytes));
+            let (number, kind) = decode_key(&mut bytes).ok()?;
+            let value = decode_varint(&mut bytes);
             if kind == WireType::LengthDelimited {
                 return Some((number, bytes.split_off(..value.ok()? as usize)?));
             }

@@ -54,8 +54,10 @@ pub struct Bystander {
 impl Bystander {
     /// Returns when it has begun to revoke.
     pub async fn start(addresses: Vec<String>, options: &Options) -> Result<Self> {
-        let ((stop, stopped), (begin, begun)) = (watch::channel(false), oneshot::channel());
-        let (per_s, patience) = (options.revocations_per_s, options.patience);
+        let (stop, stopped) = watch::channel(false);
+        let (begin, begun) = oneshot::channel();
+        let per_s = options.revocations_per_s;
+        let patience = options.patience;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::spawn(move || {
             runtime.block_on(async {
@@ -113,9 +115,12 @@ impl Users {
         every: Duration,
         stop: &watch::Receiver<bool>,
     ) -> Vec<Sample> {
-        let (mut ticks, mut calls) = (interval(every), JoinSet::new());
+        let mut ticks = interval(every);
+        let mut calls = JoinSet::new();
         while !*stop.borrow() && stop.has_changed().is_ok() {
-            let (due, users, number) = (ticks.tick().await, Arc::clone(&self), calls.len());
+            let due = ticks.tick().await;
+            let users = Arc::clone(&self);
+            let number = calls.len();
             calls.spawn(async move {
                 let login = users.logins.lock().pop();
                 let revoked = users.revoke(number, login.as_ref()).await;
@@ -135,7 +140,8 @@ impl Users {
 
     /// Each node gets each way to revoke in turn.
     async fn revoke(&self, number: usize, login: Option<&(String, Issued)>) -> Result<()> {
-        let (node, patience) = (&self.nodes[number % self.nodes.len()], self.patience);
+        let node = &self.nodes[number % self.nodes.len()];
+        let patience = self.patience;
         match (login, number / self.nodes.len() % 3) {
             (Some((_, it)), 0) => drop(node.revoke_token(&it.token, CLIENT, patience).await?),
             (Some((_, it)), 1) => drop(node.revoke_family(it.family, None, patience).await?),
@@ -166,11 +172,13 @@ async fn locks(
     patience: Duration,
     stop: &watch::Receiver<bool>,
 ) -> Vec<Sample> {
-    let (mut ticks, mut calls) = (interval(every), JoinSet::new());
+    let mut ticks = interval(every);
+    let mut calls = JoinSet::new();
     let pools: Vec<_> =
         addresses.iter().map(|it| Arc::new((it.clone(), Mutex::default()))).collect();
     while !*stop.borrow() && stop.has_changed().is_ok() {
-        let (due, number) = (ticks.tick().await, calls.len());
+        let due = ticks.tick().await;
+        let number = calls.len();
         let pool = Arc::clone(&pools[number % pools.len()]);
         calls.spawn(async move {
             let result = timeout(patience, lock(&pool.0, &pool.1, &format!("lock-{number}"))).await;

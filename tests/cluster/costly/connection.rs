@@ -67,9 +67,10 @@ impl Outcome {
 
     fn of_redis_error(error: &[u8]) -> Self {
         let error = String::from_utf8_lossy(error);
-        match error.starts_with("CLUSTERDOWN") || error.starts_with("ERR outcome unknown") {
-            true => Self::Late,
-            false => Self::Refused(error.into_owned()),
+        if error.starts_with("CLUSTERDOWN") || error.starts_with("ERR outcome unknown") {
+            Self::Late
+        } else {
+            Self::Refused(error.into_owned())
         }
     }
 }
@@ -88,12 +89,14 @@ pub struct Connection {
 
 impl Connection {
     pub fn new(address: &str, database: usize, patience: Duration) -> Self {
-        let (address, buffer) = (address.to_owned(), Vec::new());
+        let address = address.to_owned();
+        let buffer = Vec::new();
         Self { address, database, patience, redis: None, http: None, grpc: None, buffer }
     }
 
     pub async fn send(&mut self, request: &Request) -> Outcome {
-        let (bytes, count) = (request.template.fill(), request.operations);
+        let bytes = request.template.fill();
+        let count = request.operations;
         let outcome = match &request.protocol {
             Protocol::Redis => self.redis(&bytes, count, None).await,
             Protocol::RedisUnread(after) => self.redis(&bytes, 0, Some(*after)).await,
@@ -194,7 +197,8 @@ impl Connection {
         let call = async {
             grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
             let mut responses = grpc.streaming(request, path, BytesCodec).await?.into_inner();
-            let (mut outcome, mut left) = (Outcome::Answered, operations);
+            let mut outcome = Outcome::Answered;
+            let mut left = operations;
             while let Some(response) = responses.message().await? {
                 outcome = outcome.max(api::outcome_of(&method.output(), &response));
                 left = left.saturating_sub(api::fields(&response).count());
@@ -254,7 +258,8 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
     /// Skips this many answers of the Redis protocol. Returns the first error among them.
     async fn redis(mut self, mut left: usize) -> Result<Outcome> {
         // `at` is beyond the buffer while a long text is skipped.
-        let (mut outcome, mut at) = (Outcome::Answered, 0);
+        let mut outcome = Outcome::Answered;
+        let mut at = 0;
         while left > 0 || at > self.buffer.len() {
             let bytes = self.buffer.as_slice();
             let mut end = at;
@@ -268,7 +273,8 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
                 self.more().await?;
                 continue;
             }
-            let (first, start) = (bytes[at], at + 1);
+            let first = bytes[at];
+            let start = at + 1;
             (left, at) = (left - 1, end + 1);
             let length = || str::from_utf8(&bytes[start..end - 1]).ok()?.parse::<usize>().ok();
             match first {
@@ -312,7 +318,8 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
             self.at_least(length.unwrap_or("0").parse()?).await?;
             return Ok((status, status < 400 && !head.contains("connection: close")));
         }
-        let (mut body, is_events) = (Vec::new(), head.contains("text/event-stream"));
+        let mut body = Vec::new();
+        let is_events = head.contains("text/event-stream");
         loop {
             let length = usize::from_str_radix(&self.until(b"\r\n").await?, 16)?;
             self.at_least(length + 2).await?;

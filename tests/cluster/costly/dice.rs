@@ -49,7 +49,8 @@ impl Dice {
         if self.is_slice {
             return vec![1, limit];
         }
-        let (mut numbers, mut number) = (vec![limit + 1], limit);
+        let mut numbers = vec![limit + 1];
+        let mut number = limit;
         while number > 1 {
             numbers.push(number);
             number = number * (34 + self.below(33)) / 100;

@@ -28,7 +28,8 @@ pub struct Nodes {
 impl Nodes {
     /// Returns when the nodes have both tenants, and the newest rules of their release in force.
     pub async fn start(options: &Options) -> Result<Self> {
-        let (files, cap) = (Scratch::new()?, options.memory_bytes);
+        let files = Scratch::new()?;
+        let cap = options.memory_bytes;
         let binary = options.binary.canonicalize();
         let binary = binary.with_context(|| format!("can't find {}", options.binary.display()))?;
         std::os::unix::fs::symlink(binary, files.path().join("jeton"))?;

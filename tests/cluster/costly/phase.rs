@@ -110,7 +110,8 @@ impl<'a> Setup<'a> {
     pub async fn repeat(&self, count: usize, method: &str, fields: Value) -> Result<()> {
         let call = Call::new(method, fields)?;
         let full = call.pipeline(count.min(PIPELINE_OPERATIONS_MAX))?;
-        let (times, rest) = (count / full.operations, count % full.operations);
+        let times = count / full.operations;
+        let rest = count % full.operations;
         let rest = (rest > 0).then(|| call.pipeline(rest)).transpose()?;
         self.store(std::iter::repeat_n(full, times).chain(rest)).await.map(drop)
     }
@@ -140,12 +141,18 @@ impl<'a> Setup<'a> {
         if !self.dice.is_slice {
             self.dice.shuffle(&mut flood.requests);
         }
-        let (options, first) = (self.target.options, self.dice.below(self.target.addresses.len()));
-        let (end, requests) = (Instant::now() + options.phase, &flood.requests);
-        let (sent, operations) = (&Cell::new(0), &Cell::new(0));
-        let goes_on = move || match options.is_slice() {
-            true => sent.get() < requests.len(),
-            false => Instant::now() < end && operations.get() < flood.operations_max,
+        let options = self.target.options;
+        let first = self.dice.below(self.target.addresses.len());
+        let end = Instant::now() + options.phase;
+        let requests = &flood.requests;
+        let sent = &Cell::new(0);
+        let operations = &Cell::new(0);
+        let goes_on = move || {
+            if options.is_slice() {
+                sent.get() < requests.len()
+            } else {
+                Instant::now() < end && operations.get() < flood.operations_max
+            }
         };
         let callers = (first..first + connections).map(|number| async move {
             let mut connection = self.connection(number);

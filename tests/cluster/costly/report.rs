@@ -31,8 +31,10 @@ pub struct Period {
 
 impl Display for Period {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        let (name, took) = (&self.name, self.took.as_secs_f64());
-        let (memory, disk) = (megabytes(&self.peak_bytes), megabytes(&self.disk_bytes));
+        let name = &self.name;
+        let took = self.took.as_secs_f64();
+        let memory = megabytes(&self.peak_bytes);
+        let disk = megabytes(&self.disk_bytes);
         let term = self.term.map_or("unknown".to_owned(), |term| term.to_string());
         write!(out, "{name:<24} {took:5.1} s, processors {:4.1} s, ", self.cpu.as_secs_f64())?;
         write!(out, "memory {memory} MB, disk {disk} MB, term {term}")
@@ -249,8 +251,11 @@ fn two_slow_revocations_in_a_hundred_fail_the_run_and_name_their_kind() {
     let verdict = |slow: u64| {
         let mut report = Report::default();
         for (name, after_s) in [("first", 0), ("second", 90)] {
-            let (name, begun) = (name.to_owned(), begun + Duration::from_secs(after_s));
-            let (took, peak_bytes, disk_bytes) = (Duration::ZERO, Vec::new(), Vec::new());
+            let name = name.to_owned();
+            let begun = begun + Duration::from_secs(after_s);
+            let took = Duration::ZERO;
+            let peak_bytes = Vec::new();
+            let disk_bytes = Vec::new();
             report.periods.push(Period {
                 name,
                 begun,

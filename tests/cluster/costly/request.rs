@@ -39,7 +39,8 @@ impl Template {
     }
 
     pub fn join<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
-        let (mut bytes, mut holes) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut holes = Vec::new();
         for part in parts {
             holes.extend(part.holes.iter().map(|hole| bytes.len() + hole));
             bytes.extend_from_slice(&part.bytes);
@@ -107,7 +108,9 @@ pub struct Commands {
 impl Commands {
     /// One command.
     pub fn of<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> Self {
-        let (mut bytes, mut count, mut size) = (Vec::new(), 0, 0);
+        let mut bytes = Vec::new();
+        let mut count = 0;
+        let mut size = 0;
         for word in words {
             let word = word.as_ref();
             write!(bytes, "${}\r\n{word}\r\n", word.len()).expect("a vector has room");

@@ -55,8 +55,10 @@ impl Schedule<'_> {
 }
 
 pub async fn run(options: &Options) -> Result<Report> {
-    let (dice, begun) = (Dice::new(options.seed, options.is_slice()), Instant::now());
-    let (end, round) = (begun + options.duration, VecDeque::new());
+    let dice = Dice::new(options.seed, options.is_slice());
+    let begun = Instant::now();
+    let end = begun + options.duration;
+    let round = VecDeque::new();
     let mut schedule = Schedule { options, dice, end, round, rounds: 0 };
     let report = RefCell::new(Report::default());
     while schedule.goes_on() {
@@ -65,7 +67,8 @@ pub async fn run(options: &Options) -> Result<Report> {
         let addresses = nodes.cluster.endpoints();
         let bystander = Bystander::start(addresses.clone(), options).await?;
         let target = Target { options, addresses, report: &report, stocks: RefCell::default() };
-        let (mut last, mut is_well) = (String::new(), true);
+        let mut last = String::new();
+        let mut is_well = true;
         while let Some(kinds) = schedule.next() {
             last = kinds.iter().map(|kind| kind.name).collect::<Vec<_>>().join("+");
             if let Err(error) = phase(&mut nodes, &target, &last, &kinds, &schedule.dice).await {
@@ -109,8 +112,10 @@ async fn observe(
     name: &str,
     work: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let (begun, patience) = (Instant::now(), target.options.patience);
-    let (cpu_before, mut peak_bytes) = (nodes.cluster.cpu_time(), [0; NODES]);
+    let begun = Instant::now();
+    let patience = target.options.patience;
+    let cpu_before = nodes.cluster.cpu_time();
+    let mut peak_bytes = [0; NODES];
     let ending = async {
         while nodes.ended().is_empty() {
             nodes.raise_peaks(&mut peak_bytes);

@@ -112,7 +112,8 @@ impl Node {
             ["--access-control", if is_protected { "true" } else { "false" }],
         ];
         let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
-        let (binary, log) = (self.binary.clone(), self.file("log"));
+        let binary = self.binary.clone();
+        let log = self.file("log");
         let process = Process::start(ProcessSpec { binary, args, log, network: None })?;
         let is_ready = async || Ok(matches!(self.http("GET /readyz", "", "").await, Ok(200)));
         until("the node is ready", is_ready).await.with_context(|| process.log_tail(20))?;
@@ -125,7 +126,9 @@ impl Node {
 
     /// Adds a learner, and kills it.
     pub async fn add_silent_learner(&self) -> Result<()> {
-        let (data, client, peer) = (self.file("learner"), free_port()?, free_port()?);
+        let data = self.file("learner");
+        let client = free_port()?;
+        let peer = free_port()?;
         let flags = [
             ["--data-dir", text(&data)],
             ["--client-listen", &client],
@@ -134,7 +137,8 @@ impl Node {
             ["--bootstrap-expect", "0"],
         ];
         let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
-        let (binary, log) = (self.binary.clone(), self.file("learner.log"));
+        let binary = self.binary.clone();
+        let log = self.file("learner.log");
         let mut learner = Process::start(ProcessSpec { binary, args, log, network: None })?;
         let admin = self.client().admin();
         let is_added = async || Ok(admin.add_member(&peer, false, PATIENCE).await.is_ok());

@@ -155,7 +155,8 @@ impl User {
 
     /// Whether a thing grants access now.
     pub async fn tries(&self, node: &Node, thing: Thing) -> Result<bool> {
-        let (store, name) = (self.store(node)?, Some(&*self.name));
+        let store = self.store(node)?;
+        let name = Some(&*self.name);
         Ok(match thing {
             Thing::RefreshToken => is_active(&store, &self.token).await?,
             Thing::OpaqueToken => is_active(&store, &self.opaque).await?,
@@ -190,7 +191,8 @@ impl User {
             }
             Thing::ClientSecret => {
                 let request = format!("POST /t/{}/oauth2/introspect", self.tenant);
-                let (id, secret) = (&self.name, self.secret.reveal());
+                let id = &self.name;
+                let secret = self.secret.reveal();
                 let form = format!("token=unknown&client_id={id}&client_secret={secret}");
                 is_known(node.http(&request, "", &form).await?)?
             }
@@ -210,7 +212,8 @@ impl User {
     /// Finishes a request that began while a thing was valid. Returns whether that has given it
     /// access.
     pub async fn writes_late(&self, node: &Node, thing: Thing) -> Result<bool> {
-        let (store, own) = (self.store(node)?, RotateContext::new(&*self.name));
+        let store = self.store(node)?;
+        let own = RotateContext::new(&*self.name);
         let is_accepted = match thing {
             Thing::RefreshToken => {
                 let rotated = store.rotate(&self.token, own, PATIENCE).await?;

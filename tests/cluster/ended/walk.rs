@@ -47,7 +47,8 @@ pub async fn walk_with_local_checks(binary: PathBuf) -> Result<()> {
         try_join_all(Way::ALL.iter().map(|way| Pair::log_in(&node, *way, LIFETIME))).await?;
     node.add_silent_learner().await?;
     let cells = pairs.iter_mut().map(async |pair| {
-        let (way, begun) = (pair.way, Instant::now());
+        let way = pair.way;
+        let begun = Instant::now();
         pair.victim.end(&node, way).await?;
         let has_waited = begun.elapsed() >= Duration::from_millis(1_100);
         ensure!(has_waited || matches!(way, Way::DeleteKey | Way::Flush), "{way:?} doesn't wait");
@@ -82,7 +83,8 @@ async fn wrong_cells(node: &mut Node, event: Event) -> Result<Vec<String>> {
 
 impl Pair {
     async fn log_in(node: &Node, way: Way, lifetime: Duration) -> Result<Self> {
-        let (tenant, admin) = (&*format!("{way:?}").to_lowercase(), node.client().admin());
+        let tenant = &*format!("{way:?}").to_lowercase();
+        let admin = node.client().admin();
         let settings = SettingsChange::new().access_ttl_max(LIFETIME + DAY);
         admin.create_tenant(tenant, settings, PATIENCE).await?;
         let issuer = IssuerChange::new().url(&format!("https://id.example/{tenant}"));
@@ -111,7 +113,8 @@ impl Pair {
     }
 
     async fn wrong_cells(&self, node: &Node, event: Event) -> Result<Vec<String>> {
-        let (way, mut wrong) = (self.way, Vec::new());
+        let way = self.way;
+        let mut wrong = Vec::new();
         let is_restored = matches!(event, Event::Restore | Event::RestoreWithoutCredentials);
         let mut compare = |what: &str, thing: Thing, works: bool, wanted: bool| {
             if works != wanted {
@@ -150,7 +153,8 @@ impl Pair {
 
     /// Suspends and resumes all that the victim belongs to.
     async fn resume(&self, node: &Node) -> Result<()> {
-        let (store, name) = (self.victim.store(node)?, &self.victim.name);
+        let store = self.victim.store(node)?;
+        let name = &self.victim.name;
         for what in [
             Suspendable::Family(self.victim.family),
             Suspendable::Subject(SubjectId::new(name)?),
@@ -165,10 +169,13 @@ impl Pair {
 
     /// Imports each user's opaque token again, and one that only the old store has known.
     async fn import(&self, node: &Node) -> Result<()> {
-        let (way, store) = (self.way, self.victim.store(node)?);
-        let (victims, bystanders) = (opaque_token()?, opaque_token()?);
+        let way = self.way;
+        let store = self.victim.store(node)?;
+        let victims = opaque_token()?;
+        let bystanders = opaque_token()?;
         let now = node.time_in(Duration::ZERO).0;
-        let (before, after) = (now - 600_000, now + 60_000);
+        let before = now - 600_000;
+        let after = now + 60_000;
         // The bystander of a way that hits everybody has logged in after it.
         let issued_at = if way.hits_everybody() { after } else { before };
         self.bystander.import(node, &bystanders, issued_at).await?;
@@ -184,7 +191,8 @@ impl Pair {
     }
 
     async fn restore_tenant(&self, node: &Node) -> Result<()> {
-        let (backup, tenant) = (node.file("backup"), &self.victim.tenant);
+        let backup = node.file("backup");
+        let tenant = &self.victim.tenant;
         let words = ["backup", "restore-tenant", text(&backup), tenant, "--replace"];
         let report = node.command(&words).await?;
         let thing = Thing::LastingRecord;
@@ -195,7 +203,8 @@ impl Pair {
 }
 
 async fn follow(node: &mut Node, pairs: &[Pair], event: Event) -> Result<()> {
-    let (backup, old) = (node.file("backup"), node.data.clone());
+    let backup = node.file("backup");
+    let old = node.data.clone();
     match event {
         Event::LateWrite => {}
         Event::Restart => node.start().await?,
@@ -287,7 +296,8 @@ fn lists(list: &Value, member: &str, value: &str) -> bool {
 fn names_what_returns(report: &Value, pairs: &[Pair]) -> Result<()> {
     let credentials = report["credentials"].as_array().context("a list of credentials")?;
     for Pair { way, victim, .. } in pairs {
-        let (identity, tenant) = (victim.identity(), &*victim.tenant);
+        let identity = victim.identity();
+        let tenant = &*victim.tenant;
         let of =
             |kind: &str| credentials.iter().filter(|it| it["kind"] == kind).collect::<Vec<_>>();
         let has_key = of("api_key").iter().any(|it| it["name"] == *identity);

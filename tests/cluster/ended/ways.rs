@@ -20,8 +20,10 @@ const SHORT: Duration = Duration::from_secs(1);
 
 impl User {
     pub async fn end(&mut self, node: &Node, way: Way) -> Result<()> {
-        let (store, admin) = (self.store(node)?, node.client().admin());
-        let (name, tenant) = (&*self.name.clone(), &*self.tenant.clone());
+        let store = self.store(node)?;
+        let admin = node.client().admin();
+        let name = &*self.name.clone();
+        let tenant = &*self.tenant.clone();
         let revoke = async |cut| store.revoke_where(cut, PATIENCE).await.map(drop);
         let suspend = async |what| store.suspend(what, None, PATIENCE).await.map(drop);
         match way {
@@ -35,7 +37,8 @@ impl User {
             }
             Way::Reuse => self.reuse(node).await?,
             Way::Cap => {
-                let (scope, policy) = (CapScope::Subject, CapPolicy::EvictOldest);
+                let scope = CapScope::Subject;
+                let policy = CapPolicy::EvictOldest;
                 let new = NewFamily::new(name, name).cap(FamilyCap { max: 1, scope, policy });
                 store.create_family(new, PATIENCE).await?;
             }
@@ -109,7 +112,8 @@ impl User {
 
     /// Refreshes both tokens, and presents the spent ones again.
     async fn reuse(&mut self, node: &Node) -> Result<()> {
-        let (store, own) = (self.store(node)?, RotateContext::new(&*self.name));
+        let store = self.store(node)?;
+        let own = RotateContext::new(&*self.name);
         let native = async || store.rotate(&self.token, own.clone(), PATIENCE).await;
         let opaque =
             async |next| store.rotate_opaque(&self.opaque, &next, own.clone(), PATIENCE).await;
@@ -126,7 +130,9 @@ impl User {
 
     /// Some things can't get an end later. This replaces them by new ones, and lets those expire.
     pub async fn expire_from_the_start(&mut self, node: &Node) -> Result<()> {
-        let (store, admin, name) = (self.store(node)?, node.client().admin(), &*self.name);
+        let store = self.store(node)?;
+        let admin = node.client().admin();
+        let name = &*self.name;
         self.session = format!("{name}-short");
         store
             .create_session(NewSession::new(&*self.session, name).lifetime(SHORT), PATIENCE)

@@ -157,7 +157,9 @@ async fn exchange(
     key: &str,
     value: i64,
 ) -> Result<Outcome> {
-    let (mut request, mut awaited, value) = (String::new(), 0, value.to_string());
+    let mut request = String::new();
+    let mut awaited = 0;
+    let value = value.to_string();
     for command in commands.split('|') {
         awaited += 1;
         request += &format!("*{}\r\n", command.split(' ').count());
@@ -216,7 +218,8 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     let used = &callers.stage.used;
     used.borrow_mut().insert(KINDS, BTreeSet::from([node]));
     let mut connection = Connection::new(node);
-    let (begun, lasts) = (now(), format!("SET K V PX {}", LASTS.as_millis()));
+    let begun = now();
+    let lasts = format!("SET K V PX {}", LASTS.as_millis());
     connection.insist(&lasts, "short", 1).await?;
     ends_in_time(&callers.stage, begun, async || {
         Ok(connection.insist("GET K", "short", 0).await?.is_some())
@@ -237,8 +240,10 @@ pub async fn holds(callers: &Callers) -> Result<()> {
 
 /// One caller at each node uses the key of this round. Returns how many commands that were.
 async fn play(callers: &Callers, round: usize) -> Result<usize> {
-    let (key, [set, increment, get]) = (&format!("key-{round}"), FORMS[round % FORMS.len()]);
-    let (recording, values) = (&Recording::<Key>::default(), &AtomicI64::new(1));
+    let key = &format!("key-{round}");
+    let [set, increment, get] = FORMS[round % FORMS.len()];
+    let recording = &Recording::<Key>::default();
+    let values = &AtomicI64::new(1);
     let caller = |node: usize| async move {
         let mut connection = Connection::new(node);
         if let Some((add @ ("HSET" | "ZADD"), _)) = set.split_once(' ') {
@@ -248,9 +253,10 @@ async fn play(callers: &Callers, round: usize) -> Result<usize> {
             sleep(choose(|rng| rng.random_range(Duration::ZERO..REST))).await;
             let value = values.fetch_add(1, Ordering::Relaxed) * 1_000;
             let lasts_ms = choose(|rng| rng.random_range(1..3_000));
-            let expires = match set.starts_with("HSET") {
-                true => format!("HSETEX K PX {lasts_ms} FIELDS 1 number V"),
-                false => format!("SET K V PX {lasts_ms}"),
+            let expires = if set.starts_with("HSET") {
+                format!("HSETEX K PX {lasts_ms} FIELDS 1 number V")
+            } else {
+                format!("SET K V PX {lasts_ms}")
             };
             let (asked, mut commands) = match choose(|rng| rng.random_range(0..10)) {
                 1 if set.contains("SET") => (Key::Set { value, expires: true }, &*expires),
@@ -258,7 +264,8 @@ async fn play(callers: &Callers, round: usize) -> Result<usize> {
                 2..6 => (Key::Incr { answer: None }, increment),
                 _ => (Key::Get { answer: None }, get),
             };
-            let (invoked, mut value) = (recording.invoke(), value);
+            let invoked = recording.invoke();
+            let mut value = value;
             if commands.starts_with("WATCH") {
                 let Outcome::Answered(seen) = connection.run(commands, key, value).await? else {
                     continue;

@@ -37,7 +37,8 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     let (leader, before) = callers.of_leader().await?;
     for node in callers.founders() {
         let tenant = callers.tenant_on(node)?;
-        let (mut writes, mut reads) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut reads = Vec::new();
         for _ in 0..CALLS {
             let begun = now();
             tenant.put_record(NewRecord::new("timed", digest("timed")), PATIENCE).await?;
@@ -59,7 +60,8 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     ensure!(after.term == before.term, "a calm cluster has elected another leader");
 
     callers.stage.order(Order::CutOff(leader)).await;
-    let (begun, node) = (now(), 1);
+    let begun = now();
+    let node = 1;
     callers.tenant_on(node)?.put_record(NewRecord::new("timed", digest("timed")), PATIENCE).await?;
     let took = now() - begun;
     ensure!(took <= FAILOVER_MAX, "without the leader, a write at node {node} takes {took:?}");

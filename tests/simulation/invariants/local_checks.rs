@@ -71,7 +71,8 @@ async fn pause(ms: std::ops::Range<u64>) {
 
 impl Users<'_> {
     async fn turn_on(&self) -> Result<()> {
-        let (admin, until) = (self.callers.any.admin(), now() + PATIENCE * 2);
+        let admin = self.callers.any.admin();
+        let until = now() + PATIENCE * 2;
         while let Err(error) = admin.enable_local_checks(&[], &[], PATIENCE / 10).await {
             ensure!(now() < until, "local checks can't be turned on: {error}");
             pause(50..100).await;
@@ -84,13 +85,10 @@ impl Users<'_> {
         let admin = self.callers.any.admin();
         loop {
             pause(1_000..5_000).await;
-            match chance(50) {
-                true => _ = admin.disable_local_checks(PATIENCE / 10).await,
-                false => {
-                    _ = admin
-                        .enable_local_checks(&[], &["web/session".into()], PATIENCE / 10)
-                        .await;
-                }
+            if chance(50) {
+                _ = admin.disable_local_checks(PATIENCE / 10).await
+            } else {
+                _ = admin.enable_local_checks(&[], &["web/session".into()], PATIENCE / 10).await;
             }
             pause(0..700).await;
             _ = self.turn_on().await;
@@ -139,7 +137,8 @@ impl Users<'_> {
         let is_frozen = moment == Moment::Frozen;
         stage.order(if is_frozen { Order::StandStill(node) } else { Order::CutOff(node) }).await;
         // These calls may fail, and the first one does: it gives up before it has waited.
-        let (admin, soon) = (self.nodes[leader - 1].admin(), ANSWERED_WITHIN);
+        let admin = self.nodes[leader - 1].admin();
+        let soon = ANSWERED_WITHIN;
         if moment == Moment::TurnedOff {
             _ = admin.disable_local_checks(soon).await;
         } else if moment == Moment::Removed {
@@ -148,8 +147,8 @@ impl Users<'_> {
             stage.release(node).await;
             _ = admin.remove_member(member.context("it is no member")?.node_id, soon).await;
         }
-        let (enders, within) =
-            (self.enders(Some(node)), if is_frozen { CHECKED_WITHIN } else { soon });
+        let enders = self.enders(Some(node));
+        let within = if is_frozen { CHECKED_WITHIN } else { soon };
         let ends = logins.iter().map(|login| login.end_and_check(&enders, &self.nodes, within));
         let healing = async {
             pause(1_400..1_800).await;

@@ -27,7 +27,8 @@ async fn grace(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
     let own = || RotateContext::new("web");
     let first = tenant.create_family(NewFamily::new("carol", "web").grace(LASTS), PATIENCE).await?;
-    let (mut token, mut spent) = (first.token.clone(), None);
+    let mut token = first.token.clone();
+    let mut spent = None;
     while spent.is_none_or(|spent| now() < spent + LASTS + DOUBT) {
         match tenant.rotate(&token, own(), PATIENCE).await? {
             Rotation::Rotated(issued) | Rotation::Replayed(issued) => token = issued.token,
@@ -46,7 +47,8 @@ async fn grace(callers: &Callers) -> Result<()> {
 
 async fn lifetime(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
-    let (key, begun) = (digest("short"), now());
+    let key = digest("short");
+    let begun = now();
     let new = NewRecord::new("note", key).lifetime(LASTS);
     tenant.put_record(new, PATIENCE).await?;
     ends_in_time(&callers.stage, begun, async || {

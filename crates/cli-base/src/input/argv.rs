@@ -162,7 +162,8 @@ impl Arguments {
 /// Moves flags such as `--tenant acme` from before the command to the end of its words.
 fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
-    let (mut all, mut moved) = (Vec::from_iter(words.next()), Vec::new());
+    let mut all = Vec::from_iter(words.next());
+    let mut moved = Vec::new();
     while let Some(word) = words.next_if(|it| it != "--" && root.find_subcommand(it).is_none()) {
         let flag = word.to_str().and_then(|it| it.strip_prefix("--")).unwrap_or_default();
         let name = flag.split('=').next().unwrap_or_default();
@@ -203,9 +204,12 @@ pub fn all_variables(command: &Command) -> BTreeSet<&str> {
 }
 
 fn with_dashes(command: Command) -> Command {
-    let positional = |argument: Arg| match argument.is_positional() && !argument.is_last_set() {
-        true => argument.allow_hyphen_values(true),
-        false => argument,
+    let positional = |argument: Arg| {
+        if argument.is_positional() && !argument.is_last_set() {
+            argument.allow_hyphen_values(true)
+        } else {
+            argument
+        }
     };
     command.mut_args(positional).mut_subcommands(with_dashes)
 }
@@ -236,9 +240,10 @@ fn dashed<'c>(command: &'c Command, text: &str) -> DashedWord<'c> {
         Some(flag) if flag.get_action().takes_values() => {
             let rest = rest.strip_prefix('=').unwrap_or(rest);
             let values = flag.get_possible_values();
-            match values.iter().any(|value| value.matches(rest, false)) {
-                true => DashedWord::Flag(flag, Some(rest.to_owned())),
-                false => DashedWord::Value,
+            if values.iter().any(|value| value.matches(rest, false)) {
+                DashedWord::Flag(flag, Some(rest.to_owned()))
+            } else {
+                DashedWord::Value
             }
         }
         _ => DashedWord::Value,

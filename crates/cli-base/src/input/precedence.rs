@@ -62,7 +62,8 @@ pub fn apply(root: &Command, words: &mut Arguments) -> Result<()> {
 /// The profile of the variable, or the default one. Its keys and its tenant are not meant for
 /// another cluster.
 fn unnamed_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result<Profile> {
-    let (all, chosen) = (Profiles::load()?, variable(PROFILE));
+    let all = Profiles::load()?;
+    let chosen = variable(PROFILE);
     let Some(name) = chosen.as_ref().or(all.default.as_ref()) else { return Ok(Profile::new()) };
     let profile = all.get(name)?;
     let own = profile.get("endpoint").map_or("", String::as_str);

@@ -56,7 +56,8 @@ pub fn full_message(error: &anyhow::Error) -> String {
 /// If the tenant or something in it doesn't exist, names it: the command may have used the default
 /// tenant.
 pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
-    let (mut verb, mut command) = ("", matches);
+    let mut verb = "";
+    let mut command = matches;
     while let Some(next) = command.subcommand() {
         (verb, command) = next;
     }
@@ -99,7 +100,8 @@ pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow
 
 impl ErrorReport {
     fn of(error: &anyhow::Error) -> Self {
-        let (code, whole) = (Exit::of(error).name(), full_message(error));
+        let code = Exit::of(error).name();
+        let whole = full_message(error);
         let mut report = Self { code, message: whole, ..Self::default() };
         report.reason = match error.downcast_ref::<Error>() {
             Some(inner) => {
@@ -155,9 +157,10 @@ fn plain_message(error: &anyhow::Error) -> String {
     };
     let cause = last.as_ref().and_then(|last| last.split("; ").next());
     let cause = cause.map(|cause| format!(" (the last error: {cause})")).unwrap_or_default();
-    let effect = match outcome_unknown {
-        true => "The request may still take effect: check that before you repeat it.",
-        false => "The request had no effect.",
+    let effect = if outcome_unknown {
+        "The request may still take effect: check that before you repeat it."
+    } else {
+        "The request had no effect."
     };
     message.replace(&late.to_string(), &format!("no answer came in time{cause}. {effect}"))
 }
@@ -189,7 +192,8 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
 /// Prints an error in the command line, or the help that it asked for.
 pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     if !error.use_stderr() {
-        let (help, screen) = (error.render(), Screen::of(std::io::stdout()));
+        let help = error.render();
+        let screen = Screen::of(std::io::stdout());
         let help = if screen.has_colour { help.ansi().to_string() } else { help.to_string() };
         // The reader may have gone.
         let _ = crate::output::write(&help);
@@ -206,7 +210,8 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
             // The usage is for people.
             let message = text.split("\n\nUsage:").next().unwrap_or_default();
             let message = message.trim().trim_start_matches("error: ").to_owned();
-            let (code, reason) = (Exit::Usage.name(), "USAGE".to_owned());
+            let code = Exit::Usage.name();
+            let reason = "USAGE".to_owned();
             say(&ErrorReport { code, reason, message, ..ErrorReport::default() }.json());
         }
     }

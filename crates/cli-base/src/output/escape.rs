@@ -33,9 +33,10 @@ fn escape_where(text: &str, wrong: impl Fn(char) -> bool) -> Cow<'_, str> {
     }
     let mut escaped = String::with_capacity(text.len() + 8);
     for character in text.chars() {
-        match wrong(character) {
-            true => escaped.extend(character.escape_default()),
-            false => escaped.push(character),
+        if wrong(character) {
+            escaped.extend(character.escape_default())
+        } else {
+            escaped.push(character)
         }
     }
     escaped.into()

@@ -241,9 +241,10 @@ impl Printout {
                 None => rows.to_mut().push(vec![(*label).to_owned(), text.clone()]),
             }
         }
-        let table = match is_empty {
-            true => "There are none.\n".to_owned(),
-            false => table::render(&self.headings, &rows, screen),
+        let table = if is_empty {
+            "There are none.\n".to_owned()
+        } else {
+            table::render(&self.headings, &rows, screen)
         };
         let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
         let shown =

@@ -38,7 +38,8 @@ pub fn stopped(by: &RevokedBy, why: &str) -> String {
 
 /// Formats a refusal: the rule that refused, with its name in the API, and what to do.
 pub fn refused(refusal: Refusal) -> Printout {
-    let (reason, message) = (reason(&refusal), message(&refusal));
+    let reason = reason(&refusal);
+    let message = message(&refusal);
     let printout = Printout::default()
         .json("result", "REFUSED")
         .json("reason", reason)

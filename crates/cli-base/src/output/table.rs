@@ -19,7 +19,8 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     let shown = columns(headings, &lines, screen.columns.unwrap_or(usize::MAX));
     let mut text = String::new();
     for (nth, line) in lines.iter().enumerate() {
-        let (mut printed, mut indent) = (String::new(), 0);
+        let mut printed = String::new();
+        let mut indent = 0;
         for (cell, column, width) in
             shown.iter().filter_map(|it| Some((line.get(it.0)?, it.0, it.1)))
         {
@@ -87,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_narrow_terminal_keeps_the_state_and_names_what_it_hides() {
-        let (headings, long) = (["NAME", "DEVICE", "STATE"], "x".repeat(50));
+        let headings = ["NAME", "DEVICE", "STATE"];
+        let long = "x".repeat(50);
         let row = ["田中太郎", &long, "ok"];
         let narrow = "NAME      STATE\n田中太郎  ok\nA wider window or a pipe also shows DEVICE.\n";
         assert_eq!(at(Some(60), &headings, &row), narrow);

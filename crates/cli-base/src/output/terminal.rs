@@ -49,9 +49,12 @@ impl Screen {
     /// Breaks long lines. Indented commands stay whole, so that they can be copied.
     pub fn fit(self, text: &str) -> String {
         let Some(columns) = self.columns else { return text.to_owned() };
-        let fit = |line: &str| match line.starts_with("  jeton ") || line.starts_with("  curl ") {
-            true => line.to_owned(),
-            false => wrap_hanging(line, columns),
+        let fit = |line: &str| {
+            if line.starts_with("  jeton ") || line.starts_with("  curl ") {
+                line.to_owned()
+            } else {
+                wrap_hanging(line, columns)
+            }
         };
         text.split('\n').map(fit).collect::<Vec<_>>().join("\n")
     }
@@ -88,7 +91,8 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
 
 /// Replaces the line of progress, if standard error can show one. An empty text removes it.
 pub fn show_progress(text: &str) {
-    let (screen, mut is_shown) = (Screen::of(io::stderr()), SHOWS_PROGRESS.lock());
+    let screen = Screen::of(io::stderr());
+    let mut is_shown = SHOWS_PROGRESS.lock();
     if screen.can_redraw() && (*is_shown || !text.is_empty()) {
         // A line that wraps could not be replaced.
         let room = screen.columns.unwrap_or(COLUMNS).saturating_sub(1);

@@ -32,7 +32,8 @@ where
     let progress = Arc::new(Progress::new(parts, until));
     let mut tasks = JoinSet::new();
     for _ in 0..callers.min(parts) {
-        let (progress, part) = (Arc::clone(&progress), part.clone());
+        let progress = Arc::clone(&progress);
+        let part = part.clone();
         tasks.spawn(async move {
             let mut done = Vec::new();
             while let Some(number) = progress.take() {

@@ -57,10 +57,12 @@ impl Progress {
         }
         let mut ticks = interval_at(Instant::now() + EVERY, EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut before, mut at) = (0, Instant::now());
+        let mut before = 0;
+        let mut at = Instant::now();
         loop {
             ticks.tick().await;
-            let (done, now) = (self.done.load(Ordering::Relaxed), Instant::now());
+            let done = self.done.load(Ordering::Relaxed);
+            let now = Instant::now();
             let until = self.until.map(|until| until.saturating_duration_since(now));
             say(&line(doing, done, self.parts, done - before, now - at, until));
             (before, at) = (done, now);
@@ -178,7 +180,8 @@ mod tests {
     #[test]
     fn the_time_left_follows_from_the_recent_speed() {
         let line = |done, parts, lately, until: Option<u64>| {
-            let (within, until) = (Duration::from_secs(3), until.map(Duration::from_secs));
+            let within = Duration::from_secs(3);
+            let until = until.map(Duration::from_secs);
             super::line("families", done, parts, lately, within, until)
         };
         let printed = line(250_000, 1_000_000, 30_000, None);

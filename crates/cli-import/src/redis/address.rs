@@ -52,9 +52,10 @@ impl Address {
         let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let login = [user, password].into_iter().filter(|it| !it.is_empty()).map(decode).collect();
         let host = uri.host().filter(|host| !host.is_empty()).ok_or("has no host")?;
-        let port = match place.trim_end_matches(':') == host {
-            true => 6379,
-            false => uri.port_u16().ok_or("has no valid port")?,
+        let port = if place.trim_end_matches(':') == host {
+            6379
+        } else {
+            uri.port_u16().ok_or("has no valid port")?
         };
         Ok(Self { host: host.to_owned(), port, tls, login, db })
     }

@@ -139,10 +139,13 @@ impl<'a> Copier<'a> {
     pub async fn pass(&mut self, is_stopped: &AtomicBool) -> Result<Counts> {
         let now = self.clock.now();
         (self.pass, self.has_lapsed_keys) = (self.pass + 1, false);
-        let (mut counts, before) = (Counts::default(), self.source.counters().await?);
+        let mut counts = Counts::default();
+        let before = self.source.counters().await?;
         let size = |counters: &[Counters]| counters.iter().map(|it| it.keys).sum::<u64>();
         let progress = Progress::new(u32::try_from(size(&before)).unwrap_or(u32::MAX), None);
-        let (is_first, mut listed, mut scan) = (self.pass == 1, 0, Scan::new(self.selection));
+        let is_first = self.pass == 1;
+        let mut listed = 0;
+        let mut scan = Scan::new(self.selection);
         let copying = async {
             while let Some(page) = scan.next_page(&mut self.source).await? {
                 self.copy(&page, &mut counts).await?;
@@ -182,7 +185,8 @@ impl<'a> Copier<'a> {
     async fn copy(&mut self, page: &Page, counts: &mut Counts) -> Result<()> {
         self.recall(page, counts).await?;
         self.drop_hidden_copies(page).await?;
-        let (mut changes, mut moves) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut moves = Vec::new();
         for key in &page.keys {
             let Some(old) = self.see(key, page.shard) else { continue };
             moves.extend(movement(key, &old).map(|condition| (key, condition)));
@@ -255,7 +259,9 @@ impl<'a> Copier<'a> {
 
     /// Notes a key. Returns what was known of it, unless this pass has seen it already.
     fn see(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
-        let (pass, ends, unknown) = (self.pass, key.ends, self.unknown(key, shard));
+        let pass = self.pass;
+        let ends = key.ends;
+        let unknown = self.unknown(key, shard);
         let known = self.known.entry(key.name.clone()).or_insert(unknown);
         let old = std::mem::replace(known, KnownKey { ends, pass, is_kept: false, ..*known });
         (old.pass < pass).then_some(old)
@@ -290,7 +296,8 @@ impl<'a> Copier<'a> {
     fn settle(&mut self, change: &Change<'_>, state: CopyState, is_there: bool) {
         let subject = change.subject.as_ref().map(|it| user_hash(&change.key.name, it.as_str()));
         if let Some(known) = self.known.get_mut(&change.key.name) {
-            let (value, copy_ends) = (change.value, change.key.ends);
+            let value = change.value;
+            let copy_ends = change.key.ends;
             let was_there = known.was_there || is_there;
             *known = KnownKey { state, value, subject, copy_ends, was_there, ..*known };
         }
@@ -307,7 +314,10 @@ impl<'a> Copier<'a> {
         changes: &mut Vec<Change<'_>>,
         counts: &mut Counts,
     ) -> Result<()> {
-        let (mut new, mut logins, mut saved, mut questions) = (vec![], vec![], vec![], vec![]);
+        let mut new = vec![];
+        let mut logins = vec![];
+        let mut saved = vec![];
+        let mut questions = vec![];
         for (place, Change { key, subject, old, .. }) in changes.iter().enumerate() {
             let is_new = old.state == CopyState::Missing;
             if let Some(subject) = subject
@@ -362,7 +372,8 @@ impl<'a> Copier<'a> {
 
     /// Writes the values, and returns one answer for each.
     async fn send(&mut self, changes: &[Change<'_>]) -> Result<Vec<RedisAnswer>> {
-        let (mut commands, mut last_ones) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut last_ones = Vec::new();
         for Change { key, old, .. } in changes {
             let again = old.state != CopyState::Missing;
             if let Ok(value) = &key.value {
@@ -390,7 +401,8 @@ impl<'a> Copier<'a> {
         let mut extensions = Vec::new();
         let ended = RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
         for (change, answer) in changes.iter().zip(&answers) {
-            let (key, is_new) = (change.key, change.old.state == CopyState::Missing);
+            let key = change.key;
+            let is_new = change.old.state == CopyState::Missing;
             let answer = match answer {
                 RedisAnswer::List(executed) => executed.last().unwrap_or(&RedisAnswer::NilList),
                 answer => answer,
@@ -427,7 +439,8 @@ impl<'a> Copier<'a> {
         now: &[Counters],
         counts: &mut Counts,
     ) -> Result<()> {
-        let (pass, passed) = (self.pass, Instant::now());
+        let pass = self.pass;
+        let passed = Instant::now();
         let has_expired = |key: &KnownKey| key.ends.is_some_and(|ends| ends <= passed);
         for (name, _) in self.known.extract_if(|_, key| key.pass < pass && has_expired(key)) {
             self.journal.advance(&name, Stage::Copied, Stage::Deleted);
@@ -447,7 +460,8 @@ impl<'a> Copier<'a> {
             if key.pass == pass || key.is_kept {
                 return true;
             }
-            let (now, earlier) = (&now[key.shard], &earlier[key.shard]);
+            let now = &now[key.shard];
+            let earlier = &earlier[key.shard];
             key.is_kept =
                 now.has_flushed(earlier) || now.may_have_evicted(earlier, key.ends.is_some());
             counts.kept += u64::from(key.is_kept && key.state != CopyState::Missing);
@@ -508,7 +522,8 @@ fn fields(answer: &RedisAnswer) -> Result<&[RedisAnswer]> {
 
 /// If the end of a key has moved: the condition on which its copy follows.
 fn movement(key: &Key, old: &KnownKey) -> Option<&'static str> {
-    let (ends, copy_ends) = (key.ends?, old.copy_ends?);
+    let ends = key.ends?;
+    let copy_ends = old.copy_ends?;
     match old.state {
         CopyState::Missing => None,
         _ if old.ends.is_some_and(|ended| ends + key.unsure + EARLIER < ended) => Some("LT"),

@@ -115,8 +115,11 @@ impl Journal {
         clock: ClusterClock,
         timeout: Duration,
     ) -> Result<Self> {
-        let (index, source) = (digest([db]), id(source.as_bytes()));
-        let (mut entries, mut records, mut next) = (HashMap::new(), Vec::new(), None::<String>);
+        let index = digest([db]);
+        let source = id(source.as_bytes());
+        let mut entries = HashMap::new();
+        let mut records = Vec::new();
+        let mut next = None::<String>;
         loop {
             let page = tenant.find_records(KIND, index, next.as_deref(), RECORDS_MAX, timeout);
             let page = page.await.context("the notes of earlier imports can't be read")?.value;
@@ -135,7 +138,8 @@ impl Journal {
             }
             next = page.next;
             if next.is_none() {
-                let (aliases, unsaved) = ([source].into(), Vec::new());
+                let aliases = [source].into();
+                let unsaved = Vec::new();
                 return Ok(Self {
                     clock,
                     tenant,
@@ -184,7 +188,8 @@ impl Journal {
     }
 
     pub fn note(&mut self, name: &[u8], written: Written) {
-        let (name, now) = (id(name), self.clock.now());
+        let name = id(name);
+        let now = self.clock.now();
         let old = self.entries.get(&name);
         if old.is_none_or(|old| old.written != written) {
             let at = old.map_or(now, |old| now.max(UnixMs(old.at.0 + 1)));
@@ -203,7 +208,8 @@ impl Journal {
 
     /// Writes the journal anew if it has far more records than it needs.
     pub async fn shorten(&mut self) -> Result<()> {
-        let (old, now) = (self.records.len(), self.clock.now());
+        let old = self.records.len();
+        let now = self.clock.now();
         if old <= 2 * self.entries.len() / ENTRIES_MAX + SPARE_RECORDS {
             return Ok(());
         }

@@ -93,7 +93,8 @@ async fn read_once(
     let reads = commands_for(&plans, |kind| commands(kind).1);
     let reads = reads.chain(plans.iter().map(|(name, _)| command("PTTL", name)));
     let mut values = ask_each(server, reads).await?;
-    let (unsure, mut changed) = (asked.elapsed(), Vec::new());
+    let unsure = asked.elapsed();
+    let mut changed = Vec::new();
     let lifetimes = values.split_off(values.len() - plans.len());
     let mut values = values.into_iter();
     for ((name, plan), lifetime) in plans.into_iter().zip(lifetimes) {
@@ -126,7 +127,8 @@ async fn read_once(
 
 /// From Redis 7.4 and Valkey 9 on, each field of a hash can have a lifetime.
 async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Result<()> {
-    let (mut hashes, mut commands) = (Vec::new(), Vec::new());
+    let mut hashes = Vec::new();
+    let mut commands = Vec::new();
     for key in keys {
         let Ok(KeyValue::Hash(hash)) = &key.value else { continue };
         let head = command(&format!("HPTTL FIELDS {}", hash.len()), &key.name);

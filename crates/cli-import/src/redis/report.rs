@@ -128,7 +128,8 @@ impl Counts {
     /// The last printout of a run, and whether the run has succeeded. `notes` come before its last
     /// line.
     pub fn conclude(&self, comparison: &Comparison, notes: Vec<String>) -> (Printout, bool) {
-        let (Comparison { in_redis, in_jeton }, refused) = (comparison, self.refused_keys());
+        let Comparison { in_redis, in_jeton } = comparison;
+        let refused = self.refused_keys();
         let compared = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
         let (result, last_line) = if refused > 0 {
             (

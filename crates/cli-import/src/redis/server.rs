@@ -53,7 +53,8 @@ pub struct RedisServer {
 
 impl RedisServer {
     pub async fn connect(address: Address, access: &Access) -> Result<Self> {
-        let (place, authorities) = (address.host_port(), access.authorities.clone());
+        let place = address.host_port();
+        let authorities = access.authorities.clone();
         let tls = address.tls.then(|| with!(Tls::new().or_1_2(), authorities = authorities));
         let connection = timeout(access.patience, RedisConnection::connect(&place, tls)).await;
         let connection = connection.map_err(std::io::Error::from).flatten();
@@ -128,7 +129,8 @@ impl RedisServer {
             }
             _ => (error, "Import again when Redis answers"),
         };
-        let (place, said) = (self.address.host_port(), said.trim_end_matches('.'));
+        let place = self.address.host_port();
+        let said = said.trim_end_matches('.');
         anyhow!("Redis at {place} refuses {command}: {said}. {advice}")
     }
 

@@ -137,7 +137,8 @@ impl Shard {
     /// Waits until a replica has all that its primary has now.
     async fn catch_up(&mut self) -> Result<()> {
         let Some(primary) = &mut self.primary else { return Ok(()) };
-        let (wanted, since) = (primary.info().await?.number("master_repl_offset"), Instant::now());
+        let wanted = primary.info().await?.number("master_repl_offset");
+        let since = Instant::now();
         while self.server.info().await?.number("slave_repl_offset") < wanted {
             let place = self.server.address.host_port();
             ensure!(

@@ -69,7 +69,8 @@ pub fn write(
     since: UnixMs,
     again: bool,
 ) -> Vec<Vec<Bytes>> {
-    let ((add, words), left) = (words(value), ends.map(millis_until));
+    let (add, words) = words(value);
+    let left = ends.map(millis_until);
     let count = match value {
         KeyValue::Text(_) => {
             let left = left.into_iter().flat_map(|left| ["PX".into(), left]);

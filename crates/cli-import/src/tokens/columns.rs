@@ -120,9 +120,10 @@ impl Survey {
                 .any(|(_, other, better)| other == field && better < rank && !adds(better));
             self.columns[*place].is_outranked |= has_better;
         }
-        match self.columns.len() > COLUMNS_MAX {
-            true => Err(format!("it has more than {COLUMNS_MAX} columns: write one row a token")),
-            false => Ok(()),
+        if self.columns.len() > COLUMNS_MAX {
+            Err(format!("it has more than {COLUMNS_MAX} columns: write one row a token"))
+        } else {
+            Ok(())
         }
     }
 

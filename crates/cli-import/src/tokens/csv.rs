@@ -40,7 +40,9 @@ pub fn header(
 
 /// Returns the next row that has a content.
 pub fn next_row(lines: &mut Lines<impl BufRead>, separator: char) -> Result<Option<Cells>, String> {
-    let (mut row, mut line, mut bytes) = (OpenRow::default(), lines.number, 0);
+    let mut row = OpenRow::default();
+    let mut line = lines.number;
+    let mut bytes = 0;
     while let Some(text) = lines.next_line()? {
         row.add(&text, separator);
         bytes += text.len();
@@ -55,9 +57,10 @@ pub fn next_row(lines: &mut Lines<impl BufRead>, separator: char) -> Result<Opti
             (line, bytes) = (lines.number, 0);
         }
     }
-    match row.is_quoted {
-        true => Err(format!("the quotation mark in line {line} is never closed")),
-        false => Ok(None),
+    if row.is_quoted {
+        Err(format!("the quotation mark in line {line} is never closed"))
+    } else {
+        Ok(None)
     }
 }
 

@@ -62,9 +62,10 @@ pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static 
     }
     // Some programs write seconds with a fraction.
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((&text, "0"));
-    let (unix_ms, has_zone) = match is_digits(whole) && is_digits(fraction) {
-        true => (number(whole)?, true),
-        false => date_time(&text, order)?,
+    let (unix_ms, has_zone) = if is_digits(whole) && is_digits(fraction) {
+        (number(whole)?, true)
+    } else {
+        date_time(&text, order)?
     };
     match u64::try_from(unix_ms) {
         Ok(unix_ms @ EARLIEST..) if has_zone => Ok(FileTime::Exact(UnixMs(unix_ms))),

@@ -24,7 +24,8 @@ impl<R: BufRead> Lines<R> {
 
     /// Returns the next line. It ends with `\n`, unless the text ends without a line break.
     pub fn next_line(&mut self) -> Result<Option<String>, String> {
-        let (mut line, number) = (Vec::new(), self.number);
+        let mut line = Vec::new();
+        let number = self.number;
         let mut limited = self.text.by_ref().take(BYTES_MAX as u64);
         match limited.read_until(self.end, &mut line).map_err(|error| error.to_string())? {
             0 => return Ok(None),

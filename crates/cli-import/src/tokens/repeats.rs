@@ -64,7 +64,8 @@ impl Mentions {
     pub fn compare(self) -> io::Result<Repeats> {
         let mut repeats = Repeats::default();
         for part in self.parts {
-            let (mut part, mut bytes) = (part.into_inner()?, Vec::new());
+            let mut part = part.into_inner()?;
+            let mut bytes = Vec::new();
             part.rewind()?;
             part.read_to_end(&mut bytes)?;
             let mentions: &mut [Mention] = bytes.as_chunks_mut().0.as_chunks_mut().0;

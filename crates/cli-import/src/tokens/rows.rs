@@ -127,9 +127,10 @@ fn of_json_line(line: usize, text: &str) -> Result<Row, Problem> {
         Err(error) => error,
     };
     // The error's own message may repeat a token.
-    let why = match error.is_eof() {
-        true => "it is not a valid JSON object: it is cut off".to_owned(),
-        false => format!("it is not a valid JSON object from column {}", error.column()),
+    let why = if error.is_eof() {
+        "it is not a valid JSON object: it is cut off".to_owned()
+    } else {
+        format!("it is not a valid JSON object from column {}", error.column())
     };
     Err(Problem { line, why })
 }
@@ -150,7 +151,8 @@ fn next_object(
 }
 
 fn of_cells(Cells { line, cells, is_closed }: Cells, names: &[Arc<str>]) -> Result<Row, Problem> {
-    let (found, columns) = (cells.len(), names.len());
+    let found = cells.len();
+    let columns = names.len();
     if found != columns {
         let guess = if found < columns { "is it cut off" } else { "is a quotation mark missing" };
         let why = format!("it has {found} cells, but the header has {columns}: {guess}?");

@@ -234,8 +234,8 @@ fn the_tables_of_frameworks_are_read_or_explained() {
 
     let hex = |text: &str| jeton_core::text::hex::encode(text.as_bytes());
     let spring = |invalidated: bool| {
-        let (token, metadata) =
-            (hex(TOKEN), format!(r#"{{"metadata.token.invalidated":{invalidated}}}"#));
+        let token = hex(TOKEN);
+        let metadata = format!(r#"{{"metadata.token.invalidated":{invalidated}}}"#);
         let header = "registered_client_id,principal_name,state,access_token_expires_at,\
                       refresh_token_value,refresh_token_expires_at,refresh_token_metadata";
         let row =

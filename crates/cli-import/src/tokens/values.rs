@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_token_and_its_hash_are_the_same_however_that_is_written() {
-        let (token, digits) = (of_token(TOKEN).unwrap(), hex::encode(&Sha256::digest(TOKEN)));
+        let token = of_token(TOKEN).unwrap();
+        let digits = hex::encode(&Sha256::digest(TOKEN));
         for written in [
             digits.clone(),
             digits.to_uppercase(),

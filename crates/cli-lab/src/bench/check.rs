@@ -183,7 +183,8 @@ struct Bench {
 
 impl Bench {
     async fn measure(&self) -> Result<CheckTimes> {
-        let (view, names) = (&self.view, &self.names);
+        let view = &self.view;
+        let names = &self.names;
         let all = |jti, place: usize| {
             let mut family = [0; 16];
             family[..8].copy_from_slice(&(place as u64).to_le_bytes());
@@ -221,7 +222,9 @@ impl Bench {
     /// the runtime update the view meanwhile.
     async fn time(&self, mut ask: impl FnMut(usize) -> bool) -> Result<f64> {
         let len = self.names.revoked.len();
-        let (mut calls, mut right, mut place) = (0_u64, 0_u64, 0);
+        let mut calls = 0_u64;
+        let mut right = 0_u64;
+        let mut place = 0;
         let started = Instant::now();
         while started.elapsed() < self.seconds {
             for _ in 0..ROUND {

@@ -121,7 +121,8 @@ impl Clock {
 
     /// Ends the measurement.
     pub async fn stop(self, nodes: &impl Nodes) -> Result<ResourceUsage> {
-        let (time, cpu) = (self.at.elapsed(), nodes.cpu_time());
+        let time = self.at.elapsed();
+        let cpu = nodes.cpu_time();
         let standstill = self.probe.stop()?;
         let disk_standstill = self.disk_probe.map(Probe::stop).transpose()?;
         let upkeep = self.upkeep.lock().clone();

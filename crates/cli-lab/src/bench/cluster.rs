@@ -94,7 +94,8 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
     let tenants = [client.tenant(TENANT)?];
     let filled = fill::fill(&tenants, families, in_flight, None, short_lived).await?;
 
-    let (mut items, mut steps) = (Family::all(filled), Vec::new());
+    let mut items = Family::all(filled);
+    let mut steps = Vec::new();
     for rate in rate.into_iter().map(Some) {
         let callers = Caller::distribute(&tenants, items, in_flight);
         let time = Duration::from_secs(seconds);

@@ -60,7 +60,8 @@ pub async fn fill(
     };
     let families = parallel::each("creating families", families, callers, until, create).await?;
     let filled = FillResult { families, took: began.elapsed() };
-    let (made, seconds) = (grouped(filled.families.len() as u64), filled.took.as_secs_f64());
+    let made = grouped(filled.families.len() as u64);
+    let seconds = filled.took.as_secs_f64();
     say(&format!("{made} families in {seconds:.1} s"));
     Ok(filled)
 }

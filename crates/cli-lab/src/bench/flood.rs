@@ -87,7 +87,8 @@ const WARMUP: Duration = Duration::from_secs(1);
 
 /// Formats the latencies of rotations.
 fn waits(latencies: &Histogram<u64>, label: &str) -> Printout {
-    let (p50_us, p99_us) = (latencies.value_at_quantile(0.5), latencies.value_at_quantile(0.99));
+    let p50_us = latencies.value_at_quantile(0.5);
+    let p99_us = latencies.value_at_quantile(0.99);
     let max_us = latencies.max();
     Printout::default()
         .row(
@@ -116,14 +117,13 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
         fill::fill(&tenants, FAMILIES, jeton_cli_base::runtime::parallel::MANY, None, fill::plain)
             .await?;
     let mut families = Family::all(filled);
-    let (mut alone, mut beside) = (Histogram::new(3)?, Histogram::new(3)?);
-    let (mut answers, mut time) = ((0, 0), Duration::ZERO);
+    let mut alone = Histogram::new(3)?;
+    let mut beside = Histogram::new(3)?;
+    let mut answers = (0, 0);
+    let mut time = Duration::ZERO;
     for _ in 0..args.turns {
         for floods in [false, true] {
-            let flood = match floods {
-                true => Some(Flood::start(&args, &cluster).await?),
-                false => None,
-            };
+            let flood = if floods { Some(Flood::start(&args, &cluster).await?) } else { None };
             let callers = Caller::distribute(&tenants, families, CALLERS);
             let clock = Duration::from_secs(args.seconds);
             let rate = Some(args.rate);
@@ -144,7 +144,8 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
     let a_second = |count| per(as_f64(count), time.as_secs_f64());
-    let (answered, refused) = (a_second(answers.0), a_second(answers.1));
+    let answered = a_second(answers.0);
+    let refused = a_second(answers.1);
     // The ratio of the two 99th percentiles.
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
     let p99_ratio = per(p99(&beside), p99(&alone));
@@ -184,7 +185,8 @@ impl Flood {
         let leader = cluster.leader(nodes::PATIENCE).await?;
         let endpoint = format!("http://{}", cluster.endpoints()[leader]);
         let endpoint = Endpoint::try_from(endpoint)?.local_address(Some(FROM));
-        let (shared, args) = (Arc::<FloodState>::default(), args.clone());
+        let shared = Arc::<FloodState>::default();
+        let args = args.clone();
         let works = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("flood".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -196,7 +198,8 @@ impl Flood {
 
     /// Returns how many operations were answered and refused, and the time that this took.
     fn stop(mut self) -> Result<(u64, u64, Duration)> {
-        let (answered, refused) = (&self.shared.answered, &self.shared.refused);
+        let answered = &self.shared.answered;
+        let refused = &self.shared.refused;
         let counts = (answered.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
         let took = self.began.elapsed();
         self.shared.over.store(true, Ordering::Relaxed);
@@ -251,12 +254,12 @@ async fn ask(endpoint: &Endpoint, args: &FloodArgs, shared: &FloodState) -> Resu
 fn operation(shared: &FloodState, reads: bool) -> v1::Operation {
     let number = shared.next.fetch_add(1, Ordering::Relaxed);
     let key = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
-    let (tenant, kind) = (TENANT.to_owned(), "flood".to_owned());
-    let request = match reads {
-        true => {
-            Request::GetRecord(v1::GetRecordRequest { tenant, kind, key, ..Default::default() })
-        }
-        false => Request::PutRecord(v1::PutRecordRequest {
+    let tenant = TENANT.to_owned();
+    let kind = "flood".to_owned();
+    let request = if reads {
+        Request::GetRecord(v1::GetRecordRequest { tenant, kind, key, ..Default::default() })
+    } else {
+        Request::PutRecord(v1::PutRecordRequest {
             tenant,
             kind,
             request: Some(v1::RequestName { id: key.clone(), age_ms: 0 }),
@@ -264,7 +267,7 @@ fn operation(shared: &FloodState, reads: bool) -> v1::Operation {
             value: vec![7; VALUE].into(),
             lifetime_ms: Some(LIFETIME_MS),
             ..Default::default()
-        }),
+        })
     };
     let request = Some(request);
     v1::Operation { tag: number, deadline_ms: 30_000, request, ..v1::Operation::default() }

@@ -69,7 +69,8 @@ impl Footprint {
             printout.json(name, bytes).row(label, mebibytes(bytes))
         };
         let printout = Printout::default();
-        let (empty, filled) = (&self.memory_empty_bytes, &self.memory_filled_bytes);
+        let empty = &self.memory_empty_bytes;
+        let filled = &self.memory_filled_bytes;
         let printout = nodes(printout, "memory_empty_bytes", "nodes' memory, empty", empty);
         let printout = nodes(printout, "memory_filled_bytes", "nodes' memory, filled", filled);
         let end = &self.memory_end_bytes;

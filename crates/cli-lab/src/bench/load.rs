@@ -59,7 +59,8 @@ impl<W: Work> Load<W> {
     /// Starts the callers. With a rate, together they send this many requests per second.
     pub fn start(callers: Vec<W>, rate: Option<u32>) -> Self {
         let stage = watch::Sender::new(Stage::Idle);
-        let (count, began) = (callers.len(), Instant::now());
+        let count = callers.len();
+        let began = Instant::now();
         let mut set = JoinSet::new();
         for (number, work) in callers.into_iter().enumerate() {
             let schedule = rate.map(|rate| Schedule::of(number, count, rate, began));
@@ -97,7 +98,8 @@ impl<W: Work> Load<W> {
     /// latencies.
     pub async fn stop(mut self) -> Result<(Vec<W>, Histogram<u64>)> {
         self.stage.send_replace(Stage::Over);
-        let (mut callers, mut latencies) = (Vec::new(), Histogram::new(3)?);
+        let mut callers = Vec::new();
+        let mut latencies = Histogram::new(3)?;
         while let Some(caller) = self.callers.join_next().await {
             let caller = caller.context("a caller panicked")??;
             for latency in caller.latencies {

@@ -54,9 +54,10 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     let (at, admin) = (at.collect::<Result<Vec<_>, _>>()?, cluster.client(leader)?.admin());
     let mut times = Times::new();
     for is_local in [false, true].repeat(args.turns.into()) {
-        match is_local {
-            true => drop(admin.enable_local_checks(&[], &[], PATIENCE).await?),
-            false => admin.disable_local_checks(PATIENCE).await?,
+        if is_local {
+            drop(admin.enable_local_checks(&[], &[], PATIENCE).await?)
+        } else {
+            admin.disable_local_checks(PATIENCE).await?
         }
         say(if is_local { "a turn with local checks" } else { "a turn without local checks" });
         sleep(WARMUP).await;
@@ -103,12 +104,14 @@ async fn cut_off_followers(
     voters: &[Tenant],
     leader: usize,
 ) -> Result<Printout> {
-    let (mut answered, mut logout) = (Duration::ZERO, Duration::ZERO);
+    let mut answered = Duration::ZERO;
+    let mut logout = Duration::ZERO;
     for follower in (0..voters.len()).filter(|node| *node != leader) {
         say(&format!("node {} is cut off", follower + 1));
         cluster.cut_off(Some(follower))?;
         let checks = async {
-            let (begun, mut last) = (Instant::now(), Duration::ZERO);
+            let begun = Instant::now();
+            let mut last = Duration::ZERO;
             while begun.elapsed() < WARMUP {
                 if calls::check(&voters[follower], 0, WARMUP / 10).await.is_ok() {
                     last = begun.elapsed();

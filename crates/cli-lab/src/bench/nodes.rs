@@ -72,7 +72,8 @@ impl NodesArgs {
 
     /// Describes how durable an acknowledged write is: a directory in memory makes syncs worthless.
     pub fn durability(&self, cluster: &Cluster) -> String {
-        let (nodes, majority) = (self.nodes, self.nodes / 2 + 1);
+        let nodes = self.nodes;
+        let majority = self.nodes / 2 + 1;
         match jeton_harness::process::is_in_memory(cluster.dir()) {
             Ok(false) => format!("fdatasync on {majority} of {nodes} nodes before each answer"),
             Ok(true) => "none: the data directory is in memory (tmpfs), give --dir".to_owned(),

@@ -143,7 +143,8 @@ impl<I: Item> Caller<I> {
 
 impl<I: Item> Work for Caller<I> {
     async fn ask(&mut self) -> Result<()> {
-        let (place, turn) = (self.turns % self.items.len(), self.first + self.turns);
+        let place = self.turns % self.items.len();
+        let turn = self.first + self.turns;
         self.items[place].visit(&self.tenant, turn, &mut self.aside).await?;
         self.turns += 1;
         Ok(())
@@ -171,7 +172,8 @@ impl LoadArgs {
     }
 
     async fn tenants(&self, cluster: &Cluster) -> Result<Vec<Tenant>> {
-        let (unary, prefer_leader) = (self.unary, !self.any_node);
+        let unary = self.unary;
+        let prefer_leader = !self.any_node;
         let config =
             |config: jeton_client::Config| config.unary(unary).prefer_leader(prefer_leader);
         nodes::tenants(cluster, self.connections, config).await
@@ -184,7 +186,8 @@ impl LoadArgs {
         tenants: &[Tenant],
         mut items: Vec<I>,
     ) -> Result<(Vec<I>, Vec<Step>)> {
-        let (warmup, time) = (Duration::from_secs(self.warmup), Duration::from_secs(self.seconds));
+        let warmup = Duration::from_secs(self.warmup);
+        let time = Duration::from_secs(self.seconds);
         let steps = self.steps()?;
         let mut done = Vec::new();
         for (in_flight, rate) in &steps {
@@ -193,7 +196,8 @@ impl LoadArgs {
             items = Caller::gather(callers);
             let figures = Figures::of(&measured);
             if steps.len() > 1 {
-                let (speed, p99) = (figures.ops_per_s, as_f64(figures.p99_us) / 1_000.0);
+                let speed = figures.ops_per_s;
+                let p99 = as_f64(figures.p99_us) / 1_000.0;
                 let at = rate.map(|rate| format!(" at {rate}/s")).unwrap_or_default();
                 say(&format!("{in_flight} in flight{at}: {speed:.0}/s, p99 {p99:.1} ms"));
             }

@@ -143,11 +143,14 @@ impl Panel {
         let x = Axis::over(points().map(|point| point.0), self.x_log, LEFT, WIDTH - RIGHT);
         let x = x.labelled(points().map(|point| point.0).collect());
         let y = Axis::over(points().map(|point| point.1), self.y_log, top + PANEL, top);
-        let (left, right, bottom) = (LEFT, WIDTH - RIGHT, top + PANEL);
+        let left = LEFT;
+        let right = WIDTH - RIGHT;
+        let bottom = top + PANEL;
         let title = escaped(&self.title);
         let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
         for tick in &y.ticks {
-            let (at, text) = (y.place(*tick), short(*tick));
+            let at = y.place(*tick);
+            let text = short(*tick);
             let _ = writeln!(
                 svg,
                 "<path class=\"grid\" d=\"M{left} {at:.1}H{right}\"/>\
@@ -158,7 +161,8 @@ impl Panel {
         }
         let _ = writeln!(svg, "<path class=\"axis\" d=\"M{left} {bottom}H{right}\"/>");
         for tick in &x.ticks {
-            let (at, text) = (x.place(*tick), short(*tick));
+            let at = x.place(*tick);
+            let text = short(*tick);
             let _ = writeln!(
                 svg,
                 "<path class=\"axis\" d=\"M{at:.1} {bottom}v5\"/>\
@@ -166,7 +170,8 @@ impl Panel {
                 bottom + 20.0
             );
         }
-        let (middle, below) = (f64::midpoint(left, right), bottom + 38.0);
+        let middle = f64::midpoint(left, right);
+        let below = bottom + 38.0;
         let name = escaped(self.x);
         let _ = writeln!(
             svg,
@@ -246,7 +251,8 @@ impl Axis {
             true => log_ticks(least, most),
             false => linear_ticks(most),
         };
-        let (from, to) = (ticks[0], ticks[ticks.len() - 1]);
+        let from = ticks[0];
+        let to = ticks[ticks.len() - 1];
         Self { log, from, to, from_pixel, to_pixel, ticks }
     }
 
@@ -268,7 +274,8 @@ impl Axis {
 
     fn place(&self, value: f64) -> f64 {
         let scaled = |value: f64| if self.log { value.max(self.from).log10() } else { value };
-        let (from, to) = (scaled(self.from), scaled(self.to));
+        let from = scaled(self.from);
+        let to = scaled(self.to);
         let part = (scaled(value) - from) / (to - from);
         self.from_pixel + part * (self.to_pixel - self.from_pixel)
     }

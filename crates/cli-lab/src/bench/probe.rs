@@ -34,7 +34,8 @@ impl Probe {
     fn start(step: impl Fn() -> io::Result<()> + Send + 'static) -> Result<Self> {
         let (running, stopped) = mpsc::channel();
         let watch = move || {
-            let (mut longest, mut last) = (Duration::ZERO, Instant::now());
+            let mut longest = Duration::ZERO;
+            let mut last = Instant::now();
             loop {
                 step()?;
                 let goes_on = stopped.recv_timeout(SLEEP) == Err(RecvTimeoutError::Timeout);

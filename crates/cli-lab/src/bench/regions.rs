@@ -55,7 +55,8 @@ pub struct RegionsArgs {
 
 /// Runs the benchmark.
 pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
-    let (trips, count) = (&args.round_trips, usize::from(args.nodes.nodes));
+    let trips = &args.round_trips;
+    let count = usize::from(args.nodes.nodes);
     let leader = args.leader.map_or_else(|| centre(trips, count), |it| usize::from(it) - 1);
     let wrong = if count < trips.regions() {
         Some(format!("--nodes must be at least {}: one for each region", trips.regions()))
@@ -102,7 +103,8 @@ pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
 
 /// Makes a node the leader.
 pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
-    let (id, until) = (cluster.status(node).await?.node_id, Instant::now() + PATIENCE);
+    let id = cluster.status(node).await?.node_id;
+    let until = Instant::now() + PATIENCE;
     loop {
         let leader: &Client = cluster.client(cluster.leader(PATIENCE).await?)?;
         // It fails while that node has not caught up.
@@ -121,7 +123,8 @@ pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
 
 /// Lets visitors arrive for some time. Returns the times of each kind of call, the shortest first.
 async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Duration>>> {
-    let (begun, count) = (Instant::now(), (time * rate).as_secs().div_ceil(CALLS.len() as u64));
+    let begun = Instant::now();
+    let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {
         let number = random_seed()?;
         sleep_until(begun + time / 10_000 * (number % 10_000) as u32).await;

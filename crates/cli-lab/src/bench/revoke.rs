@@ -165,7 +165,9 @@ async fn measure(
     let end = stage.now();
     stage.end();
 
-    let (mut samples, mut inside, mut outside) = (Vec::new(), Vec::new(), Vec::new());
+    let mut samples = Vec::new();
+    let mut inside = Vec::new();
+    let mut outside = Vec::new();
     for caller in callers {
         let share = caller.await.context("a caller panicked")??;
         samples.extend(share.samples);

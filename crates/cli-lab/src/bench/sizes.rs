@@ -120,7 +120,8 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
             wait_until_idle(&all).await;
             let sized = &mut all[place];
             let figures = sized.rotate(&args, None).await?;
-            let (families, speed) = (grouped(sized.families as u64), figures.ops_per_s);
+            let families = grouped(sized.families as u64);
+            let speed = figures.ops_per_s;
             let of = args.turns;
             say(&format!("turn {turn} of {of}: {families} families, {speed:.0} rotations/s"));
             sized.turns.push(figures);
@@ -152,7 +153,8 @@ async fn wait_until_idle(all: &[SizedCluster]) {
     }
     let of_nodes = |cluster: &Cluster| cluster.cpu_times(&Vec::from_iter(0..cluster.len()));
     let cpu = || all.iter().flat_map(|sized| of_nodes(&sized.cluster)).collect::<Vec<_>>();
-    let (began, mut before) = (Instant::now(), cpu());
+    let began = Instant::now();
+    let mut before = cpu();
     while began.elapsed() < REST_WITHIN {
         sleep(REST_LOOK).await;
         let now = cpu();
@@ -196,7 +198,8 @@ impl SizedCluster {
     }
 
     async fn rotate(&mut self, args: &SizesArgs, rate: Option<u32>) -> Result<Figures> {
-        let (warmup, time) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
+        let warmup = Duration::from_secs(args.warmup);
+        let time = Duration::from_secs(args.seconds);
         let callers = std::mem::take(&mut self.callers);
         let (callers, measured) = load::measure(&self.cluster, callers, warmup, time, rate).await?;
         self.callers = callers;

@@ -99,7 +99,8 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         let started = Instant::now();
         match what {
             "one token" => {
-                let (jti, client) = (&*names.jti, &*names.client);
+                let jti = &*names.jti;
+                let client = &*names.client;
                 tenant.revoke_access_token(jti, client, None, PATIENCE).await.map(drop)?;
             }
             _ => drop(tenant.revoke_where(Cut::of_subject(&*names.user), PATIENCE).await?),
@@ -165,7 +166,8 @@ async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
         let names = TokenNames::of(number);
         let claims = Claims { position: None, ..names.claims(Position::default()) };
         let answer = tenant.track_access_token(&claims, None, PATIENCE).await?;
-        let (index, position) = (answer.value.index, answer.position);
+        let index = answer.value.index;
+        let position = answer.position;
         Ok::<_, anyhow::Error>(TrackedToken { index, number, position })
     });
     futures::stream::iter(tracked).buffer_unordered(CONCURRENCY).try_collect().await
@@ -212,7 +214,8 @@ impl List {
     /// Returns the list's length as it was sent, and its bits.
     async fn fetch(&self) -> Result<(usize, Vec<u8>)> {
         let mut stream = TcpStream::connect(&self.address).await?;
-        let (path, host) = (&self.path, &self.address);
+        let path = &self.path;
+        let host = &self.address;
         let asked = format!(
             "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
              Jeton-Deadline-Ms: 60000\r\n\r\n"

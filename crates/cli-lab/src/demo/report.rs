@@ -15,8 +15,10 @@ pub fn is_ok(drill: &Drill) -> bool {
 
 /// Formats the results of a run.
 pub fn printout(drill: &Drill) -> Printout {
-    let (verdict, totals) = (&drill.verdict, drill.totals);
-    let (unavailable, slowest) = (millis(drill.unavailable), millis(totals.slowest_denial));
+    let verdict = &drill.verdict;
+    let totals = drill.totals;
+    let unavailable = millis(drill.unavailable);
+    let slowest = millis(totals.slowest_denial);
     let kills = drill.leader_kills;
     Printout::default()
         .fact("rotated", totals.rotated)
@@ -53,9 +55,10 @@ pub fn printout(drill: &Drill) -> Printout {
         .labelled("view_wrong", "wrongly accepted by it", verdict.count(Rule::StaleView))
         .labelled("digests_equal", "digests equal on all nodes", drill.digests_equal)
         .json("ok", is_ok(drill))
-        .note(match is_ok(drill) {
-            true => "ok: every promise was kept",
-            false => "NOT OK: a promise was broken, or a situation never occurred",
+        .note(if is_ok(drill) {
+            "ok: every promise was kept"
+        } else {
+            "NOT OK: a promise was broken, or a situation never occurred"
         })
 }
 

@@ -150,8 +150,13 @@ mod tests {
 
     #[test]
     fn the_live_lines_fit_80_columns() {
-        let (rotated, replayed, reused, revoked) = (9_999_999, 999_999, 9_999, 9_999);
-        let (refused_dead, codes, grants) = (99_999, 99_999, 99_999);
+        let rotated = 9_999_999;
+        let replayed = 999_999;
+        let reused = 9_999;
+        let revoked = 9_999;
+        let refused_dead = 99_999;
+        let codes = 99_999;
+        let grants = 99_999;
         let totals = Totals { rotated, replayed, reused, revoked, ..Totals::default() };
         let totals = Totals { refused_dead, codes, grants, ..totals };
         let lines = live(Duration::from_secs(600), totals, 99_999, &[]);

@@ -182,7 +182,8 @@ async fn key(
             let set = admin.set_identity_with_streams(&identity, Some((&key, ends_at)), timeout);
             let (set, streams) =
                 store_then_register(options.to.as_deref(), key.reveal(), set).await?;
-            let (owner, file) = (Printout::default().fact("name", &*name), options.to.as_deref());
+            let owner = Printout::default().fact("name", &*name);
+            let file = options.to.as_deref();
             let shown = file.is_none().then(|| key.reveal());
             let added = key_options::add_new_key(owner, &set.keys, "key", shown, file);
             format.print(&added.and(released_streams::printout(streams)))?;

@@ -80,12 +80,11 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
             Ok(exit)
         }
         AuditCommand::Search { files, who, action, tenant, outcome, since, until } => {
-            let sources = match files.is_empty() {
-                false => files.into_iter().map(LogSource::File).collect(),
-                true => {
-                    let admin = connect::client(&args.connection).await?.admin();
-                    source::of(&args.connection, &admin, files).await?
-                }
+            let sources = if files.is_empty() {
+                let admin = connect::client(&args.connection).await?.admin();
+                source::of(&args.connection, &admin, files).await?
+            } else {
+                files.into_iter().map(LogSource::File).collect()
             };
             let asked = [
                 ("user.name", who),
@@ -102,7 +101,8 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
                 let over = until.is_some_and(|until| at.is_none_or(|at| at >= until));
                 asked.iter().all(is) && begun && !over
             };
-            let (mut reads, mut exit) = (true, Exit::Ok);
+            let mut reads = true;
+            let mut exit = Exit::Ok;
             for source in sources {
                 let read = source.lines(&args.connection, |_, line| {
                     if let Ok(value) = serde_json::from_slice::<Value>(line)
@@ -154,10 +154,14 @@ async fn verify(
     let sources = source::of(connection, &admin, files).await?;
     // Ask first, so that lines that are written while the logs are read don't count as missing.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
-    let (mut names, mut lines, mut said) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut unseen, mut members) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut lines = Vec::new();
+    let mut said = Vec::new();
+    let mut unseen = Vec::new();
+    let mut members = Vec::new();
     for source in sources {
-        let (file, begin) = (names.len(), lines.len());
+        let file = names.len();
+        let begin = lines.len();
         names.push(source.to_string());
         let read = source.lines(connection, |number, line| {
             let found = ParsedLine::of(line);
@@ -221,7 +225,8 @@ async fn verify(
 
 /// Formats a change: its place, if it has one, and the numbers of the lines concerned.
 fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
-    let (place, numbers) = (fault.place(), fault.numbers());
+    let place = fault.place();
+    let numbers = fault.numbers();
     let at = place.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
     Printout::default()
         .note(format!("{at}{fault}"))

@@ -195,8 +195,8 @@ async fn secret(
             let hash = sha256.unwrap_or_else(|| secret.hash());
             let set = admin.set_oauth_client(&client, Some((hash, ends_at)), timeout);
             let set = store_then_register(options.to.as_deref(), secret.reveal(), set).await?;
-            let (owner, file) =
-                (Printout::default().fact("client", named.id), options.to.as_deref());
+            let owner = Printout::default().fact("client", named.id);
+            let file = options.to.as_deref();
             let shown = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
             format.print(&key_options::add_new_key(owner, &set.secrets, "secret", shown, file))
         }

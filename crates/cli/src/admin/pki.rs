@@ -92,7 +92,8 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
         PkiCommand::Authority { dir, name, lifetime } => {
             let (_, issued) = Authority::new(name, *lifetime)?;
             let advice = "an authority exists there; to create another, name another directory";
-            let (certificate, key) = (dir.join(AUTHORITY), dir.join(AUTHORITY_KEY));
+            let certificate = dir.join(AUTHORITY);
+            let key = dir.join(AUTHORITY_KEY);
             jeton_pki::write(&key, &issued.key, false, advice)?;
             jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
@@ -108,10 +109,8 @@ impl CertificateArgs {
     fn make(&self, purpose: Purpose) -> anyhow::Result<Printout> {
         let authority = Authority::read(&self.authority)?;
         let at = |name: &str| self.to.join(name);
-        let names = match self.renew {
-            true => jeton_pki::names_in(&at(CERTIFICATE))?,
-            false => self.names.clone(),
-        };
+        let names =
+            if self.renew { jeton_pki::names_in(&at(CERTIFICATE))? } else { self.names.clone() };
         if names.is_empty() {
             let path = shown(&at(CERTIFICATE));
             return Err(Usage::error(format!("the certificate in {path} has no names to copy")));
@@ -127,7 +126,9 @@ impl CertificateArgs {
             let both = format!("{}{known}", authority.certificate());
             jeton_pki::write(&authorities, &both, true, advice)?;
         }
-        let (certificate, key, ends_at) = (at(CERTIFICATE), at(KEY), issued.ends_at_unix_ms);
+        let certificate = at(CERTIFICATE);
+        let key = at(KEY);
+        let ends_at = issued.ends_at_unix_ms;
         Ok(printout(names, &certificate, &key, Some(&authorities), ends_at))
     }
 }

@@ -37,8 +37,8 @@ pub struct StatusArgs {
 
 /// Runs the command.
 pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
-    let (admin, timeout) =
-        (connect::client(&args.connection).await?.admin(), args.connection.timeout);
+    let admin = connect::client(&args.connection).await?.admin();
+    let timeout = args.connection.timeout;
     if !args.watch {
         return format.print(&look(&admin, timeout).await?).map(|()| Exit::Ok);
     }
@@ -98,7 +98,8 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
     });
     let sample = overview.samples.last();
     let traffic = sample.filter(|it| it.calls > 0).map(|it| {
-        let (calls, failed) = (counted(it.calls, "call"), grouped(it.failures));
+        let calls = counted(it.calls, "call");
+        let failed = grouped(it.failures);
         let p99 = f64::from(it.p99_micros) / 1_000.0;
         format!(
             "Recent traffic: {calls} in {SAMPLE_SECONDS} s, 99 % within {p99:.1} ms, {failed} \

@@ -110,7 +110,9 @@ pub enum DeliveryStatus {
 /// Runs the command.
 pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
-    let (admin, tenant, timeout) = (client.admin(), args.tenant.tenant, args.connection.timeout);
+    let admin = client.admin();
+    let tenant = args.tenant.tenant;
+    let timeout = args.connection.timeout;
     match args.command {
         StreamCommand::List => {
             let streams = admin.streams(&tenant, timeout).await?;

@@ -83,9 +83,12 @@ fn examples_of(path: &str) -> impl Iterator<Item = &'static str> + use<> {
 }
 
 fn section<'a>(examples: impl Iterator<Item = &'a str>) -> String {
-    let line = |line: &str| match line.starts_with('#') {
-        true => format!("\n  {FAINT}{line}{FAINT:#}"),
-        false => format!("\n  {line}"),
+    let line = |line: &str| {
+        if line.starts_with('#') {
+            format!("\n  {FAINT}{line}{FAINT:#}")
+        } else {
+            format!("\n  {line}")
+        }
     };
     let lines: String = examples.flat_map(str::lines).map(line).collect();
     format!("{STRONG}Examples:{STRONG:#}{lines}")
@@ -94,9 +97,10 @@ fn section<'a>(examples: impl Iterator<Item = &'a str>) -> String {
 fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent}{}", command.get_name());
     let first = |sub: &Command| examples_of(&format!("{path} {}", sub.get_name())).next();
-    let mut text = match command.has_subcommands() {
-        true => section(command.get_subcommands().filter_map(first).take(4)),
-        false => section(examples_of(&path)),
+    let mut text = if command.has_subcommands() {
+        section(command.get_subcommands().filter_map(first).take(4))
+    } else {
+        section(examples_of(&path))
     };
     text.extend(command.get_after_help().map(|it| format!("\n\n{}", reflowed(&it.to_string()))));
     command.after_help(text).mut_subcommands(|sub| with_examples(sub, &format!("{path} ")))
@@ -133,7 +137,8 @@ mod tests {
     fn each_help_has_an_example_and_fits_80_columns() {
         let mut root = command().term_width(COLUMNS);
         root.build();
-        let (mut open, mut faults) = (vec![root], Vec::new());
+        let mut open = vec![root];
+        let mut faults = Vec::new();
         while let Some(mut command) = open.pop() {
             let text = format!("{}{}", command.render_help(), command.render_long_help());
             assert!(text.contains("Examples:\n  # "), "{text}");

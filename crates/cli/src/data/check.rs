@@ -96,7 +96,9 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
 fn printout(access: Access, position: Position) -> Printout {
     let printout = match access {
         Access::Denied(denied) => {
-            let (basis, cause, at) = (basis(denied.basis), cause(denied.cause), denied.position);
+            let basis = basis(denied.basis);
+            let cause = cause(denied.cause);
+            let at = denied.position;
             Printout::result("DENIED")
                 .json("basis", basis)
                 .json("cause", cause)

@@ -128,16 +128,18 @@ pub async fn run(args: InTenant<LockCommand>, format: Format) -> Result<Exit> {
         }
         LockCommand::Renew(name) => {
             let name = name.lease()?;
-            match tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
-                true => format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok),
-                false => refuse(Refusal::Lost, format),
+            if tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
+                format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok)
+            } else {
+                refuse(Refusal::Lost, format)
             }
         }
         LockCommand::Release(name) => {
             let name = name.lease()?;
-            match tenant().await?.release_lease(name, timeout).await? {
-                true => format.print(&Printout::result("RELEASED")).map(|()| Exit::Ok),
-                false => refuse(Refusal::Lost, format),
+            if tenant().await?.release_lease(name, timeout).await? {
+                format.print(&Printout::result("RELEASED")).map(|()| Exit::Ok)
+            } else {
+                refuse(Refusal::Lost, format)
             }
         }
         LockCommand::Show { lock } => {
@@ -193,7 +195,8 @@ async fn run_holding(
 ) -> Result<Exit> {
     let mut signals = UnixSignals::ending()?;
     let variables = [(FENCE, lease.fence().to_string()), (LOCK, run.ask.lock.clone())];
-    let (kill_after, ttl) = (run.kill_after, run.ask.ttl);
+    let kill_after = run.kill_after;
+    let ttl = run.ask.ttl;
     let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
     let mut lost = false;
     let ended = loop {

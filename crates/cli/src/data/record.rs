@@ -303,10 +303,12 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
             format.print(&put_printout(tenant.update_record(change(&update)?, timeout).await?))?;
         }
         RecordCommand::Show(GetArgs { one: OneArgs { kind, key }, index }) => {
-            let (key, how) = (key.digest()?, Consistency::Linearizable);
-            let read = match index {
-                false => tenant.get_record(&kind, key, how, timeout).await?,
-                true => tenant.newest_record(&kind, key, how, timeout).await?,
+            let key = key.digest()?;
+            let how = Consistency::Linearizable;
+            let read = if index {
+                tenant.newest_record(&kind, key, how, timeout).await?
+            } else {
+                tenant.get_record(&kind, key, how, timeout).await?
             };
             format.print(&report::record(read.value))?;
         }

@@ -48,7 +48,8 @@ async fn show(
     tenant: &TenantFlag,
 ) -> anyhow::Result<Printout> {
     let client = connect::client(connection).await?;
-    let (name, timeout) = (&tenant.tenant, connection.timeout);
+    let name = &tenant.tenant;
+    let timeout = connection.timeout;
     match client.tenant(name)?.revocation(at, Consistency::Linearizable, timeout).await {
         Err(error @ Error::Refused(Refusal::NotFound)) => {
             let words = match list::find(&client.admin(), name, at, timeout).await {
@@ -85,10 +86,8 @@ fn printout(view: RevocationProgress) -> Printout {
         Some(SweepProgress { done_at: None, .. }) => "SWEEPING",
         Some(_) => "DONE",
     };
-    let in_words = match criteria.is_empty() {
-        true => "the whole tenant".to_owned(),
-        false => criteria.join(" "),
-    };
+    let in_words =
+        if criteria.is_empty() { "the whole tenant".to_owned() } else { criteria.join(" ") };
     Printout::default()
         .labelled("revocation", "position", view.revocation.to_string())
         .time("at_unix_ms", "time", view.at.0)

@@ -215,9 +215,10 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             .and(scope(&args))
             .and(exceptions_printout(&except))
             .rows(not_kept(&args, &except).map(|it| ("not kept", it)));
-        match found.as_ref().is_some_and(is_nothing) {
-            true => (printout.at_terminal("result", "NOTHING TO END"), revocation, &*nothing),
-            false => (printout, revocation, DEAD),
+        if found.as_ref().is_some_and(is_nothing) {
+            (printout.at_terminal("result", "NOTHING TO END"), revocation, &*nothing)
+        } else {
+            (printout, revocation, DEAD)
         }
     };
     printout = printout.note(note);
@@ -372,14 +373,15 @@ fn confirmations(pending: Option<Pending>) -> Printout {
         pending.map(|it| (it.nodes, it.bounded_reads_safe_after)).unwrap_or_default();
     let safe_ms = jeton_core::ids::millis(safe_after);
     let nodes: Vec<_> = nodes.iter().map(|(node, at)| format!("{node} at {at}")).collect();
-    let note = match nodes.is_empty() {
-        true => "Every member has applied it.".to_owned(),
-        false => format!(
+    let note = if nodes.is_empty() {
+        "Every member has applied it.".to_owned()
+    } else {
+        format!(
             "A pending node has not confirmed it yet, but answers no ordinary check before it has \
              caught up. Only callers that accept old answers (--max-age) may still get \"active\" \
              there, for at most {}.",
             duration::show(safe_ms)
-        ),
+        )
     };
     let everywhere = Printout::default()
         .json("all", nodes.is_empty())

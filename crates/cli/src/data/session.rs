@@ -230,7 +230,8 @@ async fn ended(
 }
 
 async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Format) -> Result<()> {
-    let (mut listed, mut next) = (Vec::new(), args.page.clone());
+    let mut listed = Vec::new();
+    let mut next = args.page.clone();
     loop {
         let left = args.limit - u32::try_from(listed.len()).unwrap_or(args.limit);
         let mut asked = Sessions::of_subject(&args.subject).page_size(left);

@@ -59,7 +59,8 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
             format.print(&of_key::ask(&args.connection, key).await?)?;
         }
         SubjectCommand::Export { named: SubjectArgs { subject, tenant } } => {
-            let (mut last, mut rows) = (None, 0);
+            let mut last = None;
+            let mut rows = 0;
             loop {
                 let page = admin.export_subject(&tenant, &subject, last.as_ref(), timeout).await?;
                 for row in &page.rows {

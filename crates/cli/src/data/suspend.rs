@@ -132,7 +132,8 @@ impl SuspensionRoot {
 
 /// Runs `jeton suspend`.
 pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
-    let (scope, what) = (args.what.scope(&args.tenant), args.what.root()?);
+    let scope = args.what.scope(&args.tenant);
+    let what = args.what.root()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
     let held = tenant.suspend(what.clone(), args.reason.as_deref(), timeout).await?;
@@ -153,7 +154,8 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
 pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
     let remainder = args.what.tenant_wide.then_some(ALL_USERS_NOTE);
     let logout = args.log_out.then(|| args.what.cut());
-    let (scope, what) = (args.what.scope(&args.tenant), args.what.root()?);
+    let scope = args.what.scope(&args.tenant);
+    let what = args.what.root()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
     let Some(logout) = logout else {
@@ -180,7 +182,8 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
 /// Runs `jeton reauthenticate`.
 pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow::Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
-    let (reason, timeout) = (args.reason.as_deref(), args.connection.timeout);
+    let reason = args.reason.as_deref();
+    let timeout = args.connection.timeout;
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
     let left = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
     let left = match left {

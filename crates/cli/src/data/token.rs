@@ -95,12 +95,12 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let (printout, exit) = match args.command {
         TokenCommand::Create(create) => {
-            let (new, tenant) = (create.family()?, tenant().await?);
-            let printout = match create.opaque {
-                true => {
-                    opaque("CREATED", &tenant.create_opaque_family(new, &mint()?, timeout).await?)
-                }
-                false => native("CREATED", &tenant.create_family(new, timeout).await?),
+            let new = create.family()?;
+            let tenant = tenant().await?;
+            let printout = if create.opaque {
+                opaque("CREATED", &tenant.create_opaque_family(new, &mint()?, timeout).await?)
+            } else {
+                native("CREATED", &tenant.create_family(new, timeout).await?)
             };
             (printout, Exit::Ok)
         }
@@ -144,7 +144,8 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
         TokenCommand::Count(filter) => (list::count(&filter, tenant, timeout).await?, Exit::Ok),
         TokenCommand::Revoke(revoke) => {
             let token = TokenArgument::read(&revoke.token)?;
-            let (tenant, client) = (tenant().await?, &revoke.client);
+            let tenant = tenant().await?;
+            let client = &revoke.client;
             let revoked = match &token {
                 TokenArgument::Native(token) => tenant.revoke_token(token, client, timeout).await?,
                 TokenArgument::Opaque(token) => tenant.revoke_token(token, client, timeout).await?,

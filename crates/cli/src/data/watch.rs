@@ -43,7 +43,8 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
     jeton_server::logging::init(&config.log_filter, config.log_format)?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let begin = if args.snapshot { Begin::Snapshot } else { Begin::Now };
-    let (probe_every, silence_max) = (Duration::from_millis(500), Duration::from_secs(2));
+    let probe_every = Duration::from_millis(500);
+    let silence_max = Duration::from_secs(2);
     let mut watcher = tenant.watch(begin, probe_every, silence_max);
     let mut left = args.events.unwrap_or(u64::MAX);
     let mut gone = std::pin::pin!(reader_gone());
@@ -137,7 +138,8 @@ mod tests {
         let subject = SubjectId::new("alice").ok();
         let except = jeton_client::Except::default();
         let cut = Change::Cutoff { subject, client: None, device: None, session: None, except };
-        let (position, at) = (Position(1 << 60), UnixMs(5));
+        let position = Position(1 << 60);
+        let at = UnixMs(5);
         let entry = FeedEntry { position, at, until: UnixMs(9), changes: vec![cut] };
         let line = lines(&entry).remove(0);
         let json = serde_json::to_value(&line).unwrap();

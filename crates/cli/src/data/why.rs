@@ -251,7 +251,9 @@ fn explained(
 }
 
 async fn all(tenant: &Tenant, families: Families, timeout: Duration) -> Result<Vec<FamilyView>> {
-    let (families, mut found, mut next) = (families.include_dead(), Vec::new(), None);
+    let families = families.include_dead();
+    let mut found = Vec::new();
+    let mut next = None;
     loop {
         let page = tenant.list_families(&families, next.as_deref(), timeout).await?.value;
         found.extend(page.families);

@@ -270,19 +270,19 @@ async fn create(
     let passphrase = under.read()?.typed();
     // Encrypted here, or by the node.
     let is_encrypted_here = passphrase.is_some();
-    let mut target = match to == Path::new(STANDARD) {
-        true => Destination::NotBegun(passphrase),
-        false => {
-            let _wait = Wait::for_file(to);
-            Destination::File(Incoming::create(to, passphrase)?)
-        }
+    let mut target = if to == Path::new(STANDARD) {
+        Destination::NotBegun(passphrase)
+    } else {
+        let _wait = Wait::for_file(to);
+        Destination::File(Incoming::create(to, passphrase)?)
     };
     let admin = connect::client(connection).await?.admin();
     progress("a node makes the backup");
     let silence = connection.timeout.max(Duration::from_secs(30));
-    let mut stream = match is_encrypted_here {
-        true => admin.backup(BEGIN, silence).await?,
-        false => admin.encrypted_backup(BEGIN, silence).await?,
+    let mut stream = if is_encrypted_here {
+        admin.backup(BEGIN, silence).await?
+    } else {
+        admin.encrypted_backup(BEGIN, silence).await?
     };
     let bar = Bar::new("receiving the backup");
     while let Some(bytes) = stream.next().await? {

@@ -91,10 +91,8 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
     let settings = Printout::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
     warnings.extend(explained.doubts());
     let problems: Vec<_> = explained.faults.into_iter().flat_map(problems).collect();
-    let (result, exit) = match problems.is_empty() {
-        true => ("GOOD", Exit::Ok),
-        false => ("WRONG", Exit::Configuration),
-    };
+    let (result, exit) =
+        if problems.is_empty() { ("GOOD", Exit::Ok) } else { ("WRONG", Exit::Configuration) };
     // A syntax error quotes the line of the file, and points into it.
     let wrong = problems.iter().flat_map(|(_, message)| {
         let margins = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
@@ -129,9 +127,10 @@ fn problems(error: ConfigError) -> Vec<(Option<String>, String)> {
 fn setting(source: Source) -> Printout {
     let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
     let overruled: Vec<String> = source.overruled.iter().map(ToString::to_string).collect();
-    let over = match overruled.is_empty() {
-        true => String::new(),
-        false => format!(", over {}", overruled.join(" and ")),
+    let over = if overruled.is_empty() {
+        String::new()
+    } else {
+        format!(", over {}", overruled.join(" and "))
     };
     Printout::default()
         .labelled("key", "setting", source.key)

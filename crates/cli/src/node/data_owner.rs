@@ -46,7 +46,8 @@ mod tests {
     #[test]
     fn what_root_creates_belongs_to_the_user_of_the_service() {
         let home = tempfile::tempdir().unwrap();
-        let (old, new) = (home.path().join("old"), home.path().join("new"));
+        let old = home.path().join("old");
+        let new = home.path().join("new");
         fs::create_dir(&old).unwrap();
         fs::create_dir_all(new.join("state/1")).unwrap();
         // Only root can create a directory for another user.

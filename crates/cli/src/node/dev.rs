@@ -156,7 +156,8 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
             args.nodes
         ));
         for (nth, address) in cluster.endpoints().into_iter().enumerate() {
-            let (id, pid) = (cluster.status(nth).await?.node_id, cluster.process(nth).pid());
+            let id = cluster.status(nth).await?.node_id;
+            let pid = cluster.process(nth).pid();
             say(&format!("  node {id}  {address}  process {}", or_dash(pid)));
         }
         say(&format!("Their data and logs are in {} until then.", cluster.dir().display()));
@@ -306,13 +307,15 @@ fn gateway_clients(secret: &str) -> String {
 }
 
 fn greet(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
-    let (endpoint, needs_profile) = (&endpoints[0], endpoints.len() > 1 || authorities.is_some());
+    let endpoint = &endpoints[0];
+    let needs_profile = endpoints.len() > 1 || authorities.is_some();
     let mut endpoint_flag = if *endpoint == default_endpoint() && !needs_profile {
         String::new()
     } else {
         format!(" --endpoint {}", endpoints.join(","))
     };
-    let (mut scheme, mut curl_flag) = ("http", String::new());
+    let mut scheme = "http";
+    let mut curl_flag = String::new();
     if let Some(authorities) = authorities {
         let file = authorities.display();
         endpoint_flag.push_str(&format!(" --tls-ca {file}"));

@@ -231,10 +231,8 @@ fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Pri
     if state.as_ref().is_some_and(|state| state.meta.rows != digest) {
         problems.push("the rows don't add up to what the state machine counted".to_owned());
     }
-    let (result, exit) = match problems.is_empty() {
-        true => ("WHOLE", Exit::Ok),
-        false => ("DAMAGED", Exit::Refused),
-    };
+    let (result, exit) =
+        if problems.is_empty() { ("WHOLE", Exit::Ok) } else { ("DAMAGED", Exit::Refused) };
     let node = stamp.map(|stamp| stamp.node);
     // Whether the directory's node has ever taken part in consensus.
     let begun = stamp.is_some_and(|stamp| stamp.incarnation.is_some());
@@ -296,8 +294,9 @@ fn state_printout(state: StateSeen, replayed: Option<u64>) -> Printout {
     let StateSeen { meta, applied, base, members, voters } = state;
     let from_log = replayed.map(|entries| format!(", {entries} of them from the log"));
     let members = members.into_iter().map(|(node, member)| {
-        let (voter, peers, clients) =
-            (voters.contains(&node), member.peer_addr, member.client_addr);
+        let voter = voters.contains(&node);
+        let peers = member.peer_addr;
+        let clients = member.client_addr;
         let role = if voter { "voter" } else { "learner" };
         let in_words = format!("{role}, peers {peers}, clients {clients}");
         Printout::default()

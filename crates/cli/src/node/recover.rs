@@ -84,7 +84,8 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
 /// Formats what was created, and what may be missing.
 fn printout(recovered: &Recovered, args: &RecoverArgs) -> Printout {
     let cut = args.cut;
-    let (backup, last) = (&recovered.made.backup, recovered.last_index);
+    let backup = &recovered.made.backup;
+    let last = recovered.last_index;
     let age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
     Printout::result("RECOVERED")
@@ -108,12 +109,11 @@ fn printout(recovered: &Recovered, args: &RecoverArgs) -> Printout {
             "\nLost: all logins, changes and revocations that only the other nodes had \
              acknowledged after entry {last}."
         ))
-        .note(match cut {
-            true => "All users must log in again, so no login that was revoked is valid.",
-            false => {
-                "What they revoked is valid again: repeat the revocations that your own logs show, \
+        .note(if cut {
+            "All users must log in again, so no login that was revoked is valid."
+        } else {
+            "What they revoked is valid again: repeat the revocations that your own logs show, \
                  or begin again with --cut."
-            }
         })
         .notes(cut.then(|| refused_proofs(PROOFS_LIVE)))
         .and(args.credentials.printout(&backup.survey, recovered.made.at))

@@ -23,12 +23,11 @@ impl CredentialArgs {
     pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
         let valid = |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
         let all: Vec<Printout> = survey.credentials.iter().filter(valid).map(credential).collect();
-        let heading = match self.end_credentials {
-            true => "\nThese credentials have ended. Hand out new ones, and enable the streams:",
-            false => {
-                "\nThese credentials are valid, also if they were ended since. To end them all, \
+        let heading = if self.end_credentials {
+            "\nThese credentials have ended. Hand out new ones, and enable the streams:"
+        } else {
+            "\nThese credentials are valid, also if they were ended since. To end them all, \
                  empty the new directory, and repeat the command with --end-credentials:"
-            }
         };
         Printout::default()
             .notes((!all.is_empty()).then_some(heading))

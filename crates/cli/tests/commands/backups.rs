@@ -109,7 +109,8 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
 
 #[tokio::test]
 async fn a_tenant_does_not_move_to_a_cluster_that_can_t_compare_its_revocations() {
-    let (old, new) = (cluster(1).await, cluster(1).await);
+    let old = cluster(1).await;
+    let new = cluster(1).await;
     let at = old.endpoints().join(",");
     for words in ["tenant create acme", "record --tenant acme put client web --value x"] {
         assert_eq!(json(words, &at).await.1, 0, "{words}");

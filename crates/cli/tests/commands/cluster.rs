@@ -73,7 +73,8 @@ async fn a_check_says_in_one_line_what_is_wrong_and_a_status_shows_it_on_every_n
 
     let release = release().await;
     let leader = cluster.leader(PATIENCE).await.unwrap();
-    let (dead, follower) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let follower = (leader + 2) % 3;
     let id = cluster.status(dead).await.unwrap().node_id;
     cluster.kill(dead).await.unwrap();
     // The result is the same whether the stopped node is asked, too, or only a follower: the leader
@@ -187,11 +188,10 @@ async fn a_bundle_has_what_maintainers_need_of_all_nodes_and_no_secret() {
     let mut files = std::collections::BTreeMap::new();
     for folder in std::fs::read_dir(&dir).expect("a bundle") {
         let path = folder.expect("an entry").path();
-        let inside: Vec<_> = match path.is_dir() {
-            true => {
-                std::fs::read_dir(&path).expect("a folder").map(|it| it.unwrap().path()).collect()
-            }
-            false => vec![path],
+        let inside: Vec<_> = if path.is_dir() {
+            std::fs::read_dir(&path).expect("a folder").map(|it| it.unwrap().path()).collect()
+        } else {
+            vec![path]
         };
         for file in inside {
             let text = std::fs::read_to_string(&file).expect("text");

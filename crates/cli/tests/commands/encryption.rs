@@ -250,8 +250,10 @@ impl Nodes {
 #[tokio::test]
 async fn the_history_survives_each_change_of_keys_and_no_earlier_key_opens_it() {
     let mut nodes = Nodes::start(1, &[]).await;
-    let (at, data) = (nodes.at.clone(), nodes.cluster.data_dir(0));
-    let (earlier, current) = (nodes.home.path().join("earlier"), nodes.home.path().join("current"));
+    let at = nodes.at.clone();
+    let data = nodes.cluster.data_dir(0);
+    let earlier = nodes.home.path().join("earlier");
+    let current = nodes.home.path().join("current");
     json("tenant create acme", &at).await;
     log_in(&at, "phone").await;
     let mut before = &[][..];
@@ -287,8 +289,10 @@ async fn the_history_survives_each_change_of_keys_and_no_earlier_key_opens_it() 
 #[tokio::test]
 async fn files_in_clear_are_refused_by_the_node_and_by_commands() {
     let mut nodes = Nodes::start(1, &[]).await;
-    let (at, data) = (nodes.at.clone(), nodes.cluster.data_dir(0));
-    let (home, twin) = (nodes.home.path().display().to_string(), nodes.home.path().join("twin"));
+    let at = nodes.at.clone();
+    let data = nodes.cluster.data_dir(0);
+    let home = nodes.home.path().display().to_string();
+    let twin = nodes.home.path().join("twin");
     json("tenant create acme", &at).await;
     log_in(&at, "phone").await;
     assert_eq!(code(&jeton(&format!("backup create --to {home}/backup"), &at).await), 0);
@@ -315,7 +319,8 @@ async fn files_in_clear_are_refused_by_the_node_and_by_commands() {
         let output = jeton(&format!("{words} {key}"), "").await;
         assert!(code(&output) != 0 && errors(&output).contains(why), "{words}: {output:?}");
     };
-    let (data, twin) = (data.display(), twin.display());
+    let data = data.display();
+    let twin = twin.display();
     for words in [format!("inspect {data}"), format!("recover {data} {made}")] {
         refuses(words, "although all files").await;
     }

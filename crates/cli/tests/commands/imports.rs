@@ -178,7 +178,8 @@ async fn result_and_exit_code_tell_whether_anything_was_imported() {
         let path = file(dir.path(), result, table.as_bytes());
         let output = jeton(&format!("token import {path} --client web"), &at).await;
         let said = String::from_utf8_lossy(&output.stdout);
-        let (first, last) = (said.lines().next().unwrap(), said.lines().last().unwrap());
+        let first = said.lines().next().unwrap();
+        let last = said.lines().last().unwrap();
         assert!(code(&output) == 1 && first.ends_with(result) && last.contains(words), "{said}");
     }
     let refused = jeton_with("token import - --client web", &at, "token,sub,ttl\nt,7,1\n").await;

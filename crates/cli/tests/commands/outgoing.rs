@@ -76,8 +76,8 @@ impl Node {
 
     /// Sends text to the client port, and returns all that comes back.
     async fn send(&self, text: &str) -> String {
-        let (mut port, mut response) =
-            (TcpStream::connect(&self.address).await.unwrap(), String::new());
+        let mut port = TcpStream::connect(&self.address).await.unwrap();
+        let mut response = String::new();
         port.write_all(text.as_bytes()).await.unwrap();
         port.read_to_string(&mut response).await.unwrap();
         response

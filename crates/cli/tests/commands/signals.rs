@@ -58,7 +58,9 @@ async fn a_hang_up_has_a_server_read_its_certificates_again() {
         std::fs::write(file("cert.pem"), issued.certificate).unwrap();
     };
     certify("old.test");
-    let (data, certificate, key) = (file("data"), file("cert.pem"), file("key.pem"));
+    let data = file("data");
+    let certificate = file("cert.pem");
+    let key = file("key.pem");
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let words = ["server", "--data-dir", &data, "--client-tls", "require"];
     let files = ["--client-tls-certificate", &certificate, "--client-tls-key", &key];
@@ -145,7 +147,8 @@ async fn the_command_of_a_lock_ends_with_it_however_it_ends() {
             "TERM" => Signal::TERM,
             _ => Signal::KILL,
         };
-        let (script, work) = (dir.path().join(name), dir.path().join(format!("{name}-work")));
+        let script = dir.path().join(name);
+        let work = dir.path().join(format!("{name}-work"));
         // A shell that waits for what does the work: it must not go on alone.
         let text = format!(
             "sh -c 'echo $$ >{}; exec sleep 600' & echo $$ >{}; wait; echo over",

@@ -45,7 +45,8 @@ async fn a_key_that_never_comes_is_named_and_the_process_can_be_stopped() {
     let made = Command::new("mkfifo").arg(dir.path().join("pipe")).status().await;
     assert!(made.expect("mkfifo runs").success());
     let server = "server --data-dir data --client-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
-    let (command, file) = ("the command of entry 1 in encryption_keys", "the file pipe");
+    let command = "the command of entry 1 in encryption_keys";
+    let file = "the file pipe";
     let tls = format!("{server} --client-tls require --client-tls-key pipe");
     let cases = [
         (server, "--encryption-keys=command:exec sleep 100", command),

@@ -69,7 +69,8 @@ fn history_bytes(data: &Path) -> usize {
 #[tokio::test]
 async fn no_file_keeps_an_erased_subject_after_a_requested_base() {
     let mut cluster = cluster(1).await;
-    let (at, data) = (cluster.endpoints().join(","), cluster.data_dir(0));
+    let at = cluster.endpoints().join(",");
+    let data = cluster.data_dir(0);
     json("tenant create acme", &at).await;
     let device = "phone-of-alice".repeat(8);
     let log_in = async || {

@@ -81,7 +81,8 @@ impl Handles {
         let time = own_time.unwrap_or(time);
         let tenant = client.tenant(asked.text("tenant")?)?;
         let tenant = if asked.0["strict"] == true { tenant.strict() } else { tenant };
-        let (name, handle) = (asked.text("as")?.to_owned(), asked.text("handle")?);
+        let name = asked.text("as")?.to_owned();
+        let handle = asked.text("handle")?;
         Ok(match asked.text("do")? {
             "connect" => {
                 let is_configured = asked.0["reach"] == "configured";
@@ -182,7 +183,8 @@ async fn acquire(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result
 
 async fn fly(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
     let flight = SingleFlight::new(asked.text("lock")?, asked.text("secret")?.as_bytes());
-    let (lasts, result) = (asked.duration("work_ms")?, asked.text("result")?);
+    let lasts = asked.duration("work_ms")?;
+    let result = asked.text("result")?;
     let work = async |_: &Lease| {
         sleep(lasts).await;
         match asked.0["work"].as_str() {

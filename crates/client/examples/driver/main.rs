@@ -40,7 +40,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Makes the call in a task of its own, which may panic or be cancelled.
 async fn respond(handles: Rc<Handles>, question: Value) {
-    let (id, own) = (question["id"].clone(), Rc::clone(&handles));
+    let id = question["id"].clone();
+    let own = Rc::clone(&handles);
     let call = spawn_local(async move { own.perform(Question(&question)).await });
     handles.running.borrow_mut().insert(id.to_string(), call.abort_handle());
     let ended = call.await.unwrap_or_else(|error| Err(NoResult::Other(error.to_string())));
@@ -66,7 +67,8 @@ fn describe(why: NoResult) -> Value {
                 Error::Failed { reason, .. } => reason.as_str(),
                 _ => "",
             };
-            let (known, why) = (!error.outcome_unknown(), error.to_string());
+            let known = !error.outcome_unknown();
+            let why = error.to_string();
             json!({"outcome": "error", "reason": reason, "outcome_known": known, "why": why})
         }
     }

@@ -102,7 +102,8 @@ async fn of_sessions(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Re
 }
 
 async fn of_records(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    let (kind, key) = (asked.text("kind")?, asked.key("key")?);
+    let kind = asked.text("kind")?;
+    let key = asked.key("key")?;
     Ok(match asked.text("do")? {
         "put" => tenant.put_record(record(asked)?, time).await.map(|_| outcome("put"))?,
         "update" => {
@@ -117,7 +118,8 @@ async fn of_records(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Res
             value("found", &tenant.get_record(kind, key, Linearizable, time).await?.value.value)
         }
         "look_up" => {
-            let (by, guesser) = (RecordName::Key(key), asked.text("guesser")?);
+            let by = RecordName::Key(key);
+            let guesser = asked.text("guesser")?;
             value("found", &tenant.look_up_record(kind, by, guesser, time).await?.value)
         }
         "consume" => {
@@ -131,7 +133,8 @@ async fn of_records(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Res
             }
         }
         "seen_once" => {
-            let (issuer, id) = (asked.text("issuer")?, asked.text("key")?);
+            let issuer = asked.text("issuer")?;
+            let id = asked.text("key")?;
             let expiry = asked.time("expires_at_ms")?;
             let seen = match asked.given("issued_at_ms", Question::time)? {
                 Some(at) => tenant.seen_once_issued(kind, issuer, id, at, expiry, time).await?,
@@ -191,7 +194,8 @@ async fn of_access(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Resu
             json!({"outcome": "tracked", "uri": place.value.uri.to_string()})
         }
         "send_signal" => {
-            let (event, details) = (asked.text("event")?, asked.text("details")?);
+            let event = asked.text("event")?;
+            let details = asked.text("details")?;
             tenant.send_signal(asked.text("subject")?, event, details, time).await?;
             outcome("sent")
         }
@@ -200,7 +204,8 @@ async fn of_access(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Resu
 }
 
 async fn revoke(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    let (subject, client) = (asked.text("subject")?, asked.text("client")?);
+    let subject = asked.text("subject")?;
+    let client = asked.text("client")?;
     let position = match asked.text("do")? {
         "log_out" => tenant.log_out(subject, None, time).await?,
         "log_out_all_users" => tenant.log_out_all_users(None, time).await?,

@@ -31,7 +31,8 @@ impl Admin {
         page_token: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<EventPage, Error> {
-        let (tenant, page_token) = (tenant.to_owned(), page_token.to_owned());
+        let tenant = tenant.to_owned();
+        let page_token = page_token.to_owned();
         self.read(deadline, pb::ListEventsRequest { tenant, kind: kind.into(), page_token }).await
     }
 
@@ -46,7 +47,8 @@ impl Admin {
         page_token: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<LockPage, Error> {
-        let (tenant, page_token) = (tenant.to_owned(), page_token.to_owned());
+        let tenant = tenant.to_owned();
+        let page_token = page_token.to_owned();
         self.read(deadline, pb::ListLocksRequest { tenant, page_token }).await
     }
 }

@@ -195,7 +195,8 @@ impl Admin {
         identity: &Identity,
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<ReleasedStream>, Error> {
-        let (name, version) = (identity.name.clone(), identity.version);
+        let name = identity.name.clone();
+        let version = identity.version;
         let asked = pb::RemoveIdentityRequest { name, version };
         Ok(released(self.call(Repeat::Never, deadline, asked).await?.streams))
     }

@@ -303,7 +303,8 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<Stream, Error> {
         // Each change of a stream has this effect, also one that changes no field.
-        let (tenant, id) = (tenant.to_owned(), id.to_owned());
+        let tenant = tenant.to_owned();
+        let id = id.to_owned();
         let stream = Some(pb::Stream { tenant, id, ..pb::Stream::default() });
         let asked = pb::SetStreamRequest { stream, ..pb::SetStreamRequest::default() };
         let set = self.call(Repeat::Never, deadline, asked).await?;

@@ -83,9 +83,11 @@ impl Admin {
         subject: &str,
         deadline: impl Into<Deadline> + Copy,
     ) -> Result<Erased, Error> {
-        let (mut page_token, mut rows) = (Bytes::new(), 0);
+        let mut page_token = Bytes::new();
+        let mut rows = 0;
         loop {
-            let (tenant, subject) = (tenant.to_owned(), subject.to_owned());
+            let tenant = tenant.to_owned();
+            let subject = subject.to_owned();
             let asked = v1::EraseSubjectRequest { tenant, subject, page_token };
             // Repeating a step does no harm.
             let step = self.call(Repeat::Named, deadline, asked).await?;

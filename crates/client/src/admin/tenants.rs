@@ -81,7 +81,8 @@ impl Admin {
         settings: SettingsChange,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        let (tenant, request_id) = (name(tenant)?, self.request_id()?);
+        let tenant = name(tenant)?;
+        let request_id = self.request_id()?;
         let asked = pb::SetTenantRequest {
             tenant,
             request_id,
@@ -105,8 +106,8 @@ impl Admin {
         tenant: impl IntoId<TenantId>,
         each_call: std::time::Duration,
     ) -> Result<u64, Error> {
-        let (asked, mut rows) =
-            (pb::DeleteTenantRequest { tenant: name(tenant)?, forever: true }, 0);
+        let asked = pb::DeleteTenantRequest { tenant: name(tenant)?, forever: true };
+        let mut rows = 0;
         loop {
             let step = self.call(Repeat::Named, each_call, asked.clone()).await?;
             rows += step.removed;
@@ -160,7 +161,8 @@ impl Admin {
         tenant: impl IntoId<TenantId>,
         deadline: impl Into<Deadline>,
     ) -> Result<Kid, Error> {
-        let (tenant, request_id) = (name(tenant)?, self.request_id()?);
+        let tenant = name(tenant)?;
+        let request_id = self.request_id()?;
         let asked = pb::RotateTenantKeyRequest { tenant, request_id, age_ms: 0 };
         let made = self.named(deadline, asked, |it| &mut it.age_ms).await?;
         u16::try_from(made.kid)
@@ -179,7 +181,8 @@ impl Admin {
         kid: Kid,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let (tenant, request_id) = (name(tenant)?, self.request_id()?);
+        let tenant = name(tenant)?;
+        let request_id = self.request_id()?;
         let asked =
             pb::MarkKeyCompromisedRequest { tenant, request_id, kid: u32::from(kid.0), age_ms: 0 };
         self.named(deadline, asked, |it| &mut it.age_ms).await.map(|_| ())
@@ -213,7 +216,8 @@ impl Admin {
         logins: Option<bool>,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let (tenant, request_id) = (name(tenant)?, self.request_id()?);
+        let tenant = name(tenant)?;
+        let request_id = self.request_id()?;
         let kind = checked("kind", kind)?;
         let asked = pb::SetRecordKindRequest {
             tenant,

@@ -88,7 +88,8 @@ impl Renewer {
         }
         for holds in due.into_values() {
             for batch in holds.chunks(limits::RENEW_LEASES_MAX) {
-                let (renewer, batch) = (Arc::clone(self), batch.to_vec());
+                let renewer = Arc::clone(self);
+                let batch = batch.to_vec();
                 tokio::spawn(async move {
                     renew(&batch).await;
                     renewer.more.notify_one();

@@ -103,7 +103,8 @@ impl Tenant {
         if self.is_strict {
             return Err(error);
         }
-        let (tenant, why) = (&self.tenant, error.to_string());
+        let tenant = &self.tenant;
+        let why = error.to_string();
         logged.call_once(|| tracing::warn!(%tenant, ?why, "call Tenant::strict to get an error"));
         Ok(())
     }

@@ -36,7 +36,8 @@ impl Tenant {
         expires_at: Option<UnixMs>,
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
-        let (jti, client) = (checked("jti", jti)?, checked("client", client)?);
+        let jti = checked("jti", jti)?;
+        let client = checked("client", client)?;
         if expires_at.is_some_and(|end| end < TIME_MIN) {
             static LOGGED: Once = Once::new();
             let problem = "is before 2001: give milliseconds".to_owned();
@@ -80,7 +81,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
         let subject = checked("subject", subject)?;
-        let (event, details) = (event.into(), details.into());
+        let event = event.into();
+        let details = details.into();
         let signal = Signal { subject: Some(subject), stream: None, event, details };
         positioned(self.change(self.header(None)?, &signal, deadline).await?)
     }
@@ -98,7 +100,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<Vec<Access>>, Error> {
         if tokens.is_empty() || tokens.len() > limits::ACCESS_CHECKS_MAX {
-            let (len, max) = (tokens.len(), limits::ACCESS_CHECKS_MAX);
+            let len = tokens.len();
+            let max = limits::ACCESS_CHECKS_MAX;
             return Err(Error::violation("tokens", format!("has {len} entries: give 1 to {max}")));
         }
         let owned = tokens

@@ -169,7 +169,8 @@ mod tests {
     use crate::operations::records::types::digest;
 
     fn place(tenant: &str, kind: &str, key: &str) -> Vec<u8> {
-        let (tenant, kind) = (TenantId::new(tenant).unwrap(), RecordKind::new(kind).unwrap());
+        let tenant = TenantId::new(tenant).unwrap();
+        let kind = RecordKind::new(kind).unwrap();
         context(&tenant, &kind, &digest(key))
     }
 
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_truncation_is_found() {
-        let (place, [opener, _]) = (place("acme", "device", "d"), openers());
+        let place = place("acme", "device", "d");
+        let [opener, _] = openers();
         let sealed = sealed();
         // Changes to the other opener's wrap don't affect this one.
         let others = (2 + WRAP_BYTES) * 8..(2 + 2 * WRAP_BYTES) * 8;

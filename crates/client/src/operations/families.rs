@@ -157,7 +157,9 @@ impl Tenant {
         check.checks.done()?;
         let (token, mac) = token.shown();
         let token = || encode::presented(&token, mac.as_ref());
-        let (client, binding, fresh) = (check.client.as_ref(), &check.binding, check.consistency);
+        let client = check.client.as_ref();
+        let binding = &check.binding;
+        let fresh = check.consistency;
         match read!(self, Validate by validate(token(), client, binding, fresh), deadline) {
             Ok(read) => Ok(Validation::Active(Box::new(read))),
             Err(Error::Refused(refusal)) => Ok(Validation::Refused(refusal)),

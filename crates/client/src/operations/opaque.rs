@@ -289,7 +289,8 @@ impl Tenant {
             origin: context.origin,
         };
         let losers = context.losers;
-        let (token, successor) = (token.clone(), successor.clone());
+        let token = token.clone();
+        let successor = successor.clone();
         Ok((rotate, OpaqueRotationParts { token, successor, client, losers }))
     }
 

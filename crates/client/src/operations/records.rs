@@ -47,7 +47,8 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
-        let (kind, by) = (checked("kind", kind_of)?, RecordName::Key(key));
+        let kind = checked("kind", kind_of)?;
+        let by = RecordName::Key(key);
         read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
 
@@ -80,7 +81,8 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
-        let (kind, by) = (checked("kind", kind_of)?, RecordName::Index(index_key));
+        let kind = checked("kind", kind_of)?;
+        let by = RecordName::Index(index_key);
         read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
 
@@ -112,7 +114,8 @@ impl Tenant {
         records_max: u32,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordPage>, Error> {
-        let (kind, page) = (checked("kind", kind_of)?, page.unwrap_or_default());
+        let kind = checked("kind", kind_of)?;
+        let page = page.unwrap_or_default();
         let fresh = Consistency::Linearizable;
         let found = read!(
             self,
@@ -195,7 +198,9 @@ impl Tenant {
         created: Position,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let (kind, version, created) = (checked("kind", kind_of)?, None, Some(created));
+        let kind = checked("kind", kind_of)?;
+        let version = None;
+        let created = Some(created);
         let delete = DeleteRecord { kind, key, version, created };
         unless_refused(self.change(self.header(None)?, &delete, deadline).await?).map(drop)
     }
@@ -227,7 +232,8 @@ impl Tenant {
         before: Option<UnixMs>,
         deadline: impl Into<Deadline>,
     ) -> Result<Collected, Error> {
-        let (kind, deadline) = (checked("kind", kind_of)?, deadline.into());
+        let kind = checked("kind", kind_of)?;
+        let deadline = deadline.into();
         let before = before.unwrap_or(UnixMs(u64::MAX));
         let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
         let mut count = 0;

@@ -51,7 +51,8 @@ pub struct Cut {
 
 impl Cut {
     fn new() -> Self {
-        let (checks, revoke) = (Checks::default(), RevokeWhere::default());
+        let checks = Checks::default();
+        let revoke = RevokeWhere::default();
         Self { checks, revoke, grant: None, replaced: Replaced(false), request: None }
     }
 
@@ -299,7 +300,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<(RevokedMatching, Option<FullMatchCount>), Error> {
         cut.check(self)?;
-        let (header, of_grant) = (self.header(cut.request)?, cut.of_grant_alone()?);
+        let header = self.header(cut.request)?;
+        let of_grant = cut.of_grant_alone()?;
         let make = || {
             Request::RevokeWhere(match &of_grant {
                 Some(revoke) => revoke_where::encode_grant(header, revoke),

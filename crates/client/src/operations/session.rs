@@ -196,7 +196,8 @@ impl Sessions {
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
         let mut checks = Checks::default();
         let subject = checks.required("subject", subject);
-        let (ended, page_size) = (false, PAGE_DEFAULT);
+        let ended = false;
+        let page_size = PAGE_DEFAULT;
         Self { checks, subject, ended, page_size, consistency: Consistency::Linearizable }
     }
 }
@@ -312,7 +313,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<Page<ClientId>>, Error> {
         let session = checked("session", session)?;
-        let (max, page) = (limits::PAGE_ROWS_MAX, behind.unwrap_or_default());
+        let max = limits::PAGE_ROWS_MAX;
+        let page = behind.unwrap_or_default();
         let fresh = Consistency::Linearizable;
         read!(
             self,

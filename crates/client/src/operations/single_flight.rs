@@ -130,7 +130,8 @@ impl Tenant {
             let problem = format!("is too short: give at least {SECRET_BYTES_MIN} random bytes");
             self.fail_if_strict(Error::violation("secret", problem), &LOGGED)?;
         }
-        let (lock, deadline) = (&flight.lease.lock, deadline.into());
+        let lock = &flight.lease.lock;
+        let deadline = deadline.into();
         loop {
             match self.acquire(flight.lease.clone(), deadline).await? {
                 Acquisition::Granted(lease) => {

@@ -154,7 +154,9 @@ impl Tenant {
     /// Add conditions and steps, then call [`Transaction::send`].
     #[must_use = "nothing happens before it is sent"]
     pub fn transact(&self) -> Transaction {
-        let (compare, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
+        let compare = Vec::new();
+        let then = Vec::new();
+        let otherwise = Vec::new();
         Transaction { tenant: self.unrepeated(), compare, then, otherwise, request: None }
     }
 }
@@ -195,7 +197,8 @@ impl Transaction {
             });
             steps.collect::<Result<Vec<PreparedStep>, _>>()
         };
-        let (then, otherwise) = (prepare("then", then)?, prepare("otherwise", otherwise)?);
+        let then = prepare("then", then)?;
+        let otherwise = prepare("otherwise", otherwise)?;
         let parts = |steps: &[PreparedStep]| steps.iter().map(|step| step.part.clone()).collect();
         let command = Transact { compare, then: parts(&then), otherwise: parts(&otherwise) };
         if let Err(wrong) = command.check() {

@@ -241,7 +241,8 @@ impl Watcher {
     /// the same node if possible.
     async fn reopen(&mut self) -> Result<Option<Notice>, Status> {
         let router = Arc::clone(&self.tenant.client.router);
-        let (config, endpoints) = (router.config(), router.hints.endpoints());
+        let config = router.config();
+        let endpoints = router.hints.endpoints();
         let this = self.next % endpoints.len();
         (self.uri, self.next) = (Arc::clone(&endpoints[this]), this + 1);
         let channel = timeout(config.connect_timeout, node::channel(&self.uri, config)).await;
@@ -303,7 +304,8 @@ impl Watcher {
 
     /// Waits for the next message, and sends probes meanwhile.
     async fn listen(&mut self) -> Result<Option<Notice>, Status> {
-        let (probe_every, silence_max) = (self.probe_every, self.silence_max);
+        let probe_every = self.probe_every;
+        let silence_max = self.silence_max;
         let Some(open) = self.open.as_mut() else { return Ok(None) };
         if Instant::now() >= open.probe_at {
             open.probe(probe_every, (self.tenant.client.config().clock)());
@@ -319,7 +321,8 @@ impl Watcher {
         match message.ok_or_else(|| Status::unavailable("it ended the stream"))?.response {
             Some(Response::Event(event)) => {
                 let (cluster, entry) = wire::event_from(event).map_err(garbled)?;
-                let (position, at) = (entry.position, entry.at);
+                let position = entry.position;
+                let at = entry.at;
                 open.last_message_at = Instant::now();
                 self.place = Some(FeedPlace { cluster, position, at });
                 Ok(Some(Notice::Changed(entry)))

@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn only_configured_addresses_and_members_are_gone_to() {
-        let (hints, now) = (hints(Reach::Members), Instant::now());
+        let hints = hints(Reach::Members);
+        let now = Instant::now();
         assert_eq!(hints.check_hint(OWN, now), HintDecision::Follow);
         assert_eq!(hints.check_hint(OTHER, now), HintDecision::Ask);
         assert_eq!(
@@ -182,7 +183,8 @@ mod tests {
 
     #[test]
     fn who_may_reach_configured_addresses_only_asks_nobody_else() {
-        let (hints, now) = (hints(Reach::Configured), Instant::now());
+        let hints = hints(Reach::Configured);
+        let now = Instant::now();
         hints.name_members([OTHER.to_owned()].into_iter());
         assert_eq!(hints.check_hint(OTHER, now), HintDecision::Pass);
         assert_eq!(hints.check_hint(OWN, now), HintDecision::Follow);
@@ -190,7 +192,8 @@ mod tests {
 
     #[test]
     fn a_leader_is_forgotten_after_the_lifetime_and_when_it_is_left() {
-        let (hints, now) = (hints(Reach::Members), Instant::now());
+        let hints = hints(Reach::Members);
+        let now = Instant::now();
         let (own, other): (Arc<str>, Arc<str>) = (OWN.into(), OTHER.into());
         hints.learn(&own, now);
         assert_eq!(hints.leader(now + SECOND * 2), Some(Arc::clone(&own)));
@@ -204,7 +207,8 @@ mod tests {
 
     #[test]
     fn who_is_no_member_any_more_is_neither_known_nor_leads() {
-        let (hints, now) = (hints(Reach::Members), Instant::now());
+        let hints = hints(Reach::Members);
+        let now = Instant::now();
         hints.name_members([OTHER.to_owned()].into_iter());
         hints.learn(&OTHER.into(), now);
         assert_eq!(hints.endpoints(), [OWN, OTHER].map(Arc::<str>::from));
@@ -218,7 +222,8 @@ mod tests {
 
     #[test]
     fn where_nobody_answered_is_passed_over_for_a_while() {
-        let (hints, now) = (hints(Reach::Members), Instant::now());
+        let hints = hints(Reach::Members);
+        let now = Instant::now();
         let own: Arc<str> = OWN.into();
         hints.learn(&own, now);
         hints.unreachable(&own, "refused".to_owned(), now);

@@ -77,9 +77,10 @@ impl Node {
 
     async fn connect_unhurried(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
         let channel = channel(uri, config).await?;
-        let way = match config.unary {
-            true => Route::Unary,
-            false => match Piped::open(channel.clone()).await {
+        let way = if config.unary {
+            Route::Unary
+        } else {
+            match Piped::open(channel.clone()).await {
                 Ok(piped) => Route::Piped(piped),
                 // If the port refuses a connection before the stream begins, the status only says
                 // that it is gone.
@@ -90,7 +91,7 @@ impl Node {
                     Ok(closed) => closed,
                     Err(why) => return Err(refused_certificate(uri, config).await.unwrap_or(why)),
                 },
-            },
+            }
         };
         Ok(Self { uri: Arc::clone(uri), channel, way })
     }

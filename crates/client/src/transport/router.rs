@@ -181,7 +181,8 @@ impl Router {
 
     /// Logs that calls or a watch leave a node, if there is another one to go to.
     pub fn log_leaving(&self, node: &Arc<str>, why: &str) {
-        let (mut logged, now) = (self.logged.lock(), Instant::now());
+        let mut logged = self.logged.lock();
+        let now = Instant::now();
         logged.retain(|_, at| now < *at + LOG_INTERVAL);
         if !logged.contains_key(node) && self.hints.endpoints().len() > 1 {
             logged.insert(Arc::clone(node), now);
@@ -214,7 +215,8 @@ impl Router {
         }
         let endpoints = self.hints.endpoints();
         pool.nodes.retain(|uri, _| endpoints.contains(uri));
-        let (mut whys, mut waiting) = (Vec::new(), None);
+        let mut whys = Vec::new();
+        let mut waiting = None;
         for _ in 0..endpoints.len() {
             let place = pool.next % endpoints.len();
             pool.next = place + 1;
@@ -246,9 +248,12 @@ impl Router {
     async fn open_in(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
         let opened = pool.open(leader, &self.config).await;
         // A client with a working node stays there.
-        let opened = opened.and_then(|node| match node.is_full() {
-            true => Err("all its client connections are in use".to_owned()),
-            false => Ok(node),
+        let opened = opened.and_then(|node| {
+            if node.is_full() {
+                Err("all its client connections are in use".to_owned())
+            } else {
+                Ok(node)
+            }
         });
         let node = opened
             .map_err(|why| {
@@ -334,7 +339,8 @@ impl Pool {
 
 /// Follows the members, and the leader or the nearest endpoint, until the client is dropped.
 async fn scout(router: Weak<Router>) {
-    let (mut pause, mut explore_at) = (SCOUT_INTERVAL, Instant::now());
+    let mut pause = SCOUT_INTERVAL;
+    let mut explore_at = Instant::now();
     while let Some(router) = router.upgrade() {
         let Config { prefer_leader, reach, .. } = router.config;
         if prefer_leader || reach == Reach::Members && explore_at <= Instant::now() {

@@ -30,7 +30,8 @@ pub(crate) async fn call(
     let Some(left_ms) = attempt.stamp(&mut request, Instant::now()) else {
         return Err(CallError::TimedOut { sent: false });
     };
-    let (kind, left) = (Kind::of(&request), Duration::from_millis(left_ms));
+    let kind = Kind::of(&request);
+    let left = Duration::from_millis(left_ms);
     let message = operation::request_bytes(&request);
     let answer = ask(channel, kind.path(), message, left, attempt).await?;
     operation::response_from_bytes(kind, answer).map_err(CallError::Failed)

@@ -153,7 +153,8 @@ impl Marks {
 
     fn with(&self, table: Table) -> Self {
         let copy = |bits: &AtomicU16| AtomicU16::new(bits.load(Ordering::Acquire));
-        let (masks, kinds) = (copy(&self.masks), copy(&self.kinds));
+        let masks = copy(&self.masks);
+        let kinds = copy(&self.kinds);
         let spared = ArcSwap::new(self.spared.load_full());
         let number = |number: &AtomicU64| AtomicU64::new(number.load(Ordering::Acquire));
         Self {
@@ -234,7 +235,8 @@ impl Marks {
     /// Records the exceptions of a cutoff. This happens before its mark is set, so that no
     /// exception is denied for a moment. Exceptions don't count for the mark of a later cutoff.
     fn spare(&self, key: u128, entry: &FeedEntry, except: &Except) {
-        let (position, until) = (entry.position, entry.until);
+        let position = entry.position;
+        let until = entry.until;
         let spared = CutoffExceptions { position, until, except: Arc::new(except.clone()) };
         self.change_spared(|all| {
             if all.get(&key).is_none_or(|known| known.position <= position) {

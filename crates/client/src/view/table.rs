@@ -306,9 +306,11 @@ mod tests {
     fn a_row_comes_back_as_it_was() {
         let table = Table::with_room(0);
         // As high as positions get in a cluster that was restored a few times.
-        let (position, at) = (Position(u64::MAX - 1), UnixMs(1_792_000_000_123));
+        let position = Position(u64::MAX - 1);
+        let at = UnixMs(1_792_000_000_123);
         let cause = Some(RevocationCause::Cutoff);
-        let (ends, second) = (UnixMs(1_792_000_000_999), UnixMs(1_792_000_001_000));
+        let ends = UnixMs(1_792_000_000_999);
+        let second = UnixMs(1_792_000_001_000);
         for (key, until, kept) in
             [(1 << 56, UnixMs(u64::MAX), UnixMs(u64::MAX)), (2 << 56, ends, second)]
         {

@@ -136,7 +136,8 @@ impl Viewer {
                 }
             }
             Action::Anew => {
-                let (node, snapshots) = (self.node, self.snapshots);
+                let node = self.node;
+                let snapshots = self.snapshots;
                 *self = Self { node, snapshots, ..Self::default() };
             }
         }
@@ -350,7 +351,8 @@ proptest! {
 fn random_histories_reach_every_answer() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
-    let (mut snapshots, mut received) = (0, 0);
+    let mut snapshots = 0;
+    let mut received = 0;
     for _ in 0..150 {
         let mut run = Run::new();
         for step in steps(60).new_tree(&mut runner).unwrap().current() {

@@ -313,7 +313,8 @@ async fn a_status_says_who_leads() {
 
 #[tokio::test]
 async fn a_client_that_prefers_the_leader_finds_it_by_itself() {
-    let (follower, leader) = (node().await, node().await);
+    let follower = node().await;
+    let leader = node().await;
     follower.admin.names_leader(&leader);
     // It only knows the follower.
     let config = config([&follower]).prefer_leader(true);

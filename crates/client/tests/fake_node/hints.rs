@@ -58,9 +58,11 @@ async fn the_next_attempt_goes_to_the_leader_at_once_under_the_same_name() {
     let client = beginning_at(&follower, &[&leader]).await;
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
 
-    let (first, second) = (follower.operations(), leader.operations());
+    let first = follower.operations();
+    let second = leader.operations();
     assert_eq!((first.len(), second.len()), (1, 1));
-    let (first, second) = (rotation(&first[0]), rotation(&second[0]));
+    let first = rotation(&first[0]);
+    let second = rotation(&second[0]);
     let name = |rotate: &jeton_wire::pb::v1::RotateRequest| rotate.request.clone().unwrap();
     assert_eq!(name(first).id, name(second).id);
     assert!(name(second).age_ms >= name(first).age_ms);
@@ -82,7 +84,8 @@ async fn a_leader_that_the_status_names_is_gone_to_though_nobody_configured_it()
 async fn a_leader_that_is_full_of_clients_is_left_alone_and_answers_its_operator() {
     let leader = leader().await;
     leader.fill();
-    let (address, mut asked) = (leader.address, 0);
+    let address = leader.address;
+    let mut asked = 0;
     let follower = FakeNode::start(move |operation| {
         asked += 1;
         if asked > 1 {
@@ -100,7 +103,8 @@ async fn a_leader_that_is_full_of_clients_is_left_alone_and_answers_its_operator
 
 #[tokio::test]
 async fn a_foreign_address_is_not_gone_to() {
-    let (foreign, member) = (leader().await, leader().await);
+    let foreign = leader().await;
+    let member = leader().await;
     let follower = follower_of(foreign.address).await;
     follower.admin.names_leader(&member);
     let error = rotate(&follower.client().await).await.unwrap_err();
@@ -214,7 +218,8 @@ async fn a_leader_that_cannot_be_reached_costs_nothing_but_the_try() {
 
 #[tokio::test]
 async fn a_change_of_members_finds_the_leader_and_the_next_one_goes_there() {
-    let (follower, leader) = (leader().await, leader().await);
+    let follower = leader().await;
+    let leader = leader().await;
     follower.admin.follows(leader.address);
     follower.admin.names_leader(&leader);
     let admin = follower.client().await.admin();
@@ -228,7 +233,8 @@ async fn a_change_of_members_finds_the_leader_and_the_next_one_goes_there() {
 
 #[tokio::test]
 async fn a_hint_that_has_expired_is_not_used() {
-    let (follower, leader) = (leader().await, leader().await);
+    let follower = leader().await;
+    let leader = leader().await;
     follower.admin.follows(leader.address);
     follower.admin.names_leader(&leader);
     let config = config([&follower]).hint_lifetime(Duration::ZERO);
@@ -241,7 +247,9 @@ async fn a_hint_that_has_expired_is_not_used() {
 
 #[tokio::test]
 async fn a_leader_that_stepped_down_is_not_gone_to_for_ever() {
-    let (follower, former, new) = (leader().await, leader().await, leader().await);
+    let follower = leader().await;
+    let former = leader().await;
+    let new = leader().await;
     follower.admin.follows(former.address);
     let client = beginning_at(&follower, &[&former, &new]).await;
     let admin = client.admin();

@@ -72,7 +72,9 @@ async fn large_payloads_are_spread_over_messages() {
 #[tokio::test]
 async fn large_records_are_spread_over_messages_too() {
     let node = FakeNode::start(|_| {
-        let (position, version, refusal) = (1, 1, None);
+        let position = 1;
+        let version = 1;
+        let refusal = None;
         Act::Answer(Response::PutRecord(v1::PutRecordResponse { position, version, refusal }))
     })
     .await;
@@ -122,7 +124,8 @@ async fn a_call_that_is_given_up_disturbs_no_other() {
     })
     .await;
     let acme = node.acme().await;
-    let (given_up, kept) = (token(1), token(2));
+    let given_up = token(1);
+    let kept = token(2);
     let first = Box::pin(acme.rotate(&given_up, RotateContext::new("web"), SOON));
     let second = Box::pin(acme.rotate(&kept, RotateContext::new("web"), SOON));
     let futures::future::Either::Right((answer, first)) = select(first, second).await else {

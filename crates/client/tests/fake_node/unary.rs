@@ -74,7 +74,8 @@ async fn a_unary_call_that_broke_is_repeated_under_its_name() {
 
     let sent = node.operations();
     assert_eq!(sent.len(), 2);
-    let (first, second) = (rotation(&sent[0]), rotation(&sent[1]));
+    let first = rotation(&sent[0]);
+    let second = rotation(&sent[1]);
     assert_eq!(first.request.as_ref().unwrap().id, second.request.as_ref().unwrap().id);
     assert_eq!(first.successor, second.successor);
     assert!(sent.iter().all(|operation| operation.deadline_ms == 1), "each has a grpc-timeout");

@@ -75,7 +75,8 @@ impl WatchService for Stuck {
 #[tokio::test]
 async fn a_snapshot_is_returned_although_the_watch_does_not_begin() {
     let tenant = FakeNode::start(|_| Act::Swallow).await.acme().await;
-    let (probe_every, silence_max) = (Duration::from_millis(10), Duration::from_millis(50));
+    let probe_every = Duration::from_millis(10);
+    let silence_max = Duration::from_millis(50);
     let mut watcher = tenant.watch(Begin::Snapshot, probe_every, silence_max);
     let first = tokio::time::timeout(Duration::from_secs(30), watcher.next()).await;
     assert!(matches!(first, Ok(Notice::Snapshot { .. })), "{first:?}");
@@ -85,7 +86,8 @@ async fn a_snapshot_is_returned_although_the_watch_does_not_begin() {
 async fn a_refused_watch_names_the_reason_and_keeps_no_node_busy() {
     let node = FakeNode::start(|_| Act::Swallow).await;
     let tenant = node.client().await.tenant("unknown").unwrap();
-    let (probe_every, silence_max) = (Duration::from_millis(10), Duration::from_secs(10));
+    let probe_every = Duration::from_millis(10);
+    let silence_max = Duration::from_secs(10);
     let mut watcher = tenant.watch(Begin::Now, probe_every, silence_max);
     // It pauses for at least 25, 50, 100, 200 and then 400 ms.
     let notice = tokio::time::timeout(Duration::from_secs(1), watcher.next()).await;

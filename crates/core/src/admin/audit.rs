@@ -80,7 +80,9 @@ pub(crate) fn note(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
         }
         _ => {}
     }
-    let (node, key, sequence) = (*node, key.clone(), *sequence);
+    let node = *node;
+    let key = key.clone();
+    let sequence = *sequence;
     let chain = Chain { node, key, sequence, code: *code, at: ctx.now };
     ctx.write(keys::audit_chain(id), &chain)?;
     Ok(Done::AuditNoted)

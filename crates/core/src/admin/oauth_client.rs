@@ -97,7 +97,8 @@ pub(crate) fn count_removal(ctx: &mut Context<'_>) -> Result<(), TablesError> {
 fn count_new(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = keys::oauth_client_count();
     let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
-    let (now, max) = (before + 1, limits::OAUTH_CLIENTS_MAX);
+    let now = before + 1;
+    let max = limits::OAUTH_CLIENTS_MAX;
     if now > max as u64 {
         return Err(Refusal::limit("OAUTH_CLIENTS_MAX", max).into());
     }
@@ -111,7 +112,8 @@ fn check_others(
     command: &SetOauthClient,
     client: &OauthClient,
 ) -> Result<(), Error> {
-    let (all, most) = (range(keys::oauth_id(&command.id)), limits::OAUTH_CLIENTS_MAX);
+    let all = range(keys::oauth_id(&command.id));
+    let most = limits::OAUTH_CLIENTS_MAX;
     let others: Vec<(_, KeptOauthClient)> =
         read_rows(ctx.tables, all, most, keys::oauth_client_of)?;
     for ((tenant, _), other) in others {

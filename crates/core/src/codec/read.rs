@@ -68,7 +68,8 @@ impl<'de> Reader<'de> {
     /// Decodes a value with fields that were added later. They come after all others, so their
     /// start is only known once the others were read.
     fn grown<T: Deserialize<'de>>(&mut self) -> Result<T, FormError> {
-        let (start, outer) = (self.at, self.later.take());
+        let start = self.at;
+        let outer = self.later.take();
         T::deserialize(&mut *self)?;
         self.later = Some(std::mem::replace(&mut self.at, start));
         let value = T::deserialize(&mut *self)?;
@@ -132,10 +133,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
-        match self.number::<bool>()? {
-            false => visitor.visit_none(),
-            true => visitor.visit_some(self),
-        }
+        if self.number::<bool>()? { visitor.visit_some(self) } else { visitor.visit_none() }
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
@@ -258,7 +256,8 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, FormError> {
-        let (reader, at) = (&mut *self.reader, self.next);
+        let reader = &mut *self.reader;
+        let at = self.next;
         let Some(name) = self.names.get(at) else { return Ok(None) };
         self.next += 1;
         let since = self.later.iter().find(|(field, _)| field == name);

@@ -117,8 +117,8 @@ fn fields_that_say_nothing_take_no_bytes() {
 #[test]
 fn the_highest_level_of_what_is_used_is_known() {
     let needs = |value: &now::Outer| {
-        let (counted, written) =
-            (write::write::<Count>(value, 0), write::write::<Vec<u8>>(value, 0));
+        let counted = write::write::<Count>(value, 0);
+        let written = write::write::<Vec<u8>>(value, 0);
         assert_eq!((counted.bytes.bytes, counted.form), (written.bytes.len(), written.form));
         assert_eq!(counted.level, written.level);
         counted.level

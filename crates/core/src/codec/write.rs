@@ -165,7 +165,8 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         variant: &'static str,
         value: &T,
     ) -> Result<(), FormError> {
-        let (doubled, at) = (old::doubled(enumeration), self.bytes.end());
+        let doubled = old::doubled(enumeration);
+        let at = self.bytes.end();
         self.number(doubled.number(place))?;
         let Some(second) = doubled.second(variant).filter(|_| !self.counted) else {
             return value.serialize(self);

@@ -64,7 +64,8 @@ pub(crate) struct Room {
 }
 
 fn names(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
-    let (subject, client) = (command.subject.as_str(), command.client.as_str());
+    let subject = command.subject.as_str();
+    let client = command.client.as_str();
     match scope {
         CapScope::Subject => (index::ROSTER, index::SUBJECT, vec![subject]),
         CapScope::SubjectClient => {
@@ -103,7 +104,9 @@ pub(crate) fn plan_room(rows: TenantRows<'_>, command: &CreateFamily) -> Result<
 
 /// Builds the roster of a key that is capped for the first time, or whose roster grew too long.
 fn first_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
-    let (mut roster, mut seen, mut after) = (Roster::default(), 0, None);
+    let mut roster = Roster::default();
+    let mut seen = 0;
+    let mut after = None;
     loop {
         let found = scan(rows.tables, index, after, 1_000)?;
         let Some(last) = found.last().copied() else { return Ok(roster) };
@@ -165,7 +168,9 @@ fn make_room(
         return Ok(());
     }
     // The newest ones stay. Their rows are dropped at once, since together they may be large.
-    let (mut staying, mut evicted, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+    let mut staying = Vec::new();
+    let mut evicted = Vec::new();
+    let mut ended = Vec::new();
     let mut counted = 0;
     let earlier = room.evicted.iter().chain(&room.ended);
     let mut writing = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());

@@ -63,10 +63,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
         predicate::check_code(ctx.rows_of(tenant), &code.row, command.family, &row)?;
     }
     if let Some(grant) = &row.links.grant {
-        let (index, max) = (
-            keys::family_index(id, keys::index::GRANT, &[grant.as_str()]),
-            limits::GRANT_FAMILIES_MAX,
-        );
+        let index = keys::family_index(id, keys::index::GRANT, &[grant.as_str()]);
+        let max = limits::GRANT_FAMILIES_MAX;
         if index::scan(ctx.tables, &index, None, max)?.len() >= max {
             return Err(Refusal::limit("GRANT_FAMILIES_MAX", max).into());
         }
@@ -139,7 +137,8 @@ fn check_id(
 
 /// Returns when the parent family expires. Its revocation is checked with all other roots.
 fn end_of(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error> {
-    let (mut next, mut end) = (Some(parent), None);
+    let mut next = Some(parent);
+    let mut end = None;
     for _ in 0..limits::PARENTS_MAX {
         let Some(family) = next else { break };
         // A parent that does not exist has ended, and so have its children.

@@ -100,7 +100,8 @@ pub(super) fn revoked_since(
     if let Some(UnknownTokens { at, .. }) =
         unknown.filter(|it| it.digests.contains(&row.head.digest))
     {
-        let (cause, position) = (RevocationCause::Token, Position::default());
+        let cause = RevocationCause::Token;
+        let position = Position::default();
         return Ok(Some(RevokedBy { cause, position, at, reason: None }));
     }
     let cut = revocation::cut_since(rows, &row.roots(family), issued_at)?;

@@ -18,7 +18,8 @@ use crate::tables::{ReadTables, RowsResult};
 
 /// The keys of the indexes that contain a family.
 fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
-    let (subject, client) = (row.subject.as_str(), row.client.as_str());
+    let subject = row.subject.as_str();
+    let client = row.client.as_str();
     let mut indexes = vec![
         keys::family_index(id, index::SUBJECT, &[subject]),
         keys::family_index(id, index::CLIENT, &[client]),

@@ -59,7 +59,8 @@ pub(crate) fn open(
     most: usize,
 ) -> RowsResult<(Vec<FamilyId>, bool)> {
     let Some(index) = smallest_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
-    let (mut open, mut after) = (Vec::new(), None);
+    let mut open = Vec::new();
+    let mut after = None;
     for _ in 0..=10 {
         let found = index::scan(rows.tables, &index, after, most)?;
         let is_last = found.len() < most;

@@ -115,7 +115,8 @@ pub(crate) fn remember(
     generation: Generation,
     digest: SecretDigest,
 ) -> RowsResult<()> {
-    let (position, at) = (ctx.position, ctx.now);
+    let position = ctx.position;
+    let at = ctx.now;
     let ancestor = Ancestor { family, created, generation, position, at };
     // An old row of this digest may still exist if the sweep has not removed it yet.
     ctx.write(keys::ancestor(id, digest), &ancestor)?;
@@ -146,7 +147,8 @@ pub(crate) fn follow(
     family: FamilyId,
     row: &mut FamilyRow,
 ) -> RowsResult<()> {
-    let (created, head) = (row.created, row.head.clone());
+    let created = row.created;
+    let head = row.head.clone();
     let chain = row.opaque.as_mut().expect("a family of opaque tokens");
     let forgotten_aliases = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
     chain.aliases = 0;

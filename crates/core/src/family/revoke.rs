@@ -59,7 +59,8 @@ pub(crate) fn revoke_family(
 ) -> Outcome {
     command.check()?;
     let rows = outliving::revocable(ctx, tenant)?;
-    let (loaded, then) = (super::load(rows, command.family)?, rows.now);
+    let loaded = super::load(rows, command.family)?;
+    let then = rows.now;
     let Some(loaded) = loaded.filter(|loaded| loaded.liveness(then, then) != Liveness::Gone) else {
         return Ok(Done::NothingToRevoke);
     };
@@ -75,7 +76,8 @@ pub(crate) fn revoke_token(
     command: &RevokeToken,
 ) -> Outcome {
     let rows = outliving::revocable(ctx, tenant)?;
-    let (found, then) = (opaque::resolve(rows, &command.token)?, rows.now);
+    let found = opaque::resolve(rows, &command.token)?;
+    let then = rows.now;
     let Some((token, loaded)) = found else {
         if let Presented::Opaque(digest) = command.token {
             import::remember_revoked(ctx, &tenant.id, digest)?;
@@ -101,7 +103,8 @@ pub(crate) fn revoke_token(
         // A genuine token that this store has not issued: raise an event. Its owner still wants it
         // revoked.
         ChainPlace::Foreign => {
-            let (presented, head) = (token.generation, loaded.row.head.generation);
+            let presented = token.generation;
+            let head = loaded.row.head.generation;
             ctx.event(&tenant.id, Some(family), EventKind::Integrity { presented, head });
         }
     }

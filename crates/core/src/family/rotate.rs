@@ -67,7 +67,8 @@ pub(crate) struct RotationCase {
 impl RotationCase {
     /// Compares the origin of the presentation with the family's device and address.
     fn origin_match(&self, shown: &Presentation<'_>) -> OriginMatch {
-        let (row, origin) = (&self.loaded.row, &shown.command.origin);
+        let row = &self.loaded.row;
+        let origin = &shown.command.origin;
         let device = row.device.as_ref().zip(origin.device.as_ref());
         let ip = row.ip.as_ref().zip(origin.ip.as_ref());
         OriginMatch {
@@ -116,7 +117,9 @@ pub(crate) fn apply_table(
     tenant: &Tenant,
     shown: &Presentation<'_>,
 ) -> RotationDecision {
-    let (row, command, at) = (&case.loaded.row, shown.command, shown.at());
+    let row = &case.loaded.row;
+    let command = shown.command;
+    let at = shown.at();
 
     // 1, 2, 3: forgotten, revoked, expired.
     if let Some(refusal) = case.loaded.liveness(shown.now, at).refusal() {
@@ -162,10 +165,8 @@ pub(crate) fn apply_table(
         let awaited = index == 0
             && !settled
             && (row.grace.is_until_used() || !case.grace_start.passed(row.grace.time(), at));
-        let begun = match Fault::SlidingGrace.is_planted() {
-            true => row.head.made_at,
-            false => spent.rotated_at,
-        };
+        let begun =
+            if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
         let within_grace = awaited || !begun.passed(row.grace.time(), at);
         if Fault::SecondSuccessor.is_planted() && within_grace && index == 0 {
             return RotationDecision::Rotate;
@@ -200,7 +201,8 @@ fn share(
     spent: &Spent,
     seal: &Bytes,
 ) -> Option<RotationDecision> {
-    let (row, origin_match) = (&case.loaded.row, case.origin_match(shown));
+    let row = &case.loaded.row;
+    let origin_match = case.origin_match(shown);
     if let (Losers::Adopt, Some(chain)) = (shown.command.losers, &row.opaque) {
         match &case.taken {
             Some(own) if own.is_head_of(case.token.family, row) => {
@@ -351,7 +353,8 @@ pub(crate) fn answer(
         | RotationDecision::Adopted { .. } => {
             let case = case.expect("only a family that was read is rotated");
             let row = &case.loaded.row;
-            let (head, rotated) = (&row.head, row.head_reply(case.token.family));
+            let head = &row.head;
+            let rotated = row.head_reply(case.token.family);
             let (position, at, done) = match decision {
                 RotationDecision::Replay(seal, origin_match) => {
                     let successor = head.digest;
@@ -396,7 +399,8 @@ fn carry_out(
     decision: &RotationDecision,
 ) -> RowsResult<()> {
     let id = &tenant.id;
-    let (family, presented) = (Some(case.token.family), case.token.generation);
+    let family = Some(case.token.family);
+    let presented = case.token.generation;
     match decision {
         RotationDecision::Rotate => advance(ctx, tenant, shown, case)?,
         RotationDecision::Adopt(_) => adopt(ctx, id, shown, case)?,
@@ -414,7 +418,8 @@ fn carry_out(
         }
         RotationDecision::Reuse(reuse) => {
             ctx.event(id, family, EventKind::Reuse(reuse.clone()));
-            let (row, from) = (&case.loaded.row, &shown.command.origin);
+            let row = &case.loaded.row;
+            let from = &shown.command.origin;
             let release = row.attributes.iter().find(|(name, _)| **name == *"release");
             let event = LoginEvent {
                 client: shown.command.client.clone(),
@@ -446,9 +451,11 @@ fn advance(
     case: &mut RotationCase,
 ) -> RowsResult<()> {
     let RotationCase { loaded, token, .. } = case;
-    let (row, now) = (&mut loaded.row, ctx.now);
+    let row = &mut loaded.row;
+    let now = ctx.now;
     assert_eq!(loaded.revoked, None, "a dead family can't rotate");
-    let (before, pause) = (row.head.generation, now.since(row.head.made_at));
+    let before = row.head.generation;
+    let pause = now.since(row.head.made_at);
     if let Ok(arrival) = allowance(row.arrival, tenant, now) {
         row.arrival = arrival;
     }
@@ -494,7 +501,8 @@ fn adopt(
 ) -> RowsResult<()> {
     let RotationCase { loaded, token, .. } = case;
     assert_eq!(loaded.revoked, None, "nothing of a dead family is adopted");
-    let (family, head) = (token.family, loaded.row.head.generation);
+    let family = token.family;
+    let head = loaded.row.head.generation;
     opaque::remember(ctx, id, family, loaded.row.created, head, shown.command.successor)?;
     let chain = loaded.row.opaque.as_mut().expect("native tokens are never adopted");
     chain.aliases += 1;

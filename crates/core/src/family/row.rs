@@ -294,9 +294,10 @@ impl FamilyRow {
     /// answered with `Superseded`.
     pub(super) fn seal_ends_at(&self, grace_start: UnixMs) -> UnixMs {
         let time = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
-        let window = match self.grace.is_until_used() {
-            true => self.expires_at,
-            false => grace_start.plus(DurationMs(time)),
+        let window = if self.grace.is_until_used() {
+            self.expires_at
+        } else {
+            grace_start.plus(DurationMs(time))
         };
         match self.head.confirmed_at {
             Some(confirmed_at) => window.min(confirmed_at.plus(limits::SETTLE)),
@@ -361,7 +362,8 @@ pub(super) fn new(
     command: &CreateFamily,
     session: Option<&SessionRow>,
 ) -> FamilyRow {
-    let (now, settings) = (ctx.now, &tenant.settings);
+    let now = ctx.now;
+    let settings = &tenant.settings;
     // The tenant's maximum may since be lower than its own default, but a command with a longer
     // lifetime was refused.
     let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));

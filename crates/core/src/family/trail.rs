@@ -108,9 +108,10 @@ pub(super) fn contains(
     }
     let number = generation / PAGE_LEN;
     let last = number * PAGE_LEN + (PAGE_LEN - 1);
-    let page = match last > newest {
-        true => Some(TrailPage { followed_at: next.rotated_at, marks: row.links.trail.clone() }),
-        false => read_row(rows.tables, &keys::trail_page(rows.id(), family, number))?,
+    let page = if last > newest {
+        Some(TrailPage { followed_at: next.rotated_at, marks: row.links.trail.clone() })
+    } else {
+        read_row(rows.tables, &keys::trail_page(rows.id(), family, number))?
     };
     let found = page.and_then(|page| page.rotation((last.min(newest) - generation) as usize));
     Ok(found.is_some_and(|(by, at)| by == hash(request) && !at.passed(REMEMBERED, rows.now)))

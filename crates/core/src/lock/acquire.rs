@@ -43,7 +43,8 @@ pub(crate) fn acquire(
         RecallOutcome::Nothing(_) => false,
     };
     if let Err(wrong) = command.check() {
-        let (reply, old) = (ctx.reply(Err(wrong.into())), request::row(ctx.tables, id, name.id)?);
+        let reply = ctx.reply(Err(wrong.into()));
+        let old = request::row(ctx.tables, id, name.id)?;
         request::remember(ctx, id, name, digest, operation, &reply, old.as_ref())?;
         return Ok(reply);
     }
@@ -99,7 +100,9 @@ fn grant_or_queue(
     command: &Acquire,
     lock: &mut LoadedLock<'_>,
 ) -> Reply {
-    let (holder, ttl, asked) = (command.holder.clone(), command.ttl, ctx.position);
+    let holder = command.holder.clone();
+    let ttl = command.ttl;
+    let asked = ctx.position;
     let left = DurationMs(command.wait.0.saturating_sub(name.age.0));
     let deadline = ctx.lease_now.plus(left);
     let waiter = Waiter { holder, ttl, request: name.id, asked, deadline };

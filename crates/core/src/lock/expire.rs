@@ -22,12 +22,14 @@ use crate::{limits, tenant};
 pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let behind = LeaseMs(ctx.lease_now.0.saturating_add(1));
-    let (from, to) = (keys::lease_due_from(LeaseMs(0)), keys::lease_due_from(behind));
+    let from = keys::lease_due_from(LeaseMs(0));
+    let to = keys::lease_due_from(behind);
     // Read one more than may be visited, to find out whether more entries are due.
     let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
     let mut more = due.len() > rows_max as usize;
     due.truncate(rows_max as usize);
-    let (mut visited, mut reclaimed) = (0, 0);
+    let mut visited = 0;
+    let mut reclaimed = 0;
     for (entry, value) in &due {
         if ctx.tables.is_spent() {
             more = true;

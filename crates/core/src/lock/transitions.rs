@@ -70,7 +70,8 @@ impl<'a> LoadedLock<'a> {
 
     /// Notifies callers that wait for a result of a change.
     pub(super) fn changed(&self, ctx: &mut Context<'_>) {
-        let (tenant, lock) = (self.id.clone(), self.name.clone());
+        let tenant = self.id.clone();
+        let lock = self.name.clone();
         ctx.replies.lease(LeaseNotice::Changed { tenant, lock });
     }
 
@@ -83,7 +84,8 @@ impl<'a> LoadedLock<'a> {
         );
         self.granted = Some(ctx.position);
         let Waiter { holder, ttl, request, asked, .. } = to;
-        let (mut fence, expires) = (Fence::from(ctx.position), ctx.lease_now.plus(ttl));
+        let mut fence = Fence::from(ctx.position);
+        let expires = ctx.lease_now.plus(ttl);
         if Fault::RepeatedFence.is_planted() {
             fence.0 &= !0 << (Position::PLACE_BITS + 4);
         }

@@ -67,7 +67,8 @@ pub fn settled(
     if meta.position < place || tables.get(&keys::lock_waiter(tenant, lock, place))?.is_some() {
         return Ok(None);
     }
-    let (position, at) = (meta.position, meta.clock);
+    let position = meta.position;
+    let at = meta.clock;
     let row: Option<LockRow> = read_row(tables, &keys::lock(tenant, lock))?;
     let held = row.and_then(|row| row.held);
     let remembered = request::remembered(tables, tenant, acquire)?;

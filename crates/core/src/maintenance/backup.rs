@@ -234,7 +234,8 @@ const CLOCK_BEHIND_MAX: DurationMs = DurationMs::from_secs(10);
 /// # Errors
 /// [`RestoreError`].
 pub fn admit(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), RestoreError> {
-    let (new, old) = (Position::new(plan.base, plan.index, 0), header.meta.position);
+    let new = Position::new(plan.base, plan.index, 0);
+    let old = header.meta.position;
     if new <= old || plan.base <= header.meta.base {
         return Err(RestoreError::NotAbove { new, old });
     }

@@ -184,9 +184,10 @@ impl ClockCorrection {
         bytes: &Bytes,
         _: &mut bool,
     ) -> CorrectedRow {
-        match keys::is_ancestor(key) {
-            true => change(bytes, |row: &mut Ancestor| self.instant(&mut row.at)),
-            false => Ok(None),
+        if keys::is_ancestor(key) {
+            change(bytes, |row: &mut Ancestor| self.instant(&mut row.at))
+        } else {
+            Ok(None)
         }
     }
 

@@ -234,16 +234,18 @@ mod which {
     use crate::signals::tracked::{StatusPlaces, Tracked};
 
     pub(crate) fn identity<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
-        match *key == keys::identity_changes() {
-            true => visitor.at(decode_row::<u64>),
-            false => visitor.at(decode_row::<identity::KeptIdentity>),
+        if *key == keys::identity_changes() {
+            visitor.at(decode_row::<u64>)
+        } else {
+            visitor.at(decode_row::<identity::KeptIdentity>)
         }
     }
 
     pub(crate) fn oauth_client<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
-        match *key == keys::oauth_client_count() {
-            true => visitor.at(decode_row::<u64>),
-            false => visitor.at(decode_row::<oauth_client::KeptOauthClient>),
+        if *key == keys::oauth_client_count() {
+            visitor.at(decode_row::<u64>)
+        } else {
+            visitor.at(decode_row::<oauth_client::KeptOauthClient>)
         }
     }
 
@@ -258,9 +260,10 @@ mod which {
     }
 
     pub(crate) fn ancestor<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
-        match keys::is_ancestor(key) {
-            true => visitor.at(decode_row::<Ancestor>),
-            false => visitor.at(decode_row::<()>),
+        if keys::is_ancestor(key) {
+            visitor.at(decode_row::<Ancestor>)
+        } else {
+            visitor.at(decode_row::<()>)
         }
     }
 

@@ -75,8 +75,8 @@ pub fn page(
     place: Option<&SubjectCursor>,
     rows_max: usize,
 ) -> Result<(Vec<SubjectRow>, Option<SubjectCursor>), TablesError> {
-    let (step, mut walk) =
-        (Step::new(rows_max), SubjectWalk::of_export(tables, id, subject, place)?);
+    let step = Step::new(rows_max);
+    let mut walk = SubjectWalk::of_export(tables, id, subject, place)?;
     let mut found = Vec::new();
     while let Some(row) = walk.next(tables, &step)? {
         found.push(row);
@@ -129,7 +129,8 @@ fn erase_indexed(
     cutoff: Position,
 ) -> Result<(u32, Option<SubjectCursor>), TablesError> {
     let step = Step::new(*rows_max as usize);
-    let (mut walk, mut erased) = (SubjectWalk::of_erasure(id, subject, place.as_ref()), 0);
+    let mut walk = SubjectWalk::of_erasure(id, subject, place.as_ref());
+    let mut erased = 0;
     while let Some((key, bytes)) = &walk.next(ctx.tables, &step)? {
         if remove(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
             // What is written in its place is not larger than the row.
@@ -256,10 +257,11 @@ pub(crate) fn visit(
     let key = cutoff_of(&id, &subject);
     if let Some(row) = ctx.tables.get(&key)? {
         let found: Cutoff = decode_row(&row)?;
-        match found.position == cutoff && !open {
-            true => ctx.delete(&key, &row),
+        if found.position == cutoff && !open {
+            ctx.delete(&key, &row)
+        } else {
             // It must stay, or a later one has replaced it: it needs an entry in the expiry index.
-            false => expiry::lead(ctx, &key, found.ends_at())?,
+            expiry::lead(ctx, &key, found.ends_at())?
         }
     }
     Ok(VisitResult::Remove)

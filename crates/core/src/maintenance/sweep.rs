@@ -64,12 +64,14 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
     }
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
-    let (from, to) = (keys::expiry_from(UnixMs(0)), keys::expiry_from(ctx.now.plus(DurationMs(1))));
+    let from = keys::expiry_from(UnixMs(0));
+    let to = keys::expiry_from(ctx.now.plus(DurationMs(1)));
     // Read one more than may be visited, to find out whether more rows are due.
     let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
     let mut more = due.len() > rows_max as usize;
     due.truncate(rows_max as usize);
-    let (mut visited, mut reclaimed) = (0, 0);
+    let mut visited = 0;
+    let mut reclaimed = 0;
     for (entry, value) in &due {
         if visited >= rows_max || ctx.tables.is_spent() {
             more = true;

@@ -39,7 +39,8 @@ pub(crate) fn guard<'a>(
     kind: &RecordKind,
     guesser: Option<&'a KeyDigest>,
 ) -> Result<Option<Guard<'a>>, Error> {
-    let (TenantRows { tables, now, .. }, id) = (rows, rows.id());
+    let TenantRows { tables, now, .. } = rows;
+    let id = rows.id();
     let Some(limits) = kind::settings(tables, id, kind)?.attempts else { return Ok(None) };
     let Some(guesser) = guesser else {
         let problem = "missing: this kind counts misses; name the session or address that asks";

@@ -17,9 +17,10 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
     let id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
     // Like the sweep, this leaves what has only expired because of a doubted jump of the clock.
-    let now = match ctx.level >= Level::OF_DOUBTED_JUMPS {
-        true => clock::surely(ctx.tables, ctx.now)?,
-        false => ctx.now,
+    let now = if ctx.level >= Level::OF_DOUBTED_JUMPS {
+        clock::surely(ctx.tables, ctx.now)?
+    } else {
+        ctx.now
     };
     let before = command.before.min(now.plus(DurationMs(1)));
     let kind = &command.kind;

@@ -83,7 +83,8 @@ fn delete_if_it_may_return(
 /// What remains of a deleted record: nothing, or the fact that it was consumed.
 pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
     row.consumed_at?;
-    let (value, value_kept) = (Bytes::new(), false);
+    let value = Bytes::new();
+    let value_kept = false;
     Some(RecordRow { deleted: true, index: Vec::new(), value, value_kept, ..row.clone() })
 }
 

@@ -93,7 +93,9 @@ pub(crate) fn page(
     if let Some(after) = after {
         from = keys::behind(&keys::record::indexed(rows.id(), kind, index, after));
     }
-    let (mut page, mut bytes, mut looked) = (RecordPage::default(), 0, 0);
+    let mut page = RecordPage::default();
+    let mut bytes = 0;
+    let mut looked = 0;
     let mut pages = Pages::new((from, to), rows_max.clamp(1, limits::FIND_ROWS_MAX));
     while let Some(entries) = pages.next(rows.tables)? {
         for (entry, _) in &entries {

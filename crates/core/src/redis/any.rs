@@ -52,7 +52,8 @@ impl Runnable for AnyCommand {
             Self::SetEnd { name, end, when } => {
                 keys.delete_ended_by(name, EndChange::Set(*end))?;
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
-                let (old, change) = (key.end.map(|end| end.at), EndChange::Set(*end));
+                let old = key.end.map(|end| end.at);
+                let change = EndChange::Set(*end);
                 let new = keys.end(change, None).map_or(UnixMs(0), |end| end.at);
                 (replaces_end(*when, old, new) && keys.set_end(name, change)?).into()
             }

@@ -36,9 +36,10 @@ pub(crate) fn run(
     let mut work = Work::NONE;
     let planned = plan(ctx, rows, command, &mut work);
     if let Ok(Plan { flushed: Some(all), .. }) = planned {
-        match all {
-            true => flush::begin_all(ctx, &tenant.id)?,
-            false => flush::begin(ctx, &tenant.id, command.db)?,
+        if all {
+            flush::begin_all(ctx, &tenant.id)?
+        } else {
+            flush::begin(ctx, &tenant.id, command.db)?
         }
     }
     let ran = match planned {
@@ -109,7 +110,8 @@ fn plan(
             let changes = OwnedChanges { keys, ..OwnedChanges::default() };
             return Ok(Plan { answers, flushed, changes, notices });
         }
-        let (position, former) = (ctx.position, draft.former_owners());
+        let position = ctx.position;
+        let former = draft.former_owners();
         let paged = draft.paged_sessions();
         let changes_suspended = draft.changes_suspended_session();
         let adopted = std::mem::take(&mut draft.adopted);

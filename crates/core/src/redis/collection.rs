@@ -105,7 +105,8 @@ impl Collection {
         let members: Vec<_> = members.into_iter().map(|it| Member { order: 0, ..it }).collect();
         let bytes = members.iter().map(|member| bytes_of(kind, member)).sum();
         let twins = members.iter().filter_map(Member::twin);
-        let (ordered, members) = (Tree::of(twins.collect()), Tree::of(members));
+        let ordered = Tree::of(twins.collect());
+        let members = Tree::of(members);
         Self { kind, members, ordered, bytes, field_ends: None, origin: None, last_page: 0 }
     }
 

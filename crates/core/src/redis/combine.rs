@@ -52,7 +52,8 @@ pub(super) fn combine_sets(
     let mut rest = Vec::from_iter(names.iter().skip(1));
     rest.sort_unstable();
     rest.dedup();
-    let (mut operands, kind) = (Vec::new(), KeyType::Set);
+    let mut operands = Vec::new();
+    let kind = KeyType::Set;
     for name in names.first().into_iter().chain(rest) {
         operands.push(Operand { name, kind, weight: 1.0, len: keys.members(name, kind)?.len()? });
     }
@@ -89,7 +90,8 @@ fn combine(
         let set = keys.members(operand.name, operand.kind)?;
         if nth == 0 || how == Combination::Union {
             for member in set.all()? {
-                let (entry, score) = (all.entry(member.name.clone()), operand.score(member));
+                let entry = all.entry(member.name.clone());
+                let score = operand.score(member);
                 entry
                     .and_modify(|old| *old = aggregate_scores(aggregate, *old, score))
                     .or_insert(score);

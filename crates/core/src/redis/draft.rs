@@ -77,10 +77,11 @@ impl Touched {
     fn change(&mut self, name: &Bytes) -> Work {
         let grown = self.bytes.saturating_sub(self.bytes_paid);
         self.bytes_paid += grown;
-        match std::mem::replace(&mut self.is_changed, true) {
-            true => Work::written(grown),
+        if std::mem::replace(&mut self.is_changed, true) {
+            Work::written(grown)
+        } else {
             // The old row is read again, and the expiry index changes.
-            false => Work::rows(3) + Work::written(name.len() + grown),
+            Work::rows(3) + Work::written(name.len() + grown)
         }
     }
 }
@@ -165,7 +166,8 @@ impl<'a> Draft<'a> {
     #[must_use]
     pub fn new(source: impl KeySource + 'a, now: UnixMs, position: Position) -> Self {
         let (touched, flushed, notices, empty, searches) = Default::default();
-        let (budget, level) = (Budget::new(Work::COMMAND), Level::KNOWN);
+        let budget = Budget::new(Work::COMMAND);
+        let level = Level::KNOWN;
         Self {
             source: Box::new(source),
             now,
@@ -246,7 +248,8 @@ impl<'a> Draft<'a> {
     /// Runs commands as long as there is room for their answers and for what they read, and until
     /// they have done `enough` work.
     pub(super) fn run_all(&mut self, commands: &[RedisCommand], enough: Work) -> RowsResult<Run> {
-        let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+        let mut answers = Vec::with_capacity(commands.len());
+        let mut bytes = 0;
         for command in commands {
             if self.budget.spent() + self.searches.unwrap_or_default() > enough {
                 break;
@@ -323,9 +326,10 @@ impl<'a> Draft<'a> {
 
     /// Checks the length of a key's name, and the size of a value in its row.
     pub(super) fn check(&self, name: &Bytes, bytes: usize) -> Result<(), RedisError> {
-        let max = match self.level >= Level::OF_LONG_KEY_NAMES {
-            true => limits::KEY_NAME_BYTES_MAX,
-            false => limits::KEY_SHORT_NAME_BYTES,
+        let max = if self.level >= Level::OF_LONG_KEY_NAMES {
+            limits::KEY_NAME_BYTES_MAX
+        } else {
+            limits::KEY_SHORT_NAME_BYTES
         };
         if name.len() > max {
             return Err(RedisError::NameTooLong { bytes: name.len() as u64 });
@@ -342,7 +346,8 @@ impl<'a> Draft<'a> {
             let mut touched = Touched { was_read, ..Touched::default() };
             self.budget.spend(Work::rows(1) + Work::read(name.len()));
             if let Some(FoundKey { key, state }) = found {
-                let (bytes, elements) = (key.value.bytes(), key.value.elements());
+                let bytes = key.value.bytes();
+                let elements = key.value.elements();
                 // An owner has cutoffs and suspensions.
                 let roots = Work::rows(if key.owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
@@ -353,7 +358,8 @@ impl<'a> Draft<'a> {
                     state == KeyState::Suspended && self.level >= Level::OF_HIDDEN_KEY_DELETION;
                 self.has_suspended |= touched.is_protected;
                 if state == KeyState::Exists {
-                    let (changed, mut key) = (key.changed, Key::stored(name, key));
+                    let changed = key.changed;
+                    let mut key = Key::stored(name, key);
                     let ended = key.collection.as_mut().map_or(Ok(0), |collection| {
                         collection.open(&*self.source, &self.budget, self.now).ended()
                     })?;

@@ -63,7 +63,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     let (first, to) = keys::range(keys::redis::database(&id, db));
     let mut from = flush.swept.as_deref().map_or(first, keys::behind);
     let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
-    let (mut rows, mut left) = (0, rows_max);
+    let mut rows = 0;
+    let mut left = rows_max;
     let more = loop {
         // Keys may be large, so no more are read than the budget lets this step visit.
         let page = left.min(PAGE_ROWS);

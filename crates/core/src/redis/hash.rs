@@ -34,9 +34,10 @@ impl Runnable for HashCommand {
             Self::ScanFrom(MemberScan { name, pattern, cursor, with_values }) => {
                 let hash = keys.members(name, Hash)?;
                 let (found, next) = hash.scan(*cursor, pattern.as_ref())?;
-                match with_values {
-                    true => page(next, pairs(found).into_iter().flat_map(<[_; 2]>::from).collect()),
-                    false => page(next, names(found)),
+                if with_values {
+                    page(next, pairs(found).into_iter().flat_map(<[_; 2]>::from).collect())
+                } else {
+                    page(next, names(found))
                 }
             }
             Self::Random { name, count, with_values, seed } => {

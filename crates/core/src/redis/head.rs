@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_head_has_all_of_a_row_but_its_value() {
-        let (one, two) = (Bytes::from("one"), Bytes::from("two"));
+        let one = Bytes::from("one");
+        let two = Bytes::from("two");
         for value in [
             KeyValue::Text(one.clone()),
             KeyValue::Hash([(one.clone(), two.clone())].into()),
@@ -116,7 +117,9 @@ mod tests {
             let end = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
             let subject = SubjectId::new("alice").unwrap();
             let owner = Some(KeyOwner { closes_name: true, ..KeyOwner::new(subject, Position(3)) });
-            let (changed, due, long_name) = (Position(7), Some(UnixMs(9)), Some("long".into()));
+            let changed = Position(7);
+            let due = Some(UnixMs(9));
+            let long_name = Some("long".into());
             let row = StoredKey { value, end, changed, owner, due, pages: None, long_name };
             let head = KeyHead::decode(&MemTables::new(), &encode(&row)).unwrap();
             assert_eq!((head.kind(), head.elements()), (row.value.kind(), row.value.elements()));

@@ -14,7 +14,8 @@ use crate::reply::RedisAnswer;
 pub(super) fn span(from: i64, to: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let place = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
-    let (from, to) = (place(from).max(0), place(to).min(len - 1));
+    let from = place(from).max(0);
+    let to = place(to).min(len - 1);
     if from > to { 0..0 } else { from as usize..to as usize + 1 }
 }
 
@@ -48,7 +49,8 @@ fn find(
     reverse: bool,
     (max, looks_max): (u64, u64),
 ) -> Result<Vec<usize>, Stop> {
-    let (mut found, mut looks) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut looks = 0;
     list.walk(reverse, &mut |at, element| {
         found.extend((element.value == value).then_some(at));
         looks += 1;
@@ -70,7 +72,8 @@ impl Runnable for ListCommand {
                 RedisAnswer::texts(found.iter().map(|element| &element.value))
             }
             Self::Find { name, value, rank, count, looks_max } => {
-                let (skip, wanted) = (rank.unsigned_abs().saturating_sub(1), count.unwrap_or(1));
+                let skip = rank.unsigned_abs().saturating_sub(1);
+                let wanted = count.unwrap_or(1);
                 let max = if wanted == 0 { 0 } else { skip.saturating_add(wanted) };
                 let found = find(&keys.members(name, List)?, value, *rank < 0, (max, *looks_max))?;
                 let mut found = found.into_iter().skip(skip as usize).map(RedisAnswer::count);

@@ -29,10 +29,8 @@ fn sum(one: f64, other: f64) -> Option<String> {
     let places = |number: f64| number.to_string().split_once('.').map_or(0, |(_, rest)| rest.len());
     // The exact sum has no more places than its parts.
     let text = format!("{sum:.*}", places(one).max(places(other)));
-    let text = match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.'),
-        false => &text,
-    };
+    let text =
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
     Some(if text == "-0" { "0".to_owned() } else { text.to_owned() })
 }
 
@@ -58,7 +56,8 @@ impl SeededRandom {
             if repeats {
                 return self.below(len);
             }
-            let (own, other) = (moved.get(&at).copied().unwrap_or(at), at + self.below(len - at));
+            let own = moved.get(&at).copied().unwrap_or(at);
+            let other = at + self.below(len - at);
             moved.insert(other, own).unwrap_or(other)
         })
     }
@@ -88,7 +87,8 @@ mod tests {
     #[test]
     fn indexes_come_in_the_order_of_a_shuffled_list() {
         for seed in 0..100 {
-            let (mut all, mut random) = (Vec::from_iter(0..9), SeededRandom(seed));
+            let mut all = Vec::from_iter(0..9);
+            let mut random = SeededRandom(seed);
             (0..9).for_each(|at| all.swap(at, at + random.below(9 - at)));
             assert_eq!(Vec::from_iter(SeededRandom(seed).indexes(9, false)), all);
             assert!(SeededRandom(seed).indexes(9, true).nth(99).is_some_and(|at| at < 9));

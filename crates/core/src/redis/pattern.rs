@@ -7,7 +7,8 @@ use crate::budget::{Budget, Work};
 /// which the budget pays for. Once it is spent, nothing matches: the command must be refused.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
-    let (mut at, mut read) = (0, 0);
+    let mut at = 0;
+    let mut read = 0;
     // Where the pattern continues after the last `*`, and the text after what that stands for.
     let mut star = None;
     while !budget.is_spent() {
@@ -51,7 +52,8 @@ fn first_matches(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
 /// Whether a byte is in the class that begins behind `[`, and the length of the rest of the class.
 fn class(rest: &[u8], byte: u8) -> (bool, usize) {
     let excludes = rest.first() == Some(&b'^');
-    let (mut at, mut found) = (usize::from(excludes), false);
+    let mut at = usize::from(excludes);
+    let mut found = false;
     while let Some(next) = rest.get(at).filter(|next| **next != b']') {
         match rest[at..] {
             [b'\\', plain, ..] => {

@@ -142,7 +142,8 @@ pub fn answer(
 ) -> Result<Vec<RedisAnswer>, Error> {
     let known = Tenant::known(tables, tenant)?;
     let rows = DatabaseRows::open(known.rows(tables, now), db)?;
-    let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+    let mut answers = Vec::with_capacity(commands.len());
+    let mut bytes = 0;
     // One for all: a large value that many commands read is decoded once.
     let mut draft = Draft::new(rows, now, Position::default());
     for command in commands {

@@ -125,9 +125,10 @@ fn pair((member, score): (Bytes, f64)) -> [RedisAnswer; 2] {
 }
 
 fn listed(members: Scored, with_scores: bool) -> RedisAnswer {
-    match with_scores {
-        true => RedisAnswer::Pairs(members.into_iter().map(|it| pair(it).into()).collect()),
-        false => RedisAnswer::texts(members.iter().map(|(member, _)| member)),
+    if with_scores {
+        RedisAnswer::Pairs(members.into_iter().map(|it| pair(it).into()).collect())
+    } else {
+        RedisAnswer::texts(members.iter().map(|(member, _)| member))
     }
 }
 
@@ -164,8 +165,8 @@ impl Runnable for SortedCommand {
                 RedisAnswer::count(select(span, &keys.members(name, Sorted)?, false)?.len())
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
-                let (sorted, part) =
-                    (keys.members(name, Sorted)?, (*skip, max.unwrap_or(u64::MAX)));
+                let sorted = keys.members(name, Sorted)?;
+                let part = (*skip, max.unwrap_or(u64::MAX));
                 listed(
                     select(span, &sorted, *reverse)?.read(&sorted, part, *reverse)?,
                     *with_scores,

@@ -69,7 +69,8 @@ impl Runnable for TextCommand {
                 if end > limits::KEY_VALUE_BYTES_MAX as u64 {
                     return Err(RedisError::ValueTooLarge { bytes: end }.into());
                 }
-                let (at, end) = (*at as usize, end as usize);
+                let at = *at as usize;
+                let end = end as usize;
                 let mut new = text.to_vec();
                 new.resize(new.len().max(end), 0);
                 new[at..end].copy_from_slice(value);

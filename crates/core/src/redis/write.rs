@@ -117,7 +117,8 @@ fn change_owner(
     if old == new {
         return Ok(());
     }
-    let (before, after) = (old.map(KeyOwner::name), new.map(KeyOwner::name));
+    let before = old.map(KeyOwner::name);
+    let after = new.map(KeyOwner::name);
     subject_index::update(ctx, key, before.as_slice(), after.as_slice())
 }
 
@@ -149,7 +150,8 @@ pub(super) fn remove(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRe
 
 /// Removes the key of a subject. Its pages go at once, unless there are more than a session has.
 pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
-    let (mut head, mut next) = (KeyHead::decode(ctx.tables, bytes)?, 0);
+    let mut head = KeyHead::decode(ctx.tables, bytes)?;
+    let mut next = 0;
     if let Some(few) = head.pages.take_if(|it| it.bytes <= limits::KEY_VALUE_BYTES_MAX as u64) {
         while pages::drop_some(ctx, &parts(key).tenant, few.id, &mut next)? > 0 {}
     }
@@ -258,8 +260,8 @@ fn edit_fields<A: Default>(
     let Some((tenant, mut hash)) = ctx.tenant(&id)?.zip(row.collection(name)) else {
         return Ok(A::default());
     };
-    let (rows, budget) =
-        (DatabaseRows::open(ctx.rows_of(&tenant), db)?, Budget::new(Work::UNLIMITED));
+    let rows = DatabaseRows::open(ctx.rows_of(&tenant), db)?;
+    let budget = Budget::new(Work::UNLIMITED);
     let mut members = hash.open(&rows, &budget, now);
     let edited = edit(&mut members, &budget).and_then(|answer| Ok((answer, members.finish()?)));
     let (answer, is_changed) = edited.map_err(|stop| match stop {

@@ -106,7 +106,8 @@ pub(crate) fn revoke_access_token(
     }
     let denial = Denial { position: ctx.position, at: ctx.now, until };
     expiry::put(ctx, key, old.as_ref(), &denial, until)?;
-    let (jti, client) = (command.jti.clone(), command.client.clone());
+    let jti = command.jti.clone();
+    let client = command.client.clone();
     ctx.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });
     Ok(Done::Revoked { already: known.is_some() })
 }

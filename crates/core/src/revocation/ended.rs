@@ -49,7 +49,8 @@ pub(super) fn before(
     if ctx.level >= Level::OF_COMPLETE_FEED && !ctx.erases {
         return Ok(Some(EndedListing::Report { matching: Box::new(matching.clone()), spares }));
     }
-    let (rows, max) = (ctx.rows_of(tenant), limits::ENDED_MAX);
+    let rows = ctx.rows_of(tenant);
+    let max = limits::ENDED_MAX;
     let (sessions, more) = match matching {
         // Sessions have no client.
         Criteria { client: Some(_), .. } => (Vec::new(), false),

@@ -86,7 +86,8 @@ pub(crate) fn write(
     until: UnixMs,
     changes: Vec<Change>,
 ) -> Result<(), TablesError> {
-    let (key, row) = (keys::feed(id, ctx.position), FeedRow { at: ctx.now, until, changes });
+    let key = keys::feed(id, ctx.position);
+    let row = FeedRow { at: ctx.now, until, changes };
     subject_index::update(ctx, &key, &[], &row.names())?;
     expiry::put(ctx, key, None, &row, row.ends_at())
 }

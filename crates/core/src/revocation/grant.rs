@@ -27,7 +27,8 @@ use crate::tenant::Tenant;
 pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGrant) -> Outcome {
     command.check()?;
     end(ctx, tenant, &command.grant, command.reason.as_ref(), RevocationCause::Cutoff)?;
-    let (predicate, kept) = (false, Except::default());
+    let predicate = false;
+    let kept = Except::default();
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 

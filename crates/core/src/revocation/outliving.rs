@@ -61,9 +61,10 @@ pub(crate) fn revocable<'a>(
         return Ok(ctx.rows_of(tenant));
     }
     let earliest = clock::earliest(ctx)?;
-    let ttl = match earliest < tenant.older_tokens_until.plus(limits::ACCESS_SKEW) {
-        true => limits::ACCESS_TTL_MAX,
-        false => tenant.settings.access_ttl_max,
+    let ttl = if earliest < tenant.older_tokens_until.plus(limits::ACCESS_SKEW) {
+        limits::ACCESS_TTL_MAX
+    } else {
+        tenant.settings.access_ttl_max
     };
     let ended_at = earliest.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
     Ok(tenant.rows(ctx.tables, ended_at.plus(limits::RETENTION).min(ctx.now)))

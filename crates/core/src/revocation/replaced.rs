@@ -75,7 +75,9 @@ pub(super) fn first_to_revoke(
 ) -> RowsResult<Cutoff> {
     let Some(series) = newest.series else { return Ok(newest) };
     let key = |position| keys::replaced_cutoff(id, series, Position(position));
-    let (mut low, mut high, mut first) = (compared.0 + 1, newest.position.0, newest);
+    let mut low = compared.0 + 1;
+    let mut high = newest.position.0;
+    let mut first = newest;
     let mut probe = low;
     while low < high && !tables.is_spent() {
         let mut found = read_rows(tables, (key(probe), key(high)), 1, |_| Some(()))?;

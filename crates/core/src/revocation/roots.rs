@@ -116,8 +116,8 @@ pub(crate) fn suspended_by(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
 ) -> RowsResult<Option<RevokedBy>> {
-    let (subject, client) =
-        (roots.subject.map(SubjectId::as_str), roots.client.map(ClientId::as_str));
+    let subject = roots.subject.map(SubjectId::as_str);
+    let client = roots.client.map(ClientId::as_str);
     suspension::suspended_by(rows, subject, client)
 }
 

@@ -50,9 +50,11 @@ impl Spared {
         matching: &Criteria,
         except: &Except,
     ) -> RowsResult<Self> {
-        let (mut spared, now) = (Self::default(), rows.now);
+        let mut spared = Self::default();
+        let now = rows.now;
         let earlier = earlier(rows, matching)?;
-        let (mut hit, mut kept) = (Vec::new(), Vec::new());
+        let mut hit = Vec::new();
+        let mut kept = Vec::new();
         for name in &except.sessions {
             let Some(loaded) = session::load(rows, name)? else { continue };
             if loaded.ended(now).is_some() || spared.has_session(name) {
@@ -148,7 +150,8 @@ impl Spared {
             let named = |name: &SessionId| Some(name) == roots.session;
             self.sessions.iter().any(|(session, life)| named(session) && fits(*life))
         };
-        let (same, since) = (|life| life == roots.created, |life: Position| life <= roots.created);
+        let same = |life| life == roots.created;
+        let since = |life: Position| life <= roots.created;
         match roots.itself {
             RootsOwner::Session => session(&same),
             RootsOwner::Family(own) => family(own, &same) || session(&since),

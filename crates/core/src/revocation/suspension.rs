@@ -150,8 +150,8 @@ fn change_family(
     let loaded = family::load(ctx.rows_of(tenant), family)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?.without_suspension();
     loaded.liveness(ctx.now, ctx.now).alive()?;
-    let (already, suspends) =
-        (loaded.row.suspended.is_some() == suspended.is_some(), suspended.is_some());
+    let already = loaded.row.suspended.is_some() == suspended.is_some();
+    let suspends = suspended.is_some();
     if !already {
         if let Some(ended) = &loaded.row.suspended {
             resumed::note(ctx, &tenant.id, what, ended.at)?;

@@ -176,7 +176,8 @@ fn step(
     let Some(mut walk) = SweepPass::of(ctx.rows_of(tenant), revocation)? else {
         return Ok((0, 0, true));
     };
-    let (mut left, mut marked) = (rows_max as usize, 0);
+    let mut left = rows_max as usize;
+    let mut marked = 0;
     while left > 0 && walk.oldest().stage != Stage::Done && !ctx.tables.is_spent() {
         let page = left.min(PAGE_ROWS);
         let (looked, hit) = sweep_rows(ctx, tenant, &mut walk, page)?;
@@ -214,7 +215,8 @@ fn end(ctx: &mut Context<'_>, tenant: &Tenant, walk: SweepPass) -> RowsResult<()
         let kept = keys::revocation(&tenant.id, predicate.position);
         subject_index::update(ctx, &kept, &[], predicate.name().as_slice())?;
         expiry::write(ctx, kept, &predicate, predicate.forgotten_at())?;
-        let (revocation, progress) = (predicate.position, predicate.progress);
+        let revocation = predicate.position;
+        let progress = predicate.progress;
         ctx.event(&tenant.id, None, EventKind::PredicateSwept { revocation, progress });
     }
     tenant::store(ctx, &tenant.id, &TenantRow { predicates, ..tenant.row.clone() })
@@ -228,14 +230,16 @@ fn sweep_rows(
     walk: &mut SweepPass,
     rows_max: usize,
 ) -> RowsResult<(usize, u32)> {
-    let (id, oldest) = (&tenant.id, walk.oldest());
+    let id = &tenant.id;
+    let oldest = walk.oldest();
     let (source, kind) = match oldest.stage {
         Stage::Families => (Candidates::of_families(id, &oldest.matching), kind::FAMILY),
         _ => (Candidates::of_sessions(id, &oldest.matching), kind::SESSION),
     };
     let (from, to) = source.range(id, kind, oldest.after.as_ref());
     let rows = ctx.tables.scan(&from, &to, rows_max)?;
-    let (mut looked, mut marked) = (0, 0);
+    let mut looked = 0;
+    let mut marked = 0;
     for (key, found) in &rows {
         marked += u32::from(match kind {
             kind::FAMILY => mark_family(ctx, tenant, walk, &source, key, found)?,

@@ -164,7 +164,8 @@ impl LoginWalk {
     /// A count that has not visited any row.
     pub(crate) fn new(matching: Criteria, counted: MatchScope) -> Self {
         let count = MatchCount { exact: true, ..MatchCount::default() };
-        let (spared, after) = (None, None);
+        let spared = None;
+        let after = None;
         Self { matching, counted, spared, sessions: false, after, looked: 0, found: 0, count }
     }
 

@@ -49,7 +49,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
 }
 
 fn new_row(ctx: &Context<'_>, tenant: &Tenant, command: &CreateSession) -> SessionRow {
-    let (now, settings) = (ctx.now, &tenant.settings);
+    let now = ctx.now;
+    let settings = &tenant.settings;
     let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
     let idle = command.idle.unwrap_or(settings.idle_default);
     SessionRow {

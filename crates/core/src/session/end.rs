@@ -43,7 +43,8 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
     if is_new || is_new_to_views {
         assert!(loaded.row.dead.is_none(), "a session dies once");
         loaded.row.dead = Some(ctx.kills(RevocationCause::Session, command.reason.clone()));
-        let (session, subject) = (command.session.clone(), loaded.row.subject.clone());
+        let session = command.session.clone();
+        let subject = loaded.row.subject.clone();
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
         if is_new {
             ctx.event(id, None, EventKind::SessionEnded { session, subject });

@@ -156,7 +156,8 @@ fn page(
     if let Some(after) = after {
         from = keys::behind(&keys::session_entry(from, after));
     }
-    let (mut names, mut pages) = (Vec::new(), Pages::new((from, to), most + 1));
+    let mut names = Vec::new();
+    let mut pages = Pages::new((from, to), most + 1);
     while let Some(page) = pages.next(tables)? {
         for (key, row) in page {
             if let Some(name) = keys::session_entry_of(prefix, &key)

@@ -68,7 +68,8 @@ pub(crate) fn open(
     subject: &SubjectId,
     most: usize,
 ) -> RowsResult<(Vec<SessionId>, bool)> {
-    let (mut open, mut after) = (Vec::new(), None);
+    let mut open = Vec::new();
+    let mut after = None;
     for _ in 0..=10 {
         let (names, more) = index::sessions(rows, subject, after.as_ref(), most)?;
         after = names.last().cloned();

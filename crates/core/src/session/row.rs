@@ -117,7 +117,8 @@ impl SessionRow {
 
 /// The expiry of a session, for what depends on it. It has no position.
 pub(crate) fn ended_by_itself(at: UnixMs) -> RevokedBy {
-    let (cause, position) = (RevocationCause::Session, Position::default());
+    let cause = RevocationCause::Session;
+    let position = Position::default();
     RevokedBy { cause, position, at, reason: None }
 }
 

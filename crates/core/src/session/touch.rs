@@ -39,7 +39,8 @@ pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSessi
     row.touched_at = ctx.now;
     row.idle_expires_at = ctx.now.plus(row.idle).min(row.expires_at);
     row.check();
-    let (version, idle_expires_at) = (row.version, row.idle_expires_at);
+    let version = row.version;
+    let idle_expires_at = row.idle_expires_at;
     ctx.put(loaded.key, Some(&loaded.bytes), encode(row));
     Ok(Done::SessionTouched(SessionTouched { version, idle_expires_at }))
 }

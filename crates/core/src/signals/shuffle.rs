@@ -69,7 +69,8 @@ impl ListOrder {
 }
 
 fn permuted(place: u32, mix: impl Fn(usize, usize) -> u16) -> u32 {
-    let (mut upper, mut lower) = (place as usize / HALF, place as usize % HALF);
+    let mut upper = place as usize / HALF;
+    let mut lower = place as usize % HALF;
     for round in 0..ROUNDS {
         (upper, lower) = (lower, upper ^ usize::from(mix(round, lower)));
     }

@@ -76,7 +76,8 @@ impl StatusList {
     #[must_use]
     pub fn new(number: u64) -> Self {
         let bytes = (STATUS_LIST_LEN / 8) as usize;
-        let (bits, names) = (vec![0; bytes], Vec::new());
+        let bits = vec![0; bytes];
+        let names = Vec::new();
         Self { number, order: None, bits, changes: 0, names, seen: None, round: None }
     }
 
@@ -111,7 +112,8 @@ impl StatusList {
             self.changes += 1;
             return Ok(true);
         };
-        let (round, clock) = (self.round.take(), FeedClock::of(tables, meta)?);
+        let round = self.round.take();
+        let clock = FeedClock::of(tables, meta)?;
         let mut round = round.unwrap_or_else(|| self.begin(meta, clock, &tenant));
         if let Some(after) = round.after {
             let found = feed::entries(tables, id, after, rows_max)?;
@@ -211,7 +213,8 @@ impl StatusList {
     fn set(&mut self, place: u64, denied: bool) {
         let place = (place % STATUS_LIST_LEN) as u32;
         let index = self.order.as_ref().map_or(place, |order| order.index(place)) as usize;
-        let (byte, bit) = (&mut self.bits[index / 8], 1 << (index % 8));
+        let byte = &mut self.bits[index / 8];
+        let bit = 1 << (index % 8);
         let new = if denied { *byte | bit } else { *byte & !bit };
         self.changes += u64::from(new != *byte);
         *byte = new;

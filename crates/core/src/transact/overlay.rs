@@ -108,7 +108,8 @@ pub(super) fn draft<W>(
     work: impl FnOnce(&mut Context<'_>) -> Result<W, Error>,
 ) -> Result<(W, Draft), Error> {
     let mut tables = Overlay { base: &*ctx.tables, changes: BTreeMap::new() };
-    let (mut raised, mut rows) = (CollectedEvents::default(), *ctx.rows);
+    let mut raised = CollectedEvents::default();
+    let mut rows = *ctx.rows;
     let mut over = Context {
         tables: &mut tables,
         replies: &mut raised,
@@ -185,7 +186,8 @@ mod tests {
             let mut overlay = Overlay { base: &base, changes: BTreeMap::new() };
             change(&mut overlay, &then);
             for max in [max, usize::MAX] {
-                let (ours, theirs) = (overlay.scan(&from, &to, max), model.scan(&from, &to, max));
+                let ours = overlay.scan(&from, &to, max);
+                let theirs = model.scan(&from, &to, max);
                 prop_assert_eq!(ours.unwrap(), theirs.unwrap());
             }
             prop_assert_eq!(overlay.get(&from).unwrap(), model.get(&from).unwrap());

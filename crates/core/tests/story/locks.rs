@@ -68,7 +68,8 @@ pub fn operation(words: &Words) -> Option<Operation> {
 
 impl<S: Store> Story<S> {
     pub(super) fn look_at_lock(&mut self, words: &Words, out: &mut String) {
-        let (meta, lock) = (self.store.meta(), lock_name(words.noun()));
+        let meta = self.store.meta();
+        let lock = lock_name(words.noun());
         if words.verb() == "await" {
             let after = words.get("after").map_or(Position(0), position);
             let flight = read::flight(&self.store, meta, &self.tenant, &lock, after.into());

@@ -25,7 +25,8 @@ impl<S: Store> Story<S> {
             }
             "in" => self.tenant = TenantId::new(words.noun()).unwrap(),
             "show" => {
-                let (store, tenant) = (&self.store, &self.tenant);
+                let store = &self.store;
+                let tenant = &self.tenant;
                 let view = if words.noun().contains('.') {
                     read::family_of(store, self.now, tenant, &self.token(words))
                 } else {
@@ -64,7 +65,8 @@ impl<S: Store> Story<S> {
             "list" => self.list(&mut out, words),
             "check" => {
                 let claims = words.claims(named);
-                let (store, tenant) = (&self.store, &self.tenant);
+                let store = &self.store;
+                let tenant = &self.tenant;
                 let times = words.number("times").unwrap_or(1) as usize;
                 let answer = read::check_access(store, self.now, tenant, &vec![claims; times]);
                 match answer.map_err(refused) {
@@ -112,9 +114,11 @@ impl<S: Store> Story<S> {
     }
 
     fn snapshot(&mut self, out: &mut String) {
-        let (mut snapshot, mut last) = (Snapshot::default(), false);
+        let mut snapshot = Snapshot::default();
+        let mut last = false;
         while !last {
-            let (store, meta) = (&self.store, self.store.meta());
+            let store = &self.store;
+            let meta = self.store.meta();
             let part = snapshot.part(store, meta, &self.tenant, 2).unwrap();
             part.0.iter().for_each(|entry| words::feed(out, entry));
             self.shown.listed("SnapshotRevocations", "FeedEntry", !part.0.is_empty());
@@ -123,7 +127,8 @@ impl<S: Store> Story<S> {
     }
 
     fn look_at_tenants(&mut self, words: &Words, out: &mut String) {
-        let (store, tenant) = (&self.store, &self.tenant);
+        let store = &self.store;
+        let tenant = &self.tenant;
         match words.verb() {
             "show-tenant" => {
                 let view = read::tenant(store, tenant).unwrap().ok_or(Refusal::TenantUnknown);
@@ -165,9 +170,11 @@ impl<S: Store> Story<S> {
             grant: words.get("grant").map(|name| GrantId::new(name).unwrap()),
         };
         let rows_max = words.number("by").unwrap_or(64) as usize;
-        let (mut after, mut count) = (None, 0);
+        let mut after = None;
+        let mut count = 0;
         loop {
-            let (store, tenant) = (&self.store, &self.tenant);
+            let store = &self.store;
+            let tenant = &self.tenant;
             let slice =
                 read::families(store, self.now, tenant, &query, after, rows_max).map_err(refused);
             self.shown.read("ListFamilies", "FamilySlice", &slice);

@@ -198,7 +198,9 @@ pub type Listing = (RecordKind, KeyDigest, u32, Option<KeyDigest>);
 impl<S: Store> Story<S> {
     pub fn look_at_records(&mut self, words: &Words, out: &mut String) {
         if matches!(words.verb(), "get" | "newest") {
-            let (store, now, tenant) = (&self.store, self.now, &self.tenant);
+            let store = &self.store;
+            let now = self.now;
+            let tenant = &self.tenant;
             let include_suspended = words.get("suspended").is_some();
             let found = match words.get("index") {
                 Some(index) if include_suspended => {
@@ -226,7 +228,8 @@ impl<S: Store> Story<S> {
             self.listing = Some((kind(words), index, max, None));
         }
         let (kind, index, max, after) = self.listing.as_mut().expect("a page before this one");
-        let (tables, tenant) = (&self.store, &self.tenant);
+        let tables = &self.store;
+        let tenant = &self.tenant;
         let page = read::records(tables, self.now, tenant, kind, index, after.as_ref(), *max)
             .map_err(refused);
         self.shown.read("FindRecords", "RecordPage", &page);
@@ -246,7 +249,8 @@ impl<S: Store> Story<S> {
 pub fn kind_settings(out: &mut String, kind: &RecordKind, settings: &RecordKindSettings) {
     write!(out, "{kind}: {:?}", settings.on_expiry).unwrap();
     if let Some(it) = settings.attempts {
-        let (who, tenant) = (it.misses_per_guesser, it.misses_per_tenant);
+        let who = it.misses_per_guesser;
+        let tenant = it.misses_per_tenant;
         write!(out, ", {who} misses a guesser, {tenant} in all").unwrap();
         write!(out, ", in {}", short_span(it.window)).unwrap();
     }

@@ -66,7 +66,8 @@ impl<S: Store> Story<S> {
         if let Some(rows) = options.number("scan") {
             return self.scan(db, rows as usize);
         }
-        let (mut steps, mut writes) = (Vec::new(), false);
+        let mut steps = Vec::new();
+        let mut writes = false;
         for (seed, part) in (1..).zip(line.join(" ").split(" ; ")) {
             match parse(part, seed) {
                 (Ok(step), changes) => {
@@ -98,12 +99,14 @@ impl<S: Store> Story<S> {
             owner_rules: options.get("rule").map(rule).into_iter().collect(),
         };
         let request = self.request(&options);
-        let (tenant, operation) = (Some(self.tenant.clone()), Operation::RunKeys(Box::new(run)));
+        let tenant = Some(self.tenant.clone());
+        let operation = Operation::RunKeys(Box::new(run));
         self.enter(vec![(Command { tenant, request, operation }, options)])
     }
 
     fn scan(&self, db: u8, rows: usize) -> String {
-        let (mut names, mut cursor) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut cursor = 0;
         loop {
             let page =
                 redis::page(&self.store, self.now, &self.tenant, db, cursor, rows, false).unwrap();
@@ -114,9 +117,10 @@ impl<S: Store> Story<S> {
             cursor = page.next;
             if cursor == 0 {
                 names.sort();
-                return match names.is_empty() {
-                    true => "no keys\n".to_owned(),
-                    false => format!("{}\n", names.join(", ")),
+                return if names.is_empty() {
+                    "no keys\n".to_owned()
+                } else {
+                    format!("{}\n", names.join(", "))
                 };
             }
         }

@@ -45,7 +45,8 @@ fn except(words: &Words) -> Except {
 
 pub fn operation(words: &Words) -> Operation {
     let reason = words.get("reason").map(Arc::from);
-    let (matching, except) = (criteria(words), except(words));
+    let matching = criteria(words);
+    let except = except(words);
     let all_users = words.get("users") == Some("all");
     Operation::RevokeWhere(Box::new(RevokeWhere { matching, except, reason, all_users }))
 }
@@ -60,7 +61,9 @@ pub fn step(tenant: &TenantId, words: &Words) -> Operation {
 
 impl<S: Store> Story<S> {
     pub(super) fn look_at_revocations(&mut self, words: &Words, out: &mut String) {
-        let (store, now, tenant) = (&self.store, self.now, &self.tenant);
+        let store = &self.store;
+        let now = self.now;
+        let tenant = &self.tenant;
         match words.verb() {
             "count" | "hits" => {
                 let matching = criteria(words);

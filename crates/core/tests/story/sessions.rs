@@ -67,7 +67,9 @@ pub fn suspendable(words: &Words) -> Suspendable {
 
 impl<S: Store> Story<S> {
     pub(super) fn look_at_sessions(&mut self, words: &Words, out: &mut String) {
-        let (store, now, tenant) = (&self.store, self.now, &self.tenant);
+        let store = &self.store;
+        let now = self.now;
+        let tenant = &self.tenant;
         let rows_max = words.number("max").map_or(limits::PAGE_ROWS_MAX, |max| max as u32);
         match words.verb() {
             "show-session" => {
@@ -81,8 +83,8 @@ impl<S: Store> Story<S> {
             }
             "sessions" => {
                 let subject = SubjectId::new(words.noun()).unwrap();
-                let (after, ended) =
-                    (words.get("after").map(session), words.get("ended").is_some());
+                let after = words.get("after").map(session);
+                let ended = words.get("ended").is_some();
                 let after = after.as_ref();
                 let page = read::sessions(store, now, tenant, &subject, after, rows_max, ended);
                 let page = page.map_err(refused);
@@ -97,7 +99,8 @@ impl<S: Store> Story<S> {
             }
             _ => {
                 let after = words.get("after").map(|name| ClientId::new(name).unwrap());
-                let (session, after) = (session(words.noun()), after.as_ref());
+                let session = session(words.noun());
+                let after = after.as_ref();
                 let page = read::session_clients(store, now, tenant, &session, after, rows_max);
                 let page = page.map_err(refused);
                 self.shown.read("ListSessionClients", "Page", &page);
@@ -122,9 +125,11 @@ fn show(out: &mut String, view: &SessionView) {
     if let Some(device) = &view.device {
         write!(out, " on {device}").unwrap();
     }
-    let (created, read) = (words::place(view.created), words::place(view.authenticated_at));
+    let created = words::place(view.created);
+    let read = words::place(view.authenticated_at);
     write!(out, ", version {}, created {created}, authenticated {read}", view.version).unwrap();
-    let (idle, ends) = (words::instant(view.idle_expires_at), words::instant(view.expires_at));
+    let idle = words::instant(view.idle_expires_at);
+    let ends = words::instant(view.expires_at);
     write!(out, ", idle {idle}, ends {ends}, clients {}", view.clients).unwrap();
     for (name, value) in &view.attributes {
         write!(out, ", {name}: {value}").unwrap();
@@ -152,8 +157,8 @@ fn show(out: &mut String, view: &SessionView) {
 pub fn done(done: &Done) -> Option<String> {
     Some(match done {
         Done::SessionCreated(created) => {
-            let (ends, idle) =
-                (words::instant(created.expires_at), words::instant(created.idle_expires_at));
+            let ends = words::instant(created.expires_at);
+            let idle = words::instant(created.idle_expires_at);
             format!("session created, ends {ends}, idle {idle}")
         }
         Done::SessionTouched(touched) => {

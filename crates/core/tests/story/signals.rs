@@ -128,7 +128,9 @@ pub fn answer_read(words: &Words, store: &impl ReadTables, tenant: &TenantId) ->
             for (index, token) in tracked::page(store, tenant, 0..u64::MAX, 100).unwrap() {
                 let name = |text: Option<&str>| text.unwrap_or("-").to_owned();
                 let claims = token.claims.as_claims();
-                let (jti, subject, client) = (claims.jti, claims.subject, claims.client);
+                let jti = claims.jti;
+                let subject = claims.subject;
+                let client = claims.client;
                 let names = [jti, subject, client, claims.session].map(name).join(" ");
                 writeln!(out, "  {index}: {names}").unwrap();
             }

@@ -50,7 +50,9 @@ impl<S: Store> Story<S> {
     pub(super) fn transact(&mut self, words: &Words, request: Option<RequestName>) -> Operation {
         let compare = words.get("if").into_iter().flat_map(|all| all.split(','));
         let compare = compare.map(comparison).collect();
-        let (mut then, mut otherwise, mut held) = (Vec::new(), Vec::new(), true);
+        let mut then = Vec::new();
+        let mut otherwise = Vec::new();
+        let mut held = true;
         for words in words.parts() {
             if words.verb() == "else" {
                 held = false;
@@ -69,7 +71,8 @@ impl<S: Store> Story<S> {
         else {
             return;
         };
-        let (held, parts) = (it.unmet.is_none(), words.parts());
+        let held = it.unmet.is_none();
+        let parts = words.parts();
         let mut branches = parts.split(|words| words.verb() == "else");
         let words = branches.nth(usize::from(!held)).unwrap_or_default();
         for ((answer, words), part) in answers.iter().zip(words).zip(operation.branch(held)) {

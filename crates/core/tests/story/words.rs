@@ -131,7 +131,8 @@ pub fn position(text: &str) -> Position {
 }
 
 pub fn short_span(span: DurationMs) -> String {
-    let (mut left, mut out) = (span.0, String::new());
+    let mut left = span.0;
+    let mut out = String::new();
     for (unit, ms) in UNITS {
         if left >= ms {
             write!(out, "{}{unit}", left / ms).unwrap();
@@ -223,7 +224,8 @@ fn elsewhere(origin_match: OriginMatch) -> &'static str {
 }
 
 fn rotation(out: &mut String, rotated: &Rotated) -> std::fmt::Result {
-    let (generation, idle) = (rotated.generation.0, instant(rotated.idle_expires_at));
+    let generation = rotated.generation.0;
+    let idle = instant(rotated.idle_expires_at);
     let key = rotated.kid.map(|kid| format!(", key {}", kid.0)).unwrap_or_default();
     writeln!(out, "generation {generation}{key}, idle {idle}")
 }
@@ -265,7 +267,8 @@ pub fn refusal(out: &mut String, refusal: &Refusal) {
 
 fn cause(out: &mut String, refusal: &str, by: &RevokedBy) -> std::fmt::Result {
     let reason = by.reason.as_ref().map(|text| format!(", reason {text}"));
-    let (cause, at) = (by.cause, place(by.position));
+    let cause = by.cause;
+    let at = place(by.position);
     let when = instant(by.at);
     writeln!(out, "{refusal} by {cause:?} at {at}, {when}{}", reason.unwrap_or_default())
 }
@@ -274,7 +277,9 @@ pub fn access(out: &mut String, access: &Access) {
     match access {
         Access::Active => writeln!(out, "active"),
         Access::Denied(by) => {
-            let (basis, cause, at) = (by.basis, by.cause, place(by.position));
+            let basis = by.basis;
+            let cause = by.cause;
+            let at = place(by.position);
             writeln!(out, "DENIED by {basis:?}: {cause:?} at {at}, {}", instant(by.at))
         }
     }
@@ -282,7 +287,8 @@ pub fn access(out: &mut String, access: &Access) {
 }
 
 pub fn feed(out: &mut String, entry: &FeedEntry) {
-    let (at, until) = (place(entry.position), entry.until.0.checked_sub(T0.0));
+    let at = place(entry.position);
+    let until = entry.until.0.checked_sub(T0.0);
     let until = until.filter(|_| entry.until != UnixMs(u64::MAX)).map(DurationMs);
     let until = until.map_or("for ever".to_owned(), |span| format!("until +{}", short_span(span)));
     writeln!(out, "{at} {:?}, {until}", entry.changes).unwrap();
@@ -295,9 +301,11 @@ fn write_reuse(out: &mut String, reuse: &Reuse) -> std::fmt::Result {
         Some(false) => "another",
         None => "unknown",
     };
-    let (device, ip) = (known(reuse.same_device), known(reuse.same_ip));
+    let device = known(reuse.same_device);
+    let ip = known(reuse.same_ip);
     let effect = if reuse.revoked { "revoked" } else { "spared" };
-    let (class, gap) = (reuse.class, reuse.generation_gap);
+    let class = reuse.class;
+    let gap = reuse.generation_gap;
     writeln!(out, "{class:?}: age {age}, gap {gap}, device {device}, ip {ip}, {effect}")
 }
 
@@ -346,7 +354,8 @@ pub fn event(out: &mut String, event: &Event) {
 }
 
 pub fn tenant(out: &mut String, view: &TenantView) {
-    let (grace, version) = (short_span(view.settings.grace_default), view.version);
+    let grace = short_span(view.settings.grace_default);
+    let version = view.version;
     write!(out, "{}, version {version}, grace {grace}, key {}", view.tenant, view.kid.0).unwrap();
     view.compromised.iter().for_each(|kid| write!(out, ", {} leaked", kid.0).unwrap());
     writeln!(out).unwrap();
@@ -357,7 +366,8 @@ pub fn family(out: &mut String, view: Result<FamilyView, Refusal>) {
         Ok(view) => view,
         Err(answer) => return refusal(out, &answer),
     };
-    let (generation, version) = (view.generation.0, view.version);
+    let generation = view.generation.0;
+    let version = view.version;
     write!(out, "{} on {}, generation {generation}", view.subject, view.client).unwrap();
     write!(out, ", version {version}, created {}", place(view.created)).unwrap();
     write!(out, ", origin {}, idle {}", place(view.origin), instant(view.idle_expires_at)).unwrap();

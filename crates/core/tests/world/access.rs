@@ -70,7 +70,8 @@ impl Lists {
                 signs_from: UnixMs(0),
                 ends_at: None,
             };
-            let (url, endpoints) = ("https://i".into(), "https://j".into());
+            let url = "https://i".into();
+            let endpoints = "https://j".into();
             let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
             let set = SetIssuer { tenant: tenant_id(tenant), issuer, version: 0 };
             world.maintain(Operation::SetIssuer(Box::new(set)));

@@ -17,7 +17,8 @@ pub(super) fn cap(step: &Step) -> Option<FamilyCap> {
 impl World {
     /// All that matches, walked in steps of `rows_max`.
     pub fn listed(&self, tenant: u8, query: &FamilyQuery, rows_max: usize) -> Vec<FamilyId> {
-        let (mut after, mut all) = (None, Vec::new());
+        let mut after = None;
+        let mut all = Vec::new();
         loop {
             let tenant = tenant_id(tenant);
             let slice = read::families(&self.tables, self.now, &tenant, query, after, rows_max);
@@ -74,7 +75,8 @@ impl World {
                     .collect();
                 alive.sort_by_key(|view| view.created);
                 let alive: Vec<_> = alive.into_iter().map(|view| view.family).collect();
-                let (subject, client) = (Some(subject), Some(client));
+                let subject = Some(subject);
+                let client = Some(client);
                 let query = FamilyQuery { subject, client, ..FamilyQuery::default() };
                 assert_eq!(self.listed(tenant, &query, 2), alive);
             }

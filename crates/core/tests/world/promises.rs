@@ -21,7 +21,8 @@ impl World {
                 let origin = authenticated_at.unwrap_or(position);
                 let device = operation.device.as_ref().map(ToString::to_string);
                 let who = (operation.subject.to_string(), operation.client.to_string(), device);
-                let (tokens, session) = (vec![operation.digest], operation.session.clone());
+                let tokens = vec![operation.digest];
+                let session = operation.session.clone();
                 self.check_cap(step.tenant, operation, reply);
                 let known = ModelFamily {
                     origin,
@@ -38,7 +39,8 @@ impl World {
             (Operation::RevokeAccessToken(operation), Ok(Done::Revoked { .. }))
                 if reply.position == position =>
             {
-                let (jti, client) = (Some(operation.jti.clone()), Some(operation.client.clone()));
+                let jti = Some(operation.jti.clone());
+                let client = Some(operation.client.clone());
                 let access = self.access(key.0, AccessClaims { jti, client, ..Default::default() });
                 assert!(matches!(access, Access::Denied(by) if by.basis == Basis::Jti));
             }

@@ -72,7 +72,8 @@ pub(super) fn consume(step: &Step, family: Option<FamilyId>) -> Consume {
 
 impl World {
     pub(super) fn record_operation(&mut self, step: &Step, which: u8) -> Operation {
-        let (kind, key) = (kind(step), key(step));
+        let kind = kind(step);
+        let key = key(step);
         let subject = SubjectId::new(&name("subject", step.who, 1)).unwrap();
         match which {
             0 => Operation::SetRecordKind(SetRecordKind {
@@ -167,13 +168,16 @@ impl World {
                 assert!(until.is_none_or(|until| until <= reply.at), "fresh twice");
             }
             (Operation::DeleteRecord(operation), Ok(Done::RecordDeleted { .. })) if new => {
-                let (kind, key) = (&operation.kind, &operation.key);
+                let kind = &operation.kind;
+                let key = &operation.key;
                 let read = read::record(&self.tables, self.now, &tenant, kind, key);
                 assert!(read.is_err(), "what was deleted is gone");
             }
             (Operation::DeleteRecords(operation), Ok(Done::Cut)) if new => {
-                let (kind, index) = (&operation.kind, &operation.index);
-                let (tables, now) = (&self.tables, self.now);
+                let kind = &operation.kind;
+                let index = &operation.index;
+                let tables = &self.tables;
+                let now = self.now;
                 let page = read::records(tables, now, &tenant, kind, index, None, 10);
                 assert!(
                     page.is_ok_and(|page| page.records.is_empty()) || self.counts(&tenant, kind)
@@ -190,7 +194,8 @@ impl World {
 
     /// All records that reads show, by key and by index key.
     pub fn records(&self) -> Vec<Result<RecordView, Refusal>> {
-        let (tables, now) = (&self.tables, self.now);
+        let tables = &self.tables;
+        let now = self.now;
         let mut shown = Vec::new();
         for (tenant, who) in [(0, 0), (0, 8), (1, 0)] {
             let tenant = tenant_id(tenant);

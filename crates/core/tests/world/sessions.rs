@@ -93,7 +93,8 @@ fn suspension(what: &Suspendable) -> String {
 impl World {
     /// The promises about sessions and suspensions, from the replies and nothing else.
     pub(super) fn check_sessions(&mut self, step: &Step, command: &Command, reply: &Reply) {
-        let (tenant, position) = (step.tenant, self.machine.meta().position);
+        let tenant = step.tenant;
+        let position = self.machine.meta().position;
         let fresh = reply.position == position;
         match (&command.operation, &reply.outcome) {
             (Operation::CreateSession(operation), Ok(_)) if fresh => {
@@ -136,7 +137,8 @@ impl World {
         for ((_, session), known) in self.sessions.known.iter().filter(|(key, _)| key.0 == tenant) {
             let view = read::session(&self.tables, self.now, &id, session);
             let alive = view.is_ok_and(|view| view.dead.is_none());
-            let (subject, dead) = (Some(known.subject.as_str()), known.dead);
+            let subject = Some(known.subject.as_str());
+            let dead = known.dead;
             let suspended = self.is_suspended(tenant, subject, None, None);
             assert!(!(alive && (dead || suspended)), "what was ended stays so");
         }
@@ -236,13 +238,16 @@ impl World {
     pub fn session_views(&self) -> Vec<String> {
         let mut seen = Vec::new();
         for (tenant, session) in self.sessions.known.keys() {
-            let (tables, now, id) = (&self.tables, self.now, tenant_id(*tenant));
+            let tables = &self.tables;
+            let now = self.now;
+            let id = tenant_id(*tenant);
             seen.push(format!("{:?}", read::session(tables, now, &id, session)));
             let clients = read::session_clients(tables, now, &id, session, None, 1);
             seen.push(format!("{clients:?}"));
         }
         for subject in ["subject0", "subject1"] {
-            let (subject, mut after) = (SubjectId::new(subject).unwrap(), None);
+            let subject = SubjectId::new(subject).unwrap();
+            let mut after = None;
             for ended in [false, true] {
                 loop {
                     let page = read::sessions(

@@ -60,7 +60,10 @@ impl Step {
 
     /// A tenant without a rotation limit and a family in it, when nothing else happens.
     pub fn calm() -> Self {
-        let (what, tenant, family, who) = (What::Create, 0, 0, 0);
+        let what = What::Create;
+        let tenant = 0;
+        let family = 0;
+        let who = 0;
         Self { what, tenant, family, who, back: 0, pause: 0, age: 0, name: None, again: None }
     }
 }

@@ -70,7 +70,8 @@ impl World {
 
     /// Applies commands in one entry: their replies, and the events.
     pub fn apply(&mut self, commands: Vec<Arc<Command>>) -> (Vec<Reply>, Vec<Event>) {
-        let (replies, events) = (self.said.replies.len(), self.said.events.len());
+        let replies = self.said.replies.len();
+        let events = self.said.events.len();
         self.enter(commands);
         (self.said.replies[replies..].to_vec(), self.said.events[events..].to_vec())
     }

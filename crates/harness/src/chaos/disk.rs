@@ -119,7 +119,9 @@ impl Disk {
 
     /// Fills the disk until not one block is left.
     pub fn fill(&self) -> Result<()> {
-        let (file, mut bytes, mut step) = (self.open("ballast")?, 0, BYTES);
+        let file = self.open("ballast")?;
+        let mut bytes = 0;
+        let mut step = BYTES;
         while step >= BLOCK_BYTES {
             match fallocate(&file, FallocateFlags::empty(), bytes, step) {
                 Ok(()) => bytes += step,

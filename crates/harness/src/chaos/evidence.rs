@@ -44,7 +44,8 @@ impl Evidence<'_> {
     pub fn keep_in(&self, kept: Scratch, run: &Path, nodes: &[&str]) -> Result<PathBuf> {
         self.write(kept.path())?;
         for node in nodes {
-            let (from, to) = (run.join(node), kept.path().join(node));
+            let from = run.join(node);
+            let to = kept.path().join(node);
             let copied = std::fs::create_dir(&to)
                 .and_then(|()| std::fs::copy(from.join("log"), to.join("log")));
             copied.with_context(|| format!("can't copy the log of {node}"))?;

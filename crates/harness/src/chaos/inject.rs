@@ -180,10 +180,12 @@ impl Injector<'_> {
     /// node with the last one. It must repair itself, or refuse to start; then it is replaced.
     async fn flip_bit(&mut self, cluster: &mut Cluster) -> Result<Done> {
         let node = self.one(cluster);
-        let (id, data) = (id_of(cluster, node).await?, cluster.data_dir(node));
+        let id = id_of(cluster, node).await?;
+        let data = cluster.data_dir(node);
         cluster.kill(node).await?;
         let whole = inspect(self.binary, &data).await?;
-        let (mut bits, mut is_reported) = (0, true);
+        let mut bits = 0;
+        let mut is_reported = true;
         let flipped = loop {
             let flipped = Bit::choose(&data, &mut self.rng)?;
             flipped.flip()?;
@@ -227,7 +229,8 @@ impl Injector<'_> {
 
     async fn cut_links(&mut self, cluster: &mut Cluster) -> Result<Done> {
         let network = self.machines.network.as_ref().context("no network to cut")?;
-        let (count, leader) = (cluster.len(), cluster.leader(HEALED_WITHIN).await?);
+        let count = cluster.len();
+        let leader = cluster.leader(HEALED_WITHIN).await?;
         let one = if self.rng.random_bool(0.5) { leader } else { self.one(cluster) };
         let apart = move |from: usize, to: usize| (from + count - to) % count;
         let (shape, is_cut): (_, Box<dyn Fn(usize, usize) -> bool>) =
@@ -306,9 +309,10 @@ impl Injector<'_> {
     }
 
     fn one_or_all(&mut self, cluster: &Cluster) -> Vec<usize> {
-        match self.rng.random_bool(0.5) {
-            true => (0..cluster.len()).collect(),
-            false => vec![self.one(cluster)],
+        if self.rng.random_bool(0.5) {
+            (0..cluster.len()).collect()
+        } else {
+            vec![self.one(cluster)]
         }
     }
 
@@ -347,7 +351,8 @@ impl Injector<'_> {
 
     /// Waits until one more rotation has succeeded.
     async fn wait_for_write(&self) -> Result<()> {
-        let (before, deadline) = (self.recorder.totals().rotated, Instant::now() + HEALED_WITHIN);
+        let before = self.recorder.totals().rotated;
+        let deadline = Instant::now() + HEALED_WITHIN;
         while self.recorder.totals().rotated == before {
             ensure!(Instant::now() < deadline, "no write succeeded for {HEALED_WITHIN:?}");
             sleep(POLL).await;

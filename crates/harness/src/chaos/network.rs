@@ -60,7 +60,8 @@ pub(super) fn enable_loopback() -> Result<(), ToolFailed> {
 impl Network {
     /// Creates the switch, and a network for each node.
     pub fn new(dir: &Path, nodes: usize) -> Result<Self> {
-        let (mac, own) = (hardware(SWITCH), address(SWITCH));
+        let mac = hardware(SWITCH);
+        let own = address(SWITCH);
         let commands = format!(
             "link add switch address {mac} type bridge\n\
              address add {own}/24 dev switch\nlink set switch up\n"
@@ -75,7 +76,9 @@ impl Network {
             OpenOptions::new().create_new(true).write(true).open(&space)?;
             run("unshare", &[&format!("--net={}", space.display()), &"true"], "")?;
             network.spaces.push(space.clone());
-            let (port, mac, own) = (format!("port{node}"), hardware(node), address(node));
+            let port = format!("port{node}");
+            let mac = hardware(node);
+            let own = address(node);
             let space_name = space.display();
             let outside = format!(
                 "link add {port} type veth peer name eth0 netns {space_name}\n\

@@ -18,8 +18,9 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
         if matches!(rotation.seen, RotationSeen::Rotated(_)) {
             *winners.entry(rotation.presented).or_default() += 1;
         }
-        let (presented, generation, at) =
-            (rotation.presented.0, successor.generation.0, successor.position);
+        let presented = rotation.presented.0;
+        let generation = successor.generation.0;
+        let at = successor.position;
         if successor.generation != rotation.presented.next() {
             let detail =
                 format!("generation {presented} was answered with generation {generation}");

@@ -23,7 +23,8 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
 
 fn check_answers(history: &History, code: &CodeHistory, report: &mut CheckReport) {
     for redemption in &code.redemptions {
-        let (by, seen) = (redemption.by, &redemption.seen);
+        let by = redemption.by;
+        let seen = &redemption.seen;
         let (rule, what) = match (by, seen) {
             (_, Redeemed::Unknown)
             | (Redeemer::Stranger, Redeemed::Mismatch)

@@ -21,7 +21,8 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
         let used = || holds.values().filter_map(|hold| Some((hold, hold.held?)));
         for ((earlier, first), (later, second)) in used().zip(used().skip(1)) {
             if second.invoked < first.returned {
-                let (one, two) = (earlier.fence.0, later.fence.0);
+                let one = earlier.fence.0;
+                let two = later.fence.0;
                 let detail = format!("{lock}: {two} was held while {one} was");
                 report.add(Rule::LockOverlap, detail, &[earlier, later]);
             }
@@ -55,7 +56,8 @@ fn check_guarded(history: &History, report: &mut CheckReport) {
             }
         }
         for (write, made) in versions.values() {
-            let (fence, at) = (write.fence.0, made.position.0);
+            let fence = write.fence.0;
+            let at = made.position.0;
             let newer = fences[lock].range(fence + 1..at.max(fence + 1)).next();
             if at <= fence || newer.is_some() {
                 let detail = format!("{lock}: {fence} wrote at {at}, after {newer:?}");

@@ -93,7 +93,8 @@ impl Tale {
     }
 
     fn revoked(&mut self, target: Target) -> Position {
-        let (call, at) = (self.call(), self.place());
+        let call = self.call();
+        let at = self.place();
         self.history.revocations.push(Revocation { target, call, acknowledged: Some(at) });
         at
     }

@@ -7,7 +7,9 @@ use crate::history::History;
 /// access while it claimed to be newer, and must not have denied other users.
 pub(super) fn check(history: &History, report: &mut CheckReport) {
     for delay in &history.view_delays {
-        let (tenant, subject, at) = (&delay.tenant, &delay.subject, delay.position);
+        let tenant = &delay.tenant;
+        let subject = &delay.subject;
+        let at = delay.position;
         if delay.denied_after.is_none() {
             let detail =
                 format!("a view of {tenant} never received the revocation of {subject} at {at}");

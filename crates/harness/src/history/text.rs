@@ -49,7 +49,8 @@ impl fmt::Display for Redemption {
 
 impl fmt::Display for Hold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (lock, fence) = (&self.lock, self.fence.0);
+        let lock = &self.lock;
+        let fence = self.fence.0;
         match self.held {
             Some(held) => write!(f, "{held}  {lock} is held with fence {fence}"),
             None => write!(f, "{lock} was granted with fence {fence}, and lost before its use"),

@@ -25,7 +25,8 @@ pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Lineari
         Linearizability::Undecided => None,
     };
     let history = json!({ "model": model, "linearizable": linearizable, "calls": calls });
-    let (process, number) = (std::process::id(), WRITTEN.fetch_add(1, Ordering::Relaxed));
+    let process = std::process::id();
+    let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
     let path = Path::new(&dir).join(format!("{process}-{number}.json"));
     if let Err(error) = std::fs::write(&path, history.to_string()) {
         panic!("can't write {} (JETON_LINEAR_HISTORIES): {error}", path.display());

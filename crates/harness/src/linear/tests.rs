@@ -44,7 +44,8 @@ const B: SecretDigest = SecretDigest([2; 16]);
 #[test]
 fn one_token_has_one_successor() {
     let rotate = |presented, answer| Family::Rotate { presented, answer: Some(answer) };
-    let (rotated, replayed) = (Exchange::Rotated, Exchange::Replayed);
+    let rotated = Exchange::Rotated;
+    let replayed = Exchange::Replayed;
     holds([(0, 5, rotate(0, replayed(A))), (1, 6, rotate(0, rotated(A)))]);
     assert_eq!(breaks([(0, 5, rotate(0, rotated(A))), (1, 6, rotate(0, rotated(B)))]), 2);
     assert_eq!(breaks([(0, 5, rotate(0, rotated(A))), (1, 6, rotate(0, replayed(B)))]), 2);
@@ -98,7 +99,8 @@ fn a_session_ends_once_and_a_logout_hits_what_was_there() {
     let alive = Session::Look { found: Sign::Active };
     assert_eq!(breaks([(0, 1, create()), (2, 3, end(Sign::Active)), (4, 5, alive)]), 3);
     let look = |login, active| Subject::Look { login, active };
-    let (log_in, cut) = (|login| Subject::LogIn { login }, || Subject::LogOutEverywhere);
+    let log_in = |login| Subject::LogIn { login };
+    let cut = || Subject::LogOutEverywhere;
     holds([(0, 1, log_in(1)), (2, 5, cut()), (3, 4, log_in(2)), (6, 7, look(2, true))]);
     assert_eq!(breaks([(0, 1, log_in(1)), (2, 3, cut()), (4, 5, look(1, true))]), 3);
 }
@@ -131,7 +133,8 @@ fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
         };
         let answered = answer(&asked, &register);
         register = answered.apply(&register).remove(0);
-        let (before, after) = (rng.random_range(0..25), rng.random_range(1..25));
+        let before = rng.random_range(0..25);
+        let after = rng.random_range(1..25);
         let lost = rng.random_bool(0.05) && asked.unanswered().is_some();
         let seen = if lost { (0, asked) } else { (at + after, answered) };
         history.push((at.saturating_sub(before), seen.0, seen.1));

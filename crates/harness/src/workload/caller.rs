@@ -123,9 +123,11 @@ impl Caller {
         let request = RequestId(self.rng.random());
         let patience = Duration::from_millis(self.rng.random_range(0..LOST_AFTER_MS_MAX));
         let Workload { tenants, recorder, .. } = &*self.workload;
-        let (tenant, token) = (&tenants[held.tenant], &held.token);
+        let tenant = &tenants[held.tenant];
+        let token = &held.token;
         let rotate = |client| present::rotate(client, tenant, token, &held.roots, request);
-        let (invoked, owner) = (recorder.invoke(), history::Caller::Owner);
+        let invoked = recorder.invoke();
+        let owner = history::Caller::Owner;
         if let Ok((seen, _)) = timeout(patience, rotate(self.client(0))).await {
             // The answer did arrive, so the retry must return the same.
             recorder.rotation(invoked, &held.key, token.generation(), owner, seen);
@@ -166,7 +168,8 @@ impl Caller {
         let stolen = self.rng.random_range(0..beyond_grace);
         let Some(stolen) = held.spent.get(stolen).cloned() else { return };
         let owner_too = self.rng.random_bool(0.5);
-        let (thief, owner) = (RequestId(self.rng.random()), RequestId(self.rng.random()));
+        let thief = RequestId(self.rng.random());
+        let owner = RequestId(self.rng.random());
         let workload = &self.workload;
         let theft = play(workload, self.client(1), &held, &stolen, thief, history::Caller::Thief);
         let (theft, rotation) = if owner_too {

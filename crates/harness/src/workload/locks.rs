@@ -80,7 +80,8 @@ async fn write(workload: &Workload, tenant: &Tenant, lock: &LockName, fence: Fen
     let invoked = Tick::now();
     // After an error, the outcome is unknown.
     let Ok(done) = asked.then(Step::put_record(record)).send(PATIENCE).await else { return };
-    let (call, made) = (Call::since(invoked), made(&done));
+    let call = Call::since(invoked);
+    let made = made(&done);
     workload.recorder.guarded(GuardedWrite { lock: lock.clone(), fence, call, made });
 }
 
@@ -95,7 +96,8 @@ fn made(done: &Transacted) -> Option<Guarded> {
 
 /// Works for that long, or as long as the lock is held. Returns when it was known to be held.
 async fn hold(is_held: impl Fn() -> bool, work: Duration) -> Option<Call> {
-    let (end, mut held) = (Instant::now() + work, None::<Call>);
+    let end = Instant::now() + work;
+    let mut held = None::<Call>;
     loop {
         // Read the time first: if the lock is held afterwards, it was held then.
         let now = Tick::now();

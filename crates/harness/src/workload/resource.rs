@@ -43,11 +43,13 @@ impl Resource {
         subject: SubjectId,
         position: Position,
     ) -> ViewDelay {
-        let (acknowledged, tick) = (Instant::now(), Tick::now());
+        let acknowledged = Instant::now();
+        let tick = Tick::now();
         let view = &self.views[tenant];
         let before = Position(position.0.saturating_sub(1));
         let claims = |subject| Claims { subject, position: Some(before), ..Claims::default() };
-        let (revoked, bystander) = (claims(Some(subject.as_str())), claims(Some(BYSTANDER)));
+        let revoked = claims(Some(subject.as_str()));
+        let bystander = claims(Some(BYSTANDER));
         let mut let_in = 0;
         let denied_after = loop {
             // Read in this order, because the view only becomes newer.

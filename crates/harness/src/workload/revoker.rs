@@ -40,7 +40,8 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<Resource>) {
         let at = tenant.revoke_where(cut, PATIENCE).await.ok();
         workload.recorder.revocation(invoked, target, at);
         if let (Some(at), None) = (at, device) {
-            let (workload, resource) = (Arc::clone(&workload), Arc::clone(&resource));
+            let workload = Arc::clone(&workload);
+            let resource = Arc::clone(&resource);
             looks.spawn(async move {
                 let delay = resource.await_denial(&workload, user.tenant, user.subject, at).await;
                 workload.recorder.view_delay(delay);

@@ -113,7 +113,8 @@ fn check_target(
         return Err(JoinError::OtherAddress { address, advertised });
     }
     if visit.level < place.level {
-        let (known, in_force) = (visit.level, place.level);
+        let known = visit.level;
+        let in_force = place.level;
         return Err(JoinError::TooOld { address, known, in_force });
     }
     let member = place.members.iter().find(|(_, member)| member.peer_addr == address);

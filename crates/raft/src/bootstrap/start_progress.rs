@@ -238,7 +238,8 @@ impl StartProgress {
             return wrong(format!("an IPv6 address needs brackets: write {meant}"));
         }
         if !list.contains(&self.own) {
-            let (own, list) = (&self.own, list.join(", "));
+            let own = &self.own;
+            let list = list.join(", ");
             return wrong(format!(
                 "this node, {own}, is not among the members {list}: name it too"
             ));

@@ -206,7 +206,8 @@ impl Node {
         let join_handler = self.join_handler.clone();
         let progress = StartProgress::new(join_handler.own().peer_addr.clone(), flags);
         let shared = progress.clone();
-        let (connector, resolver) = (Arc::new(TcpConnector), self.names.clone());
+        let connector = Arc::new(TcpConnector);
+        let resolver = self.names.clone();
         let clock = Arc::new(crate::time::clock::SystemClock);
         let forming =
             tokio::spawn(

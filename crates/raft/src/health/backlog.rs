@@ -34,7 +34,8 @@ pub struct Backlog {
 impl Backlog {
     fn of(rows: &dyn ReadTables, now: UnixMs) -> Result<Self, TablesError> {
         let age = |since: Option<UnixMs>| Duration::from_millis(now.since(since.unwrap_or(now)).0);
-        let (mut revocations, mut last) = (Duration::ZERO, None);
+        let mut revocations = Duration::ZERO;
+        let mut last = None;
         for _ in 0..TENANTS_MAX {
             // After the last tenant comes the first again.
             let next = read::next_revocation_sweep(rows, last.as_ref())?;
@@ -64,16 +65,17 @@ impl BacklogWatch {
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let (backlog, since) = *self.0.lock();
         let backlog = backlog.filter(|_| since.is_some_and(|at| at.elapsed() > BACKLOG_MAX))?;
-        let what = match backlog.revocations > BACKLOG_MAX {
-            true => format!(
+        let what = if backlog.revocations > BACKLOG_MAX {
+            format!(
                 "a revocation by criteria has not been swept for {} minutes, so local views still \
                  accept some of its tokens",
                 backlog.revocations.as_secs() / 60
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "rows that expired {} minutes ago have not been removed, so the state grows",
                 backlog.expiry.as_secs() / 60
-            ),
+            )
         };
         let advice = "check the load and the disks of the leader, or send fewer writes";
         Some(Trouble::new(TroubleKind::SweepBacklog, what, advice))

@@ -73,9 +73,10 @@ impl HealthMonitor {
     /// The node whose full disk makes the leader refuse writes, if this node knows of one.
     pub(super) fn writes_refused(&self, leadership: &Leadership) -> Option<NodeId> {
         let liveness = self.replica.liveness();
-        match leadership.leads() {
-            true => self.space.short_of_space(),
-            false => liveness.leader_report().and_then(|(_, cluster)| cluster.writes_refused),
+        if leadership.leads() {
+            self.space.short_of_space()
+        } else {
+            liveness.leader_report().and_then(|(_, cluster)| cluster.writes_refused)
         }
     }
 
@@ -101,8 +102,9 @@ impl HealthMonitor {
                     (reachable, MemberHealth { silent_ms, ..MemberHealth::default() })
                 }
             };
-            let (member, name, voter) =
-                (member.clone(), self.names.of(*id), leadership.is_voter(*id));
+            let member = member.clone();
+            let name = self.names.of(*id);
+            let voter = leadership.is_voter(*id);
             MemberStatus { id: *id, member, name, voter, reachable, health }
         });
         members.collect()
@@ -111,11 +113,10 @@ impl HealthMonitor {
     /// Troubles that members report of themselves, as far as this node knows. Its own come first.
     pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
         let liveness = self.replica.liveness();
-        let others = match leadership.leads() {
-            true => liveness.troubles(),
-            false => {
-                liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
-            }
+        let others = if leadership.leads() {
+            liveness.troubles()
+        } else {
+            liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
         };
         let own = self.own_troubles().into_iter().map(|trouble| (self.replica.id(), trouble));
         own.chain(others.into_iter().filter(|(node, _)| *node != self.replica.id())).collect()

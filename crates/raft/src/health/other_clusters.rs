@@ -67,7 +67,8 @@ impl HealthMonitor {
 
     /// Acts on what another member has found, without waiting for this node's next search.
     async fn listen(&self, calls: &JoinClient) {
-        let (mut heard, mut heard_at) = (Vec::new(), Instant::now());
+        let mut heard = Vec::new();
+        let mut heard_at = Instant::now();
         loop {
             sleep(LISTEN_EVERY).await;
             let found = self.older_clusters();

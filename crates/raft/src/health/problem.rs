@@ -159,9 +159,10 @@ impl Problem {
         if let Self::Own { trouble, .. } = self {
             return trouble.kind.severity();
         }
-        match self.makes_unready() || matches!(self, Self::WritesRefused(_)) {
-            true => Severity::Critical,
-            false => Severity::Warning,
+        if self.makes_unready() || matches!(self, Self::WritesRefused(_)) {
+            Severity::Critical
+        } else {
+            Severity::Warning
         }
     }
 
@@ -246,8 +247,8 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
         let node = member.id;
         let skewed = |ms: &i64| ms.unsigned_abs() > millis(config.clock_skew_max);
         if let Some(silent_ms) = member.health.silent_ms {
-            let (addr, silent) =
-                (member.member.peer_addr.clone(), Duration::from_millis(silent_ms));
+            let addr = member.member.peer_addr.clone();
+            let silent = Duration::from_millis(silent_ms);
             return Some(Problem::MemberSilent { node, addr, silent, has_majority });
         }
         let behind = member.health.lag_entries.filter(|lag| *lag > LAG_MAX);
@@ -257,8 +258,8 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     });
     let full = status.members.iter().filter(|member| member.health.disk_full == Some(true));
     let full = full.filter(|member| status.writes_refused != Some(member.id));
-    let (voters, members_count) =
-        (status.members.iter().filter(|member| member.voter).count(), status.members.len());
+    let voters = status.members.iter().filter(|member| member.voter).count();
+    let members_count = status.members.len();
     let few = Problem::FewVoters { voters, members: members_count };
     let few = (members_count >= VOTERS_MIN && voters < VOTERS_MIN).then_some(few);
     let own = status.troubles.iter().map(|(node, trouble)| Problem::Own {

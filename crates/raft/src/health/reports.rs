@@ -153,7 +153,8 @@ impl HealthMonitor {
 
     /// As leader, evaluates a member's report.
     pub(crate) fn evaluate_report(&self, report: HealthReport) -> ReportAnswer {
-        let (now, node) = (Instant::now(), report.node);
+        let now = Instant::now();
+        let node = report.node;
         let leadership = self.replica.leadership();
         let configs = Arc::clone(&leadership.configs);
         self.replica.stamps().report_all(node, report.wall, report.clock, now);

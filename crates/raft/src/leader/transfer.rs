@@ -81,7 +81,8 @@ impl LeaderTransfer {
         let voters = self.replica.require_leader()?.voters();
         let patience = self.replica.config().timers.heartbeat * 2;
         let answering = self.replica.answering(patience, |them| them.is_superset(&voters)).await;
-        let (own, skew_max) = (self.replica.id(), millis(self.replica.config().clock_skew_max));
+        let own = self.replica.id();
+        let skew_max = millis(self.replica.config().clock_skew_max);
         let stopping = self.replica.health() == Health::Stopping;
         let has_room = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
         let fit = |node: NodeId| {

@@ -100,7 +100,8 @@ pub(crate) async fn make(replica: &Replica, encrypt: bool) -> io::Result<Backup>
         return Err(io::Error::other(words));
     }
     let base = replica.state().base().ok_or_else(|| io::Error::other("there is no base file"))?;
-    let (of, made_at) = (replica.identity(), replica.wall_clock());
+    let of = replica.identity();
+    let made_at = replica.wall_clock();
     let nth = NEXT.fetch_add(1, Ordering::Relaxed);
     let name = format!("outgoing-{nth}.tmp");
     let path = replica.config().data_dir.join("state").join(name);

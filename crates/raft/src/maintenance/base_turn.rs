@@ -66,7 +66,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn members_take_turns_and_a_silent_one_loses_its_turn() {
-        let (leader, members) = (BaseTurn::default(), <[BaseTurn; 3]>::default());
+        let leader = BaseTurn::default();
+        let members = <[BaseTurn; 3]>::default();
         let writers_after_reports = async |reporting: &[usize], asking: &[usize]| {
             let mut writers = Vec::new();
             for _ in 0..8 {

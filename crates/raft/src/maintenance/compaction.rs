@@ -55,7 +55,8 @@ pub(crate) struct Compaction {
 
 impl Compaction {
     pub(crate) fn new(replica: &Arc<Replica>, space: &Arc<DiskSpace>) -> Arc<Self> {
-        let (replica, space) = (Arc::clone(replica), Arc::clone(space));
+        let replica = Arc::clone(replica);
+        let space = Arc::clone(space);
         Arc::new(Self {
             replica,
             space,
@@ -153,8 +154,9 @@ impl Compaction {
     /// It is written earlier if the log needs the room. A large one waits for this member's turn,
     /// and until the member has caught up.
     fn is_time_for_base(&self, lags: bool) -> bool {
-        let (config, log, state) =
-            (self.replica.config(), self.replica.log(), self.replica.state());
+        let config = self.replica.config();
+        let log = self.replica.log();
+        let state = self.replica.state();
         let (base, bytes) = state.base().map_or((0, 0), |base| (base.marker.index, base.bytes));
         let replayed = bytes.min(REPLAYED_LOG_BYTES).max(bytes / REPLAYED_LOG_PART_MIN);
         let worth =
@@ -217,7 +219,8 @@ impl Compaction {
 
     /// Builds a base and purges the log behind it.
     pub(crate) async fn rebase(&self) -> io::Result<()> {
-        let (began, before) = (Instant::now(), self.replica.state().base());
+        let began = Instant::now();
+        let before = self.replica.state().base();
         let built = match self.replica.machine().build_base().await {
             // A base of the last checkpoint makes room for the next one.
             Err(error) if disk::is_full(&error) => {

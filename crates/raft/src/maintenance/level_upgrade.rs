@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_level_is_common_when_all_have_said_lately_that_they_know_it() {
-        let (liveness, now) = (Liveness::default(), Instant::now());
+        let liveness = Liveness::default();
+        let now = Instant::now();
         let report = |node, level, at| {
             liveness.note(HealthReport { node, level, ..HealthReport::default() }, at);
         };

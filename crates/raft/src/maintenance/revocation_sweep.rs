@@ -28,7 +28,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// As leader, sweeps what predicates match, the oldest predicate of each tenant in turn.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
-    let (mut last, mut checked_at) = (None, None);
+    let mut last = None;
+    let mut checked_at = None;
     loop {
         let applied = replica.applied_now();
         let leads = replica.leads_and_serves();

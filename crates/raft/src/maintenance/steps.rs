@@ -28,7 +28,8 @@ where
 {
     let mut under_way = FuturesUnordered::new();
     // The second step waits for the first, since most sweeps need only one.
-    let (mut last, mut apart) = (Instant::now(), None::<Duration>);
+    let mut last = Instant::now();
+    let mut apart = None::<Duration>;
     loop {
         let most = if apart.is_some() { replica.distances().window(1).most } else { 1 };
         tokio::select! {

@@ -32,7 +32,8 @@ const STEP_REVIEW_EVERY: Duration = Duration::from_secs(45);
 /// As leader, proposes a digest whenever something has changed.
 pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
     let every = replica.config().digest_every;
-    let (mut due, mut digested) = (Instant::now() + every, 0);
+    let mut due = Instant::now() + every;
+    let mut digested = 0;
     // Zero turns it off.
     while !every.is_zero() {
         sleep_until(due).await;
@@ -48,7 +49,8 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
 /// As leader, sweeps expired rows.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let period = replica.config().sweep_every;
-    let (mut pause, mut put_off) = (period, 0);
+    let mut pause = period;
+    let mut put_off = 0;
     // Zero turns it off.
     while !pause.is_zero() {
         sleep(period).await;
@@ -63,10 +65,13 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             put_off = 0;
             let growth = || replica.state().view().expiry_growth();
             let mut size = StepSize::new(writes.counts()[1], growth());
-            let next = || match replica.distances().of_calls() < FAR {
-                true => step(replica, writes, size.next(writes.counts()[1], growth)),
-                // Even the largest step is short beside a round trip.
-                false => step(replica, writes, (limits::SWEEP_ROWS_MAX, false)),
+            let next = || {
+                if replica.distances().of_calls() < FAR {
+                    step(replica, writes, size.next(writes.counts()[1], growth))
+                } else {
+                    // Even the largest step is short beside a round trip.
+                    step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
+                }
             };
             pause = steps::repeat(replica, next).await;
         }
@@ -94,7 +99,8 @@ struct StepSize {
 
 impl StepSize {
     fn new(commands: u64, growth: i64) -> Self {
-        let (now, rows) = (Instant::now(), STEP_ROWS_MIN);
+        let now = Instant::now();
+        let rows = STEP_ROWS_MIN;
         Self { reviewed: (now, growth), least: rows, last_step: now, written: None, rows, commands }
     }
 
@@ -110,7 +116,8 @@ impl StepSize {
             self.review(growth());
         }
         let least = u64::from(self.least);
-        let (now, others) = (Instant::now(), commands.saturating_sub(self.commands));
+        let now = Instant::now();
+        let others = commands.saturating_sub(self.commands);
         let took = now - std::mem::replace(&mut self.last_step, now);
         self.written =
             if others > 0 { Some(now) } else { self.written.filter(|at| now < *at + QUIET) };
@@ -168,7 +175,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn steps_grow_only_until_the_sweep_removes_more_than_clients_create() {
-        let (mut size, mut rows) = (StepSize::new(0, 0), Vec::new());
+        let mut size = StepSize::new(0, 0);
+        let mut rows = Vec::new();
         for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {
             sleep(STEP_REVIEW_EVERY).await;
             rows.push(size.next(size.commands + 1, || growth).0);

@@ -46,7 +46,8 @@ async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberN
         return;
     }
     for note in names.missing(&leadership.members) {
-        let (node, name) = (note.member, note.name.clone());
+        let node = note.member;
+        let name = note.name.clone();
         match writes.propose_own(Operation::NameMember(note)).await {
             Ok(_) => match name {
                 Some(name) => {

@@ -193,7 +193,8 @@ impl Introductions {
     /// Introduces this node at its start, and whenever it has lost touch.
     pub(crate) async fn run(&self) {
         let calls = self.new_client();
-        let (mut hints, mut logged) = (BTreeSet::new(), BTreeSet::new());
+        let mut hints = BTreeSet::new();
+        let mut logged = BTreeSet::new();
         let mut leadership = self.replica.watch_leadership();
         // A node that was not added yet knows no members, and no member knows it.
         if leadership.wait_for(|now| !now.members.is_empty()).await.is_err() {
@@ -258,7 +259,8 @@ impl Introductions {
 
     /// Accepts a member's new address, if the caller is that member.
     async fn meet(&self, who: &Introduction) -> Result<(), String> {
-        let (Identity { cluster, node }, place) = (who.identity, &who.place);
+        let Identity { cluster, node } = who.identity;
+        let place = &who.place;
         if cluster != self.replica.cluster() {
             return Err(format!("it belongs to cluster {cluster}"));
         }
@@ -281,7 +283,8 @@ impl Introductions {
         if self.replica.peers().addresses().moved(node, place)
             && let Some(before) = moved
         {
-            let (from, to) = (before.peer_addr, &place.peer_addr);
+            let from = before.peer_addr;
+            let to = &place.peer_addr;
             self.replica.peers().forget(&from);
             tracing::info!(node, from, to, "a member has moved");
         }
@@ -304,21 +307,24 @@ impl Introductions {
     }
 
     async fn check_caller(&self, caller: &Introduction) -> IntroductionResult {
-        let (Identity { cluster, node }, own) = (caller.identity, self.introduction());
+        let Identity { cluster, node } = caller.identity;
+        let own = self.introduction();
         if cluster != own.identity.cluster {
-            let (at, ours) = (own.place.peer_addr, own.identity.cluster);
+            let at = own.place.peer_addr;
+            let ours = own.identity.cluster;
             let why = format!("{at} belongs to cluster {ours}, not to {cluster}");
             return IntroductionResult::Later(why);
         }
         if node == self.replica.id() {
-            return match own.lives.last() == caller.lives.last() {
-                true => IntroductionResult::Met(own),
+            return if own.lives.last() == caller.lives.last() {
+                IntroductionResult::Met(own)
+            } else {
                 // The other members can find out which of the two is the copy.
-                false => IntroductionResult::Later(format!(
+                IntroductionResult::Later(format!(
                     "node {node} runs at {}, too, with a copy of the same data directory: stop one \
                      of them",
                     own.place.peer_addr
-                )),
+                ))
             };
         }
         if !self.has_member(node) {

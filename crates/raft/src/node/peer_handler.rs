@@ -134,8 +134,9 @@ impl PeerHandler for Parts {
     /// Reads the whole file, which may take long: on a separate thread.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String> {
         let Snapshot { meta, snapshot: file } = received;
-        let (state, disk, path) =
-            (self.replica.state().clone(), Arc::clone(self.replica.disk()), file.path.clone());
+        let state = self.replica.state().clone();
+        let disk = Arc::clone(self.replica.disk());
+        let path = file.path.clone();
         let read = worker::run("jeton-verify", move || match state.receive(&path) {
             Ok(received) => Ok((received.marker().clone(), Some(Box::new(received)))),
             // This node has already applied as much: openraft will see that there is nothing to do.

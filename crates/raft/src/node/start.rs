@@ -97,7 +97,8 @@ impl OpenedNode {
         };
         let serving = peer_port::serve(server.clone(), incoming, stopped);
         let formed = {
-            let (connector, resolver) = (seams.connector.clone(), seams.resolver.clone());
+            let connector = seams.connector.clone();
+            let resolver = seams.resolver.clone();
             bootstrap::form(&join_handler, connector, resolver, seams.clock.clone(), &progress)
                 .await
         };
@@ -161,7 +162,8 @@ async fn open_dir(
     config: &NodeConfig,
     seams: &Seams,
 ) -> Result<(Arc<DataDir>, Arc<dyn Disk>), StartError> {
-    let (disk, path) = (Arc::clone(&seams.disk), config.data_dir.clone());
+    let disk = Arc::clone(&seams.disk);
+    let path = config.data_dir.clone();
     let keys = config.encryption_keys.clone();
     let open = move || {
         let dir = DataDir::open(disk, &path, Expect::default()).map_err(|error| match error {

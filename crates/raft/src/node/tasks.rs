@@ -46,7 +46,8 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 28] = [
 
 /// Starts the task that follows consensus, and then all others.
 pub(super) fn spawn(parts: &Arc<Parts>, join_handler: &Arc<JoinHandler>) -> Vec<JoinHandle<()>> {
-    let (replica, join_handler) = (Arc::clone(&parts.replica), Arc::clone(join_handler));
+    let replica = Arc::clone(&parts.replica);
+    let join_handler = Arc::clone(join_handler);
     let following = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });
     let others = TASKS.into_iter().map(|task| {
         let parts = Arc::clone(parts);

@@ -33,7 +33,8 @@ impl Source {
         let bytes = file.len().map_err(io_error("read", path))?;
         let mut begin = vec![0; bytes.min(HEADER_BYTES as u64) as usize];
         file.read_exact_at(&mut begin, 0).map_err(io_error("read", path))?;
-        let (encrypted, key) = (encrypted_backup::starts_sealed(&begin), KeyId::named_in(&begin));
+        let encrypted = encrypted_backup::starts_sealed(&begin);
+        let key = KeyId::named_in(&begin);
         let file = match (encrypted, passphrase) {
             (false, None) => file,
             (true, Some(passphrase)) => {
@@ -83,7 +84,8 @@ impl Writer {
             None => None,
             Some(Secret::Passphrase(it)) => Some(begin(it, random()?, Cost::default())),
             Some(Secret::NodeKey(key)) => {
-                let (salt, cost) = (random()?, OperatorKeys::default().cost);
+                let salt = random()?;
+                let cost = OperatorKeys::default().cost;
                 Some(KeyId::of(key).and_then(|id| begin(key, id.into_salt(salt), cost)))
             }
         };

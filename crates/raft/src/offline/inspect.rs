@@ -261,7 +261,8 @@ impl Inspection {
             notes: unprotected.iter().cloned().collect(),
             unprotected,
         };
-        let (log, state) = (dir.join("log"), dir.join("state"));
+        let log = dir.join("log");
+        let state = dir.join("state");
         let parts = Parts { dir: &held, log: &log, state: &state };
         match parts.check_log_exists() {
             Ok(()) => inspection.open_log(&disk, &scratch.join("log"))?,
@@ -659,7 +660,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), InspectError> {
     }
     for entry in std::fs::read_dir(from).map_err(failed(from))? {
         let entry = entry.map_err(failed(from))?;
-        let (path, to) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let to = to.join(entry.file_name());
         if path.is_dir() {
             copy(&path, &to)?;
         } else {

@@ -60,8 +60,10 @@ fn operations() -> Vec<Operation> {
         reuse_name: false,
     };
     let seen = |nth: u8| {
-        let (kind, issuer) = (RecordKind::new("dpop").unwrap(), IssuerId::new("web").unwrap());
-        let (key, expires_at) = (KeyDigest([nth; 16]), NOW.plus(DurationMs::from_secs(3_600)));
+        let kind = RecordKind::new("dpop").unwrap();
+        let issuer = IssuerId::new("web").unwrap();
+        let key = KeyDigest([nth; 16]);
+        let expires_at = NOW.plus(DurationMs::from_secs(3_600));
         Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at: None })
     };
     [Operation::CreateTenant(create)].into_iter().chain((0..PROOFS).map(seen)).collect()
@@ -84,7 +86,8 @@ fn backup() -> Source {
         let mut changes = state.begin().unwrap();
         machine.apply(&mut changes, LogIndex(index), &entry, &mut Nobody).unwrap();
         let meta = machine.meta().clone();
-        let (level, at) = (Level::FIRST, log_id(1, 7, index));
+        let level = Level::FIRST;
+        let at = log_id(1, 7, index);
         let (rows, form) = MarkerForm::restored(meta, level, at, &membership());
         changes.commit(Marker { index, rows, opaque: form.encode() });
     }
@@ -145,7 +148,8 @@ impl Attempt {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let dir = Arc::new(DataDir::open(disk, Path::new(DIR), Expect::default()).unwrap());
         let disk = encryption::open(&dir, &self.keys, &random::random).unwrap();
-        let (log_dir, state_dir) = (Path::new(DIR).join("log"), Path::new(DIR).join("state"));
+        let log_dir = Path::new(DIR).join("log");
+        let state_dir = Path::new(DIR).join("state");
         let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
         parts.check_log_exists().unwrap();
         let options = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };

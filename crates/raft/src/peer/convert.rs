@@ -319,9 +319,10 @@ pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
 }
 
 pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeAnswer> {
-    let identity = match probe.cluster_id.is_empty() {
-        true => None,
-        false => Some(identity_from_pb(&probe.cluster_id, probe.node_id)?),
+    let identity = if probe.cluster_id.is_empty() {
+        None
+    } else {
+        Some(identity_from_pb(&probe.cluster_id, probe.node_id)?)
     };
     let yielded_to =
         (!probe.yielded_to.is_empty()).then(|| ClusterId::from_slice(&probe.yielded_to));

@@ -39,7 +39,8 @@ pub fn peer_message(bytes: &[u8]) -> bool {
 /// Good messages of the first two types; `entry` is one of the state machine.
 #[must_use]
 pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
-    let (vote, at) = (vote(3, 1, true), |index| log_id(3, 1, index));
+    let vote = vote(3, 1, true);
+    let at = |index| log_id(3, 1, index);
     let member = |id| (id, Member { peer_addr: format!("node{id}:7402"), ..Member::default() });
     let members = BTreeMap::from([1, 2, 3].map(member));
     let membership = RaftMembership::new(vec![BTreeSet::from([1, 2])], members).unwrap_or_default();

@@ -296,7 +296,8 @@ impl JoinHandler {
     fn check_receiver(&self, offer: &Offer) -> Result<(), OfferRefused> {
         let own = &self.own.peer_addr;
         if offer.address != *own {
-            let (meant, own) = (offer.address.clone(), own.clone());
+            let meant = offer.address.clone();
+            let own = own.clone();
             return Err(OfferRefused::OtherAddress { meant, own });
         }
         if offer.boot_id != self.boot_id {

@@ -182,12 +182,13 @@ fn check_identity(
     names: &Names,
 ) -> Result<(), String> {
     if let Some(name) = known.get(&node) {
-        return match names.covers(name) {
-            true => Ok(()),
-            false => Err(format!(
+        return if names.covers(name) {
+            Ok(())
+        } else {
+            Err(format!(
                 "this certificate is for {}, but node {node} is registered as {name}",
                 names.listed()
-            )),
+            ))
         };
     }
     // A node that is not yet a member must not have a member's certificate: a new member has a name
@@ -207,13 +208,14 @@ fn check_identity(
         None if members.iter().any(|(_, name)| names.covers(name) && !names.has(name)) => true,
         None => !covers(&members) && !covers(&removed),
     };
-    match is_free {
-        true => Ok(()),
-        false => Err(format!(
+    if is_free {
+        Ok(())
+    } else {
+        Err(format!(
             "this certificate is for {}, which belongs to another member: node {node} needs a \
              certificate with a DNS name or URI of its own",
             names.listed()
-        )),
+        ))
     }
 }
 

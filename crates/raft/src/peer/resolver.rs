@@ -142,9 +142,10 @@ mod tests {
     }
 
     fn answer<T: Send + 'static>(name: &str, found: T) -> BoxFuture<'static, io::Result<T>> {
-        match name.starts_with("stuck") {
-            true => Box::pin(std::future::pending()),
-            false => Box::pin(async { Ok(found) }),
+        if name.starts_with("stuck") {
+            Box::pin(std::future::pending())
+        } else {
+            Box::pin(async { Ok(found) })
         }
     }
 

@@ -106,7 +106,8 @@ impl<H: PeerHandler> PeerServer<H> {
 
     /// As [`Self::new`], with the certificate names that identify members.
     pub(crate) fn knowing(join_handler: Arc<JoinHandler>, names: Arc<MemberNames>) -> Self {
-        let (running, stopping) = (OnceLock::new(), watch::Sender::new(false));
+        let running = OnceLock::new();
+        let stopping = watch::Sender::new(false);
         Self { shared: Arc::new(Shared { join_handler, running, names, stopping }) }
     }
 
@@ -303,7 +304,8 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (node, _) = self.admit(&request)?;
         let slot = node.receiving.clone().try_lock_owned();
         let mut slot = slot.map_err(|_| Status::unavailable("another base file is arriving"))?;
-        let (handler, raft) = (node.handler.clone(), node.raft.clone());
+        let handler = node.handler.clone();
+        let raft = node.raft.clone();
         let (answers, body) = mpsc::channel(PROGRESS_QUEUE);
         tokio::spawn(async move {
             receive(handler, raft, request.into_inner(), answers, &mut slot).await;

@@ -161,7 +161,8 @@ impl PeerHandler for Fake {
         let mut cluster = everything(report.node);
         cluster.members[0].report = report.report;
         let cluster = Some(cluster);
-        let (median, clock) = (Some(report.wall), report.clock);
+        let median = Some(report.wall);
+        let clock = report.clock;
         Ok(ReportAnswer { median, clock, agreed, known_address, cluster, base_turn_taken: false })
     }
 
@@ -214,7 +215,8 @@ struct FakeRaft {
 #[tonic::async_trait]
 impl RaftRpc for FakeRaft {
     fn append(&self, requests: AppendRequests) -> AppendResults {
-        let (appended, hold) = (self.appended.clone(), self.hold_until);
+        let appended = self.appended.clone();
+        let hold = self.hold_until;
         // A separate task takes the requests, as in openraft.
         let (sender, answers) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -310,7 +312,8 @@ impl Served {
         let (sender, batches) = mpsc::unbounded_channel();
         let answer = Mutex::new(Ok(()));
         let room = AtomicUsize::new(usize::MAX);
-        let (disk_of_it, vote) = (disk.clone(), Mutex::new(None));
+        let disk_of_it = disk.clone();
+        let vote = Mutex::new(None);
         let synced = watch::Sender::new(u64::MAX);
         let fake = Fake { disk: disk_of_it, batches: sender, answer, room, vote, synced };
         let handler = Arc::new(fake);

@@ -73,7 +73,8 @@ impl Reads {
     ///
     /// The caller checks the votes of this node and of the leader, and sets the time limit.
     pub(super) async fn is_upheld(&self, leading: &LeaderState) -> Option<bool> {
-        let (own, leader) = (self.replica.id(), leading.vote.leader_id().node_id);
+        let own = self.replica.id();
+        let leader = leading.vote.leader_id().node_id;
         let is_known = |node: &NodeId| [own, leader].contains(node);
         if leading.is_quorum(is_known) || own != leader && Fault::UncountedVotes.is_planted() {
             return Some(true);

@@ -134,7 +134,8 @@ impl LocalChecks {
     pub(crate) async fn run_rounds(&self) {
         let mut checks = self.replica.progress().checks.subscribe();
         while checks.wait_for(|checks| checks.setting.is_on).await.is_ok() {
-            let (mut rounds, mut next) = (FuturesUnordered::new(), Instant::now());
+            let mut rounds = FuturesUnordered::new();
+            let mut next = Instant::now();
             while self.setting(|setting| setting.is_on) {
                 tokio::select! {
                     biased;

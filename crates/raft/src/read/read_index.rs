@@ -82,7 +82,8 @@ impl Reads {
         if self.replica.has_other_voters() {
             return None;
         }
-        let (sent, own) = (Instant::now(), self.replica.id());
+        let sent = Instant::now();
+        let own = self.replica.id();
         let leading =
             self.replica.leading_at_rest().filter(|it| it.is_quorum(|node| *node == own))?;
         let index = self.index_of(&leading)?;
@@ -138,7 +139,8 @@ impl Reads {
         let began = Instant::now();
         let mut leadership = self.replica.watch_leadership();
         loop {
-            let (sent, now) = (Instant::now(), leadership.borrow_and_update().clone());
+            let sent = Instant::now();
+            let now = leadership.borrow_and_update().clone();
             let until = sent + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
             let asking = tokio::time::timeout_at(until, self.ask_once(&now, counter, until));
             let asked = tokio::select! {

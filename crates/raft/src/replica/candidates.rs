@@ -79,13 +79,12 @@ impl Replica {
     /// agree on a successor.
     pub(crate) fn candidates(&self) -> Candidates {
         let leadership = self.leadership();
-        let mut reports = match leadership.leads() {
-            true => self.liveness.recent_reports(Instant::now(), |it| it.candidacy.clone()),
-            false => {
-                let members = self.liveness.leader_report().into_iter().flat_map(|it| it.1.members);
-                let answering = members.filter(|member| member.silent_ms.is_none());
-                answering.map(|member| (member.node_id, member.candidacy)).collect()
-            }
+        let mut reports = if leadership.leads() {
+            self.liveness.recent_reports(Instant::now(), |it| it.candidacy.clone())
+        } else {
+            let members = self.liveness.leader_report().into_iter().flat_map(|it| it.1.members);
+            let answering = members.filter(|member| member.silent_ms.is_none());
+            answering.map(|member| (member.node_id, member.candidacy)).collect()
         };
         reports.retain(|node, _| leadership.is_voter(*node));
         Candidates { reports, voters: leadership.voters().len() }

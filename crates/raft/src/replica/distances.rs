@@ -135,7 +135,8 @@ impl Replica {
     /// Measures the round trips for as long as the node runs.
     pub(crate) async fn run_measuring(&self) {
         loop {
-            let (until, members) = (Instant::now() + MEASURE_EVERY, self.leadership().members);
+            let until = Instant::now() + MEASURE_EVERY;
+            let members = self.leadership().members;
             let others = members.iter().filter(|(node, _)| *node != self.id());
             let answered = join_all(others.map(|(node, at)| self.measure(*node, at, until))).await;
             let answering = answered.into_iter().flatten().collect();

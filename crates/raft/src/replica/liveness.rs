@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn a_member_on_which_an_old_leader_reports_nothing_is_not_unreachable() {
-        let (liveness, began) = (Liveness::default(), Instant::now());
+        let liveness = Liveness::default();
+        let began = Instant::now();
         liveness.enrol(&[(1, Member::default()), (2, Member::default())], began);
         let later = began + FRESH * 9;
         liveness.note_leader(1, None, later);

@@ -150,14 +150,16 @@ impl Replica {
     /// Commits promised entries as they reach the disk, until the promises or consensus end.
     async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
         let mut log = self.raft.watch_log_progress();
-        let (mut promised, mut committed) = (promises.next().await?, None);
+        let mut promised = promises.next().await?;
+        let mut committed = None;
         // openraft answers an append only after its next sync, which nothing here needs.
         let mut appends = FuturesUnordered::new();
         loop {
             let vote = Vote { leader_id: *promised.committed_leader_id(), committed: true };
-            let synced = match Fault::UnsyncedPromise.is_planted() {
-                true => Some(promised),
-                false => log.get().filter(|it| it.vote == vote).and_then(|it| it.last_log_id),
+            let synced = if Fault::UnsyncedPromise.is_planted() {
+                Some(promised)
+            } else {
+                log.get().filter(|it| it.vote == vote).and_then(|it| it.last_log_id)
             };
             let leader_commit = synced.min(Some(promised)).filter(|id| is_made_by(id, &vote));
             if leader_commit > committed {
@@ -219,7 +221,8 @@ mod tests {
 
     #[test]
     fn nothing_is_promised_while_the_members_change() {
-        let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2]));
+        let old = BTreeSet::from([1, 2, 3]);
+        let new = BTreeSet::from([1, 2]);
         assert_eq!(promisable(&leading(&[20, 12, 12], vec![old.clone()], 15), 2), None);
         assert_eq!(promisable(&leading(&[20, 12, 12], vec![old, new], 0), 2), None);
     }

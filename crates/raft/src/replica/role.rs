@@ -68,8 +68,10 @@ impl Replica {
 
     /// Follows openraft's metrics until it stops. Returns why it stopped.
     async fn follow_metrics(&self, join_handler: &JoinHandler) -> String {
-        let (raft, id) = (&self.raft, self.id());
-        let (addresses, recipients) = (self.peers.addresses(), self.peers.admitted());
+        let raft = &self.raft;
+        let id = self.id();
+        let addresses = self.peers.addresses();
+        let recipients = self.peers.admitted();
         let place = |id, logged: &Member| addresses.of(id).unwrap_or_else(|| logged.clone());
         let mut metrics = raft.server_metrics();
         loop {

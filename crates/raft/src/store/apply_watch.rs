@@ -140,10 +140,12 @@ impl ApplyWatch {
 
     #[cold]
     fn note_command(&self, place: usize) {
-        let (mut replay, entry) = (self.replay.lock(), self.entry.lock());
+        let mut replay = self.replay.lock();
+        let entry = self.entry.lock();
         let (Some(note), Some(watched)) = (&mut *replay, &*entry) else { return };
         let Some(command) = watched.core.commands.get(place) else { return };
-        let (id, at) = (watched.id, (watched.id.index(), place as u64));
+        let id = watched.id;
+        let at = (watched.id.index(), place as u64);
         note.write((note.is_of_all || !command.operation.is_short()).then_some(at));
         if note.earlier == Some(at) && !is_placeholder(command) {
             drop(entry);
@@ -199,7 +201,8 @@ struct ReplayNote {
 
 impl ReplayNote {
     fn open(dir: &DataDir, upto: Option<u64>) -> Option<Self> {
-        let (disk, path) = (Arc::clone(dir.disk()), dir.path().join(APPLYING));
+        let disk = Arc::clone(dir.disk());
+        let path = dir.path().join(APPLYING);
         let Some(upto) = upto else {
             // Mostly there is no such file.
             let _ = disk.remove(&path);
@@ -251,7 +254,8 @@ impl CommandCost {
 }
 
 fn watch_until_dropped(watch: &Weak<ApplyWatch>) {
-    let (mut cost, mut pause) = (None::<CommandCost>, Duration::ZERO);
+    let mut cost = None::<CommandCost>;
+    let mut pause = Duration::ZERO;
     while let Some(watch) = watch.upgrade() {
         match (watch.running(), &mut cost) {
             (Some(command), Some(cost)) if cost.command == command => {
@@ -263,7 +267,8 @@ fn watch_until_dropped(watch: &Weak<ApplyWatch>) {
             }
             (running, _) => {
                 cost = running.map(|command| {
-                    let (first_mib, time) = (resident_mib(), Duration::ZERO);
+                    let first_mib = resident_mib();
+                    let time = Duration::ZERO;
                     CommandCost { command, first_mib, time, named_at: None }
                 });
             }

@@ -79,7 +79,8 @@ impl LogStore {
             purged: state.purged.map(|(_, bytes)| log_id(bytes)).transpose()?,
             decoded: VecDeque::new(),
         };
-        let (shared, durations) = (Arc::new(Mutex::new(shared)), Arc::default());
+        let shared = Arc::new(Mutex::new(shared));
+        let durations = Arc::default();
         Ok(Self { log, shared, durations, timeline: None, skipped: None })
     }
 
@@ -276,8 +277,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.log.append(first, records, Box::new(|_| {}));
             return Ok(());
         }
-        let (asked, durations) = (Instant::now(), Arc::clone(&self.durations));
-        let (timeline, indexes) = (self.timeline.clone(), first..first + records.len() as u64);
+        let asked = Instant::now();
+        let durations = Arc::clone(&self.durations);
+        let timeline = self.timeline.clone();
+        let indexes = first..first + records.len() as u64;
         let done = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
             durations.add(asked.elapsed());
             if let Some(timeline) = timeline {

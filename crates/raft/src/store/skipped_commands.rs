@@ -186,9 +186,10 @@ fn log_skipping(id: CommandId, command: Option<&Command>) {
         return tracing::info!(command = %id, "{SKIPS}, which is not in its log");
     };
     let summary = CommandSummary::of(id, command);
-    let repeat = match summary.may_revoke {
-        true => ". What it would have revoked, deleted or used up is still valid: repeat that",
-        false => "",
+    let repeat = if summary.may_revoke {
+        ". What it would have revoked, deleted or used up is still valid: repeat that"
+    } else {
+        ""
     };
     summary.log(format_args!(
         "{SKIPS}: none of its changes are made, even if a node has answered its caller{repeat}"

@@ -132,7 +132,8 @@ impl MarkerForm {
         at: LogId,
         membership: &RaftMembership,
     ) -> (u128, Self) {
-        let (rows, at) = (meta.rows, Some(parts(&at)));
+        let rows = meta.rows;
+        let at = Some(parts(&at));
         let membership = encode_membership(membership);
         (rows, Self { meta, applied: at, membership_at: at, membership, leased_in: None, level })
     }
@@ -269,7 +270,8 @@ impl StateMachine {
 
     /// Makes everything applied so far durable in the state, without a new base.
     pub(crate) async fn checkpoint(&self) -> io::Result<Option<Marker>> {
-        let (state, synced) = (self.state.clone(), Arc::clone(&self.synced));
+        let state = self.state.clone();
+        let synced = Arc::clone(&self.synced);
         worker::run("jeton-checkpoint", move || state.checkpoint(synced.as_ref()).map_err(failed))
             .await?
     }

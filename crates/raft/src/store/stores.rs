@@ -43,10 +43,12 @@ pub(crate) async fn open(
     disk: &Arc<dyn Disk>,
     dir: &Arc<DataDir>,
 ) -> Result<Stores, StartError> {
-    let (disk, config) = (Arc::clone(disk), config.clone());
+    let disk = Arc::clone(disk);
+    let config = config.clone();
     let dir = Arc::clone(dir);
     let open = move || {
-        let (log_dir, state_dir) = (log_dir(&config), state_dir(&config));
+        let log_dir = log_dir(&config);
+        let state_dir = state_dir(&config);
         let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
         parts.check_log_exists().map_err(boxed(StartError::Ownership))?;
         for dir in [&log_dir, &state_dir] {
@@ -103,10 +105,12 @@ impl Stores {
         cluster: ClusterId,
     ) -> Result<ClaimedStores, StartError> {
         let fresh = random().map_err(StartError::Thread)?;
-        let (dir, wanted) = (Arc::clone(dir), config.skip_commands.clone());
+        let dir = Arc::clone(dir);
+        let wanted = config.skip_commands.clone();
         let accepted = config.other_clusters.clone();
         let is_watched = !background::is_simulated();
-        let (log_dir, state_dir) = (log_dir(config), state_dir(config));
+        let log_dir = log_dir(config);
+        let state_dir = state_dir(config);
         let claim = move || {
             let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
             parts.claim(&self.log, Incarnation(fresh)).map_err(boxed(StartError::Ownership))?;

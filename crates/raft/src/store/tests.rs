@@ -35,7 +35,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
     async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let disk = Arc::new(RealDisk);
-        let (log_dir, state_dir) = (dir.path().join("log"), dir.path().join("state"));
+        let log_dir = dir.path().join("log");
+        let state_dir = dir.path().join("state");
         for dir in [&log_dir, &state_dir] {
             jeton_storage::disk::Disk::create_dir_all(disk.as_ref(), dir).unwrap();
         }

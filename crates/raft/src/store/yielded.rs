@@ -30,7 +30,8 @@ pub(crate) struct Yielded {
 impl Yielded {
     /// Reads it from a directory, and forgets it if the operator has `accepted` that cluster.
     pub(crate) fn open(dir: &Arc<DataDir>, accepted: &[ClusterId]) -> io::Result<Self> {
-        let (file, mut to) = (dir.path().join(YIELDED), OnceLock::new());
+        let file = dir.path().join(YIELDED);
+        let mut to = OnceLock::new();
         if dir.disk().exists(&file)? {
             let bytes = dir.disk().open_to_read(&file)?.read_all()?;
             match hex::decode_array(String::from_utf8_lossy(&bytes).trim()).map(ClusterId) {
@@ -60,7 +61,8 @@ impl Yielded {
 
     /// Writes the file if it is still missing. After a failure, the next call tries again.
     pub(crate) async fn store(&self) {
-        let (dir, to) = (Arc::clone(&self.dir), self.to());
+        let dir = Arc::clone(&self.dir);
+        let to = self.to();
         if to.is_none() || self.is_stored.load(Ordering::Relaxed) {
             return;
         }

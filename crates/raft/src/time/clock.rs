@@ -292,9 +292,10 @@ impl Stamps {
             inner.last_entry = Some(now);
             return DurationMs(0);
         };
-        let passed = match Fault::WallTimeLease.is_planted() {
-            true => self.clock.wall().since(inner.last_stamp).0,
-            false => millis(now.saturating_duration_since(last)),
+        let passed = if Fault::WallTimeLease.is_planted() {
+            self.clock.wall().since(inner.last_stamp).0
+        } else {
+            millis(now.saturating_duration_since(last))
         };
         inner.last_entry = Some(last + Duration::from_millis(passed));
         DurationMs(passed)
@@ -334,7 +335,8 @@ impl Stamps {
 
     /// How far this node's clock is ahead of the voters' time, in milliseconds.
     pub(crate) fn own_skew(&self) -> Option<i64> {
-        let (wall, uptime) = (self.clock.wall(), self.clock.uptime());
+        let wall = self.clock.wall();
+        let uptime = self.clock.uptime();
         let median = self.inner.lock().median?.carried_to(uptime);
         Some(signed_ms(wall, median))
     }
@@ -433,7 +435,8 @@ mod tests {
 
         /// Every running node reports and receives the answer.
         fn report(&self) {
-            let (leader, configs) = (&self.nodes[&self.leader], self.configs());
+            let leader = &self.nodes[&self.leader];
+            let configs = self.configs();
             for (node, stamps) in &self.nodes {
                 let wall = UnixMs(self.right().0.saturating_add_signed(self.off_ms[node]));
                 leader.report_all(*node, wall, stamps.to_send(), self.now());
@@ -494,7 +497,8 @@ mod tests {
                 group.three_seconds_last("under a leader that was started meanwhile");
                 group.put_off(&[1, 2, 3], 0);
                 group.three_seconds_last("after");
-                let (went, passed) = (group.stamp().since(began).0, 15_000);
+                let went = group.stamp().since(began).0;
+                let passed = 15_000;
                 assert!(went.abs_diff(passed) < 500, "{off_ms} ms off: it went {went} ms");
             }
         }
@@ -519,7 +523,8 @@ mod tests {
             (1..=3).for_each(|node| group.start(node));
             group.lead(1);
             group.lead(2);
-            let (from, to) = (group.stamp(), group.right());
+            let from = group.stamp();
+            let to = group.right();
             assert!(group.nodes[&2].set_back(to));
             group.seen = to;
             group.nodes.values().for_each(|stamps| stamps.follow_set_back(from, to));
@@ -540,7 +545,8 @@ mod tests {
         group.lead(1);
         let ahead = group.right().plus(DurationMs(3_600_000));
         let leader = &group.nodes[&1];
-        let (configs, now) = (group.configs(), group.now());
+        let configs = group.configs();
+        let now = group.now();
         leader.report(1, ahead, now);
         leader.report(2, ahead, now);
         assert_eq!(leader.stamp(&configs, group.seen, now), None);
@@ -560,7 +566,8 @@ mod tests {
 
     #[test]
     fn one_broken_clock_moves_nothing() {
-        let ((_, stamps), now) = (alone(), Instant::now());
+        let (_, stamps) = alone();
+        let now = Instant::now();
         stamps.report(1, UnixMs(1_000_000), now);
         stamps.report(2, UnixMs(1_000_010), now);
         stamps.report(3, UnixMs(9_999_999_999), now);
@@ -571,7 +578,8 @@ mod tests {
 
     #[test]
     fn a_jump_ahead_is_outvoted_even_by_two_of_three() {
-        let ((_, stamps), now) = (alone(), Instant::now());
+        let (_, stamps) = alone();
+        let now = Instant::now();
         stamps.report(1, UnixMs(1_000_000), now);
         stamps.report(2, UnixMs(9_999_999_999), now);
         assert_eq!(stamps.median(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
@@ -579,7 +587,8 @@ mod tests {
 
     #[test]
     fn a_new_leader_waits_for_clocks_but_not_for_ever() {
-        let ((passed, stamps), now) = (alone(), Instant::now());
+        let (passed, stamps) = alone();
+        let now = Instant::now();
         let three = voters(&[1, 2, 3]);
         let seen = UnixMs(5_000);
         stamps.change_of_leader(Some(now));
@@ -598,7 +607,8 @@ mod tests {
 
     #[test]
     fn both_configs_of_a_joint_membership_need_a_majority() {
-        let ((_, stamps), now) = (alone(), Instant::now());
+        let (_, stamps) = alone();
+        let now = Instant::now();
         let joint = vec![[1, 2, 3].into_iter().collect(), [3, 4, 5].into_iter().collect()];
         for node in [1, 2, 3] {
             stamps.report(node, UnixMs(7), now);
@@ -610,7 +620,8 @@ mod tests {
 
     #[test]
     fn lease_time_starts_at_zero_and_loses_no_fraction() {
-        let ((_, stamps), start) = (alone(), Instant::now());
+        let (_, stamps) = alone();
+        let start = Instant::now();
         assert_eq!(stamps.lease_advance(start), DurationMs(0));
         let steps =
             (1..=10u32).map(|i| stamps.lease_advance(start + Duration::from_micros(1_500) * i));

@@ -76,10 +76,8 @@ impl ClusterClock {
         if passed < CHECK_EVERY {
             return self;
         }
-        let passed_for_all = match passed > UNSEEN_MAX {
-            true => passed.min(walls.since(self.walls)),
-            false => passed,
-        };
+        let passed_for_all =
+            if passed > UNSEEN_MAX { passed.min(walls.since(self.walls)) } else { passed };
         // A remaining fraction of a millisecond counts for the next correction.
         self.uptime += Duration::from_millis(passed.0);
         self.time = self.time.plus(passed_for_all);
@@ -194,7 +192,8 @@ mod tests {
 
     #[test]
     fn clocks_that_start_behind_are_believed_once_they_are_corrected() {
-        let (uptime, seen) = (Duration::from_secs(5), START);
+        let uptime = Duration::from_secs(5);
+        let seen = START;
         // No battery: the wall clocks show 1970. Two days have passed.
         let clock = ClusterClock::believing(UnixMs(7_000), seen, uptime);
         let mut world = World { clock, walls: UnixMs(7_000), uptime };

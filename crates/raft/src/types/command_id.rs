@@ -36,8 +36,10 @@ pub struct NoCommandId;
 
 impl CommandId {
     pub(crate) fn new(cluster: ClusterId, entry: LogId, place: usize) -> Self {
-        let (index, leader) = (entry.index(), entry.committed_leader_id());
-        let (term, leader) = (leader.term, leader.node_id);
+        let index = entry.index();
+        let leader = entry.committed_leader_id();
+        let term = leader.term;
+        let leader = leader.node_id;
         let numbers = [index, place as u64, term, leader].map(u64::to_be_bytes).concat();
         Self { index, place, term, leader, check: row_digest(&cluster.0, &numbers) as u32 }
     }
@@ -118,7 +120,8 @@ impl CommandSummary {
             Operation::EraseSubject(erasure) => Some(erasure.tenant.clone()),
             _ => command.tenant.clone(),
         };
-        let (operation, may_revoke) = (command.operation.name(), command.operation.may_revoke());
+        let operation = command.operation.name();
+        let may_revoke = command.operation.may_revoke();
         Self { id, operation, tenant, bytes: Needs::of(command).bytes, may_revoke }
     }
 
@@ -154,7 +157,9 @@ mod tests {
         let id = CommandId::new(CLUSTER, log_id(12, 3, 4711), 30);
         let text = id.to_string();
         for at in 0..text.len() {
-            let (before, from, after) = (&text[..at], &text[at..], &text[at + 1..]);
+            let before = &text[..at];
+            let from = &text[at..];
+            let after = &text[at + 1..];
             let typed = "0123456789abcdef-"
                 .chars()
                 .flat_map(|c| [format!("{before}{c}{after}"), format!("{before}{c}{from}")]);

@@ -51,7 +51,8 @@ pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, FormError> {
     if bytes.len() < LOG_ID_BYTES {
         return Err(FormError::Short { what: "a log id", len: bytes.len() });
     }
-    let (term, node) = (bytes.get_u64(), bytes.get_u64());
+    let term = bytes.get_u64();
+    let node = bytes.get_u64();
     Ok(log_id(term, node, bytes.get_u64()))
 }
 
@@ -70,7 +71,8 @@ pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormError> {
     if bytes.len() < 17 {
         return Err(FormError::Short { what: "a vote", len: bytes.len() });
     }
-    let (term, node) = (bytes.get_u64(), bytes.get_u64());
+    let term = bytes.get_u64();
+    let node = bytes.get_u64();
     Ok(vote(term, node, bytes.get_u8() != 0))
 }
 
@@ -177,6 +179,7 @@ pub fn decode_record_header(index: u64, mut bytes: &[u8]) -> Result<(u8, LogId),
         found => return Err(FormError::Unknown { what: "a log record's version", found }),
     }
     let kind = bytes.get_u8();
-    let (term, node) = (bytes.get_u64(), bytes.get_u64());
+    let term = bytes.get_u64();
+    let node = bytes.get_u64();
     Ok((kind, log_id(term, node, index)))
 }

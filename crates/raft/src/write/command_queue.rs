@@ -86,8 +86,11 @@ impl PendingCommand {
     ) -> Self {
         let Needs { bytes, level } = Needs::of(&command);
         let bytes = bytes + WAITING_BYTES;
-        let (since, caller) = (Instant::now(), sink.caller());
-        let (group, in_doubt, prepaid) = (None, false, Work::NONE);
+        let since = Instant::now();
+        let caller = sink.caller();
+        let group = None;
+        let in_doubt = false;
+        let prepaid = Work::NONE;
         Self {
             command,
             bytes,
@@ -309,7 +312,8 @@ impl CommandQueue {
         queue.earliest = None;
         let mut out = queue.drain_where(|waiting| waiting.deadline <= now);
         let mut earliest = queue.earliest;
-        let (mut grouped, mut grouped_bytes) = (0, 0);
+        let mut grouped = 0;
+        let mut grouped_bytes = 0;
         for group in queue.groups.values_mut() {
             out.extend(group.extract_if(.., |waiting| waiting.deadline <= now));
             grouped += group.len();
@@ -350,7 +354,8 @@ impl Queue {
             return Err(ProposeError::Shutdown);
         }
         if waiting.bytes > COMMAND_BYTES_MAX {
-            let (bytes, max) = (waiting.bytes, COMMAND_BYTES_MAX);
+            let bytes = waiting.bytes;
+            let max = COMMAND_BYTES_MAX;
             return Err(ProposeError::TooLarge { bytes, max });
         }
         let bytes_max = self.bytes_max.unwrap_or(QUEUE_BYTES_MAX);
@@ -388,7 +393,8 @@ impl Queue {
     }
 
     fn drain_where(&mut self, goes: impl Fn(&PendingCommand) -> bool) -> Vec<PendingCommand> {
-        let (mut out, mut kept) = (Vec::new(), Vec::with_capacity(self.lanes.len));
+        let mut out = Vec::new();
+        let mut kept = Vec::with_capacity(self.lanes.len);
         let mut leaderless = Vec::new();
         for mut waiting in self.lanes.take(usize::MAX, usize::MAX) {
             if goes(&waiting) {
@@ -493,7 +499,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_flood_of_revocations_neither_delays_nor_sheds_those_of_another_tenant() {
-        let (queue, answers) = (CommandQueue::default(), Arc::<Answers>::default());
+        let queue = CommandQueue::default();
+        let answers = Arc::<Answers>::default();
         for (of, count) in [("loud", RESERVE * QUEUE_COMMANDS_MAX), ("quiet", 1)] {
             answers.0.lock().clear();
             for _ in 0..count {
@@ -508,7 +515,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_of_large_commands_leaves_room_for_others() {
-        let (queue, answers) = (CommandQueue::default(), Arc::<Answers>::default());
+        let queue = CommandQueue::default();
+        let answers = Arc::<Answers>::default();
         for tag in 0..1_000 {
             let mut large = asked_by(1, tag, &answers);
             large.bytes = COMMAND_BYTES_MAX;
@@ -534,7 +542,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn costly_commands_wait_for_the_debt_of_their_tenant_and_come_last() {
-        let (queue, now) = (after_costly_rotation("quiet"), Instant::now());
+        let queue = after_costly_rotation("quiet");
+        let now = Instant::now();
         queue.push(waiting(rotation("quiet", 7), 7, LONG), true);
         queue.push(waiting(revocation("loud"), 8, LONG), true);
         assert_eq!(tags(&queue.take_paced(now, || false).0), [8, 7]);
@@ -620,7 +629,8 @@ mod tests {
 
     #[tokio::test]
     async fn callers_of_one_tenant_take_turns() {
-        let (queue, answers) = (CommandQueue::default(), Arc::default());
+        let queue = CommandQueue::default();
+        let answers = Arc::default();
         for tag in 0..4 {
             queue.push(asked_by(1, tag, &answers), false);
         }
@@ -630,7 +640,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_that_fills_the_queue_leaves_room_for_others() {
-        let (queue, answers) = (CommandQueue::default(), Arc::<Answers>::default());
+        let queue = CommandQueue::default();
+        let answers = Arc::<Answers>::default();
         for tag in 0..=QUEUE_COMMANDS_MAX as u64 {
             queue.push(asked_by(1, tag, &answers), false);
         }
@@ -753,7 +764,8 @@ mod tests {
             answers.0.lock().remove(0).1
         };
         let refused = |refusal| {
-            let (position, at) = (jeton_core::ids::Position(1), jeton_core::ids::UnixMs(1));
+            let position = jeton_core::ids::Position(1);
+            let at = jeton_core::ids::UnixMs(1);
             Ok(Reply { position, at, outcome: Err(refusal) })
         };
         let late = |sent| Err(ProposeError::DeadlineExceeded { sent });

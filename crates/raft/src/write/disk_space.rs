@@ -60,7 +60,9 @@ pub(crate) struct DiskSpace {
 impl DiskSpace {
     /// `log_full` comes from [`watch_log`].
     pub(crate) fn new(replica: &Arc<Replica>, log_full: watch::Sender<bool>) -> Arc<Self> {
-        let (free, full, lacking) = (u64::MAX.into(), false.into(), 0.into());
+        let free = u64::MAX.into();
+        let full = false.into();
+        let lacking = 0.into();
         Arc::new(Self { replica: Arc::clone(replica), log_full, free, full, lacking })
     }
 
@@ -133,7 +135,8 @@ impl DiskSpace {
             }
         } else if full.logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             (full.logged_at, full.said) = (Some(Instant::now()), true);
-            let (config, left_free) = (self.replica.config(), self.replica.state().left_free());
+            let config = self.replica.config();
+            let left_free = self.replica.state().left_free();
             let dir = config.data_dir.display();
             let needed = config.segment_bytes + left_free.load(Ordering::Acquire);
             let free_mib = self.replica.disk().free(&config.data_dir).unwrap_or(0) >> 20;

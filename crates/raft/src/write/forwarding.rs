@@ -263,7 +263,8 @@ impl Writes {
                     command.grow_older(DurationMs(forwarded.held_ms));
                     let deadline = now + Duration::from_millis(forwarded.timeout_ms);
                     let sink = Arc::clone(&replies);
-                    let (command, tag) = (Arc::new(command), forwarded.tag);
+                    let command = Arc::new(command);
+                    let tag = forwarded.tag;
                     let mut waiting = PendingCommand::new(command, deadline, tag, sink, Some(from));
                     waiting.caller = forwarded.caller;
                     waiting.received = Some(now);

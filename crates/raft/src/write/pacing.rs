@@ -248,7 +248,8 @@ mod tests {
     #[test]
     fn a_tenant_is_alone_when_no_other_has_sent_anything_for_a_while() {
         let [one, other] = ["one", "other"].map(|name| TenantId::new(name).unwrap());
-        let (mut recent, begun) = (RecentTenants::default(), Instant::now());
+        let mut recent = RecentTenants::default();
+        let begun = Instant::now();
         recent.note(&one, begun);
         assert!(!recent.has_other_than(&one, begun) && recent.has_other_than(&other, begun));
         recent.note(&other, begun + SHARED_FOR / 2);

@@ -35,7 +35,8 @@ impl Writes {
 
     /// Decides waiting rotations: one confirmed read serves all that came before it was requested.
     pub(crate) async fn run_settling(&self) {
-        let (mut groups, mut last) = (FuturesUnordered::new(), Instant::now());
+        let mut groups = FuturesUnordered::new();
+        let mut last = Instant::now();
         loop {
             let room = self.replica.distances().window(1).room(groups.len(), last);
             tokio::select! {

@@ -36,7 +36,8 @@ fn lose(place: &Place, key: &[u8]) {
     for name in RealDisk.list(&dir).unwrap().iter().filter(|name| *name != "OWNER") {
         RealDisk.remove(&dir.join(name)).unwrap();
     }
-    let (state, mut sum) = (open(), 0_u128);
+    let state = open();
+    let mut sum = 0_u128;
     let mut changes = state.begin().unwrap();
     for (other, value) in rows.iter().filter(|(other, _)| other != key) {
         sum = sum.wrapping_add(row_digest(other, value));
@@ -74,7 +75,8 @@ async fn a_replica_that_lost_a_row_fences_itself_and_the_others_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_repairs_its_newest_base_has_one_again_from_which_its_log_continues() {
     let mut cluster = Cluster::start(1).await;
-    let (node, until) = (&cluster.nodes[0], deadline());
+    let node = &cluster.nodes[0];
+    let until = deadline();
     let family = family(node).await;
     node.rebase().await.unwrap();
     done(node, family.rotate().0).await;
@@ -209,7 +211,8 @@ async fn a_single_node_that_lost_its_log_before_its_first_checkpoint_is_refused(
 /// them: only the incarnation differs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_another_node_is_refused() {
-    let ((one, first), (other, second)) = (single().await, single().await);
+    let (one, first) = single().await;
+    let (other, second) = single().await;
     first.shutdown().await;
     second.shutdown().await;
     drop((first, second));
@@ -236,7 +239,8 @@ async fn a_node_whose_log_is_marked_but_empty_starts() {
     let mut cluster = [9; 16];
     cluster[12..].copy_from_slice(&hash.to_be_bytes());
     dir.stamp(ClusterId(cluster), 1).unwrap();
-    let (log_dir, state_dir) = (data.join("log"), data.join("state"));
+    let log_dir = data.join("log");
+    let state_dir = data.join("state");
     disk.create_dir_all(&state_dir).unwrap();
     let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() };
     let (log, _) = RaftLog::open(disk, &log_dir, options).unwrap();

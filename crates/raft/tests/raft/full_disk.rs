@@ -30,7 +30,8 @@ struct Small {
 
 impl Small {
     async fn start(count: usize, bytes_max: Option<u64>) -> Self {
-        let (mut places, mut listeners) = (Vec::new(), Vec::new());
+        let mut places = Vec::new();
+        let mut listeners = Vec::new();
         for _ in 0..count {
             let (place, listener) = Place::new().await;
             places.push(place);
@@ -180,7 +181,9 @@ async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
     write(&small.nodes[full], 0).await;
     let leader = small.leader().await;
     assert_ne!(leader, full);
-    let (leader, id, until) = (&small.nodes[leader], small.nodes[full].id(), deadline());
+    let leader = &small.nodes[leader];
+    let id = small.nodes[full].id();
+    let until = deadline();
     while !leader.status().members.iter().any(|it| it.id == id && it.health.disk_full == Some(true))
     {
         pause(until).await;
@@ -250,7 +253,8 @@ async fn a_base_that_comes_while_leaders_change_stops_nobody() {
     let mut changes = 0;
     for turn in 0..3 {
         let leader = small.leader().await;
-        let (away, transfer_target) = ((leader + 1) % 3, (leader + 2) % 3);
+        let away = (leader + 1) % 3;
+        let transfer_target = (leader + 2) % 3;
         small.nodes[away].shutdown().await;
         let lacks = small.nodes[away].status().last_log;
         let until = deadline();

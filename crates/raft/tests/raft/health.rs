@@ -57,7 +57,8 @@ async fn a_follower_that_is_cut_off_says_so_and_all_others_do_too_until_it_is_ba
     })
     .await;
     let leader = cluster.leader().await;
-    let (cut, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let cut = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let address = |at: usize| cluster.places[at].addr.as_str();
     for at in [leader, other] {
         network.cut([(address(at), address(cut)), (address(cut), address(at))]);

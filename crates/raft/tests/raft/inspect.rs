@@ -87,7 +87,8 @@ async fn a_stopped_node_is_shown_as_it_is_and_left_as_it_is() {
     assert_eq!(inspection.problems(), [] as [String; 0]);
     let stamp = inspection.stamp().unwrap();
     assert_eq!(stamp.cluster, cluster);
-    let (log, state) = (inspection.log().unwrap().unwrap(), inspection.state().unwrap().unwrap());
+    let log = inspection.log().unwrap().unwrap();
+    let state = inspection.state().unwrap().unwrap();
     assert_eq!(state.applied, log.last, "a node that stops makes a checkpoint");
     assert_eq!(state.voters, [stamp.node].into());
     assert!(log.vote.is_some_and(|vote| vote.committed && vote.node == stamp.node));
@@ -118,7 +119,8 @@ async fn what_was_committed_behind_the_checkpoint_is_replayed_on_demand() {
     assert_eq!(inspection.problems(), [] as [String; 0]);
     assert_eq!(generation(&inspection), None, "there was no checkpoint");
     let replayed = inspection.replay().unwrap();
-    let (log, state) = (inspection.log().unwrap().unwrap(), inspection.state().unwrap().unwrap());
+    let log = inspection.log().unwrap().unwrap();
+    let state = inspection.state().unwrap().unwrap();
     assert_eq!(state.applied, log.committed);
     assert!(replayed > 0);
     assert_eq!(inspection.count().unwrap().digest, state.meta.rows);
@@ -135,7 +137,8 @@ async fn what_a_start_would_refuse_or_repair_is_reported() {
     drop(node);
     drop(inspect(&place, tempfile::tempdir().unwrap().path()).await.unwrap());
     let problems = |damage: &dyn Fn(&Path)| {
-        let (home, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let home = tempfile::tempdir().unwrap();
+        let scratch = tempfile::tempdir().unwrap();
         for (path, bytes) in content(&data(&place)) {
             let to = home.path().join(path.strip_prefix(data(&place)).unwrap());
             std::fs::create_dir_all(to.parent().unwrap()).unwrap();

@@ -20,7 +20,8 @@ use crate::harness::{
 const HOUR: DurationMs = DurationMs::from_secs(3_600);
 
 fn acquire(holder: &str, ttl: DurationMs, wait: DurationMs) -> Command {
-    let (lock, holder) = (LockName::new("l").unwrap(), HolderId::new(holder).unwrap());
+    let lock = LockName::new("l").unwrap();
+    let holder = HolderId::new(holder).unwrap();
     command(Operation::Acquire(Acquire { lock, holder, ttl, wait }))
 }
 
@@ -226,7 +227,8 @@ async fn a_node_that_panics_as_it_applies_an_entry_stops_before_the_next_one() {
     let node = &cluster.nodes[0];
     done(node, create_tenant(0)).await;
     let fence = granted(&done(node, acquire("a", HOUR, DurationMs(0))).await);
-    let (lock, holder) = (LockName::new("l").unwrap(), HolderId::new("a").unwrap());
+    let lock = LockName::new("l").unwrap();
+    let holder = HolderId::new("a").unwrap();
     let release = Release { lease: LeaseName { lock, holder, fence } };
     let mut health = node.health();
     node.propose(command(release.into()), deadline()).await.expect_err("no answer");

@@ -130,7 +130,8 @@ async fn why_it_stops(started: Result<Node, StartError>) -> String {
     let node = match started {
         Ok(node) => node,
         Err(error) => {
-            let (mut words, mut cause) = (error.to_string(), error.source());
+            let mut words = error.to_string();
+            let mut cause = error.source();
             while let Some(next) = cause {
                 words = format!("{words}: {next}");
                 cause = next.source();

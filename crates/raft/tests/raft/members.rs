@@ -101,8 +101,9 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
     let cluster = Cluster::start(3).await;
     let family = family(&cluster.nodes[0]).await;
     let at = cluster.leader().await;
-    let (leader, dead, healthy) =
-        (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3], &cluster.nodes[(at + 2) % 3]);
+    let leader = &cluster.nodes[at];
+    let dead = &cluster.nodes[(at + 1) % 3];
+    let healthy = &cluster.nodes[(at + 2) % 3];
     dead.shutdown().await;
     let refused = leader.remove(healthy.id(), deadline()).await.unwrap_err();
     assert_eq!(refused, MembersError::WouldStop { silent: vec![dead.id()], voters: 2 });
@@ -125,7 +126,8 @@ async fn leadership_is_not_given_to_a_node_that_does_not_answer() {
     let cluster = Cluster::start(3).await;
     let family = family(&cluster.nodes[0]).await;
     let at = cluster.leader().await;
-    let (leader, dead) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
+    let leader = &cluster.nodes[at];
+    let dead = &cluster.nodes[(at + 1) % 3];
     let term = leader.status().term;
     dead.shutdown().await;
     let refused = leader.transfer_leader(dead.id(), deadline()).await;
@@ -148,7 +150,8 @@ async fn a_change_that_a_leader_did_not_live_to_finish_is_finished_by_the_next()
     .await;
     done(&cluster.nodes[0], create_tenant(0)).await;
     let at = cluster.leader().await;
-    let (leader, removed) = (cluster.nodes[at].clone(), cluster.nodes[(at + 1) % 4].id());
+    let leader = cluster.nodes[at].clone();
+    let removed = cluster.nodes[(at + 1) % 4].id();
     let others: Vec<_> = (0..4).filter(|other| *other != at).collect();
     let removing = tokio::spawn(async move { leader.remove(removed, deadline()).await });
     let until = deadline();
@@ -281,7 +284,8 @@ async fn a_removed_node_says_so_and_leaves_the_others_alone() {
     let mut cluster = Cluster::start(4).await;
     let family = family(&cluster.nodes[0]).await;
     let at = cluster.leader().await;
-    let (running, stopped) = ((at + 1) % 4, (at + 2) % 4);
+    let running = (at + 1) % 4;
+    let stopped = (at + 2) % 4;
     cluster.nodes[stopped].shutdown().await;
     for gone in [stopped, running] {
         let id = cluster.nodes[gone].id();

@@ -22,7 +22,8 @@ impl Cluster {
         let mut config = self.places[at].config();
         config.bootstrap_expect = self.places.len();
         config.join = join.to_vec();
-        let (until, mut listener) = (deadline(), Some(listener));
+        let until = deadline();
+        let mut listener = Some(listener);
         self.nodes[at] = loop {
             match Node::start(config.clone(), self.places[at].seams(listener.take())).await {
                 Ok(node) => break node,
@@ -132,7 +133,8 @@ async fn a_copy_of_a_directory_does_not_take_its_nodes_place() {
     let copied = (cluster.leader().await + 1) % 3;
     cluster.nodes[copied].shutdown().await;
     let place = &cluster.places[copied];
-    let (data, scratch) = (place.config().data_dir, tempfile::TempDir::new().unwrap());
+    let data = place.config().data_dir;
+    let scratch = tempfile::TempDir::new().unwrap();
     let old = scratch.path().join("old");
     copy(&data, &old);
     cluster.restart(copied).await;

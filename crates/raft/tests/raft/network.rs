@@ -50,7 +50,8 @@ impl Network {
 
     /// Puts a node into this network.
     pub fn take_in(&self, address: &str, seams: &mut Seams) {
-        let (network, own) = (self.clone(), address.to_owned());
+        let network = self.clone();
+        let own = address.to_owned();
         seams.connector = Arc::new(Port { network, own });
     }
 

@@ -14,7 +14,8 @@ async fn every_member_remembers_an_older_cluster_that_one_of_them_has_met() {
     let mut double = Cluster::start(3).await;
     double.try_restart_adjusted(0, |config, _| config.join.push(place.addr.clone())).await.unwrap();
     for place in &double.places {
-        let (file, until) = (place.config().data_dir.join("YIELDED"), deadline());
+        let file = place.config().data_dir.join("YIELDED");
+        let until = deadline();
         while !file.exists() {
             pause(until).await;
         }

@@ -41,7 +41,8 @@ async fn answers_from_before_a_read_confirm_no_leader() {
     let places = cluster.join();
     let family = family(&cluster.nodes[0]).await;
     let old = cluster.leader().await;
-    let (one, other) = ((old + 1) % 3, (old + 2) % 3);
+    let one = (old + 1) % 3;
+    let other = (old + 2) % 3;
     let [leader, one_at, other_at] = [old, one, other].map(|at| places[at].as_str());
 
     // An entry that both have taken, whose answers are under way.

@@ -42,8 +42,8 @@ async fn a_write_forwarded_to_a_leader_that_dies_gets_its_answer_from_the_next()
     let mut cluster = cluster_over(&network, 3).await;
     done(&cluster.nodes[0], create_tenant(0)).await;
     let old = cluster.leader().await;
-    let (asked, other) =
-        (cluster.nodes[(old + 1) % 3].clone(), cluster.nodes[(old + 2) % 3].clone());
+    let asked = cluster.nodes[(old + 1) % 3].clone();
+    let other = cluster.nodes[(old + 2) % 3].clone();
     // The stream for what is forwarded is open.
     new_family(&asked).await;
     let applied = other.read_point(Consistency::Linearizable, deadline()).await.unwrap().position;

@@ -122,7 +122,8 @@ async fn all_that_come_before_the_first_is_applied_share_its_command() {
     *barrier.shut.lock() = false;
     barrier.opened.notify_all();
 
-    let (mut rotated, mut replayed) = (0, 0);
+    let mut rotated = 0;
+    let mut replayed = 0;
     for _ in 0..=CALLERS {
         let answer = tokio::time::timeout(WAIT, answers.recv()).await.expect("an answer in time");
         match answer.unwrap().unwrap().outcome {

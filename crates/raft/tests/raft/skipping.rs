@@ -42,7 +42,8 @@ fn revocation(family: &Family) -> Command {
 
 /// Submits commands at one moment, and waits until their entry is committed.
 async fn commit(node: &Node, commands: Vec<Command>) {
-    let (before, until) = (node.status().last_log, deadline());
+    let before = node.status().last_log;
+    let until = deadline();
     let proposer = node.clone();
     tokio::spawn(async move {
         join_all(commands.into_iter().map(|command| proposer.propose(command, until))).await
@@ -159,15 +160,18 @@ async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools
     })
     .await;
     let leader = cluster.leader().await;
-    let (follower, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let down = (leader + 2) % 3;
     let node = cluster.nodes[leader].clone();
     let until = deadline();
     while node.status().level < jeton_core::level::Level::KNOWN {
         pause(until).await;
     }
-    let (kept, beside, later) =
-        (family(&node).await, new_family(&node).await, new_family(&node).await);
-    let (before, after) = (Family::new(), Family::new());
+    let kept = family(&node).await;
+    let beside = new_family(&node).await;
+    let later = new_family(&node).await;
+    let before = Family::new();
+    let after = Family::new();
     cluster.nodes[down].shutdown().await;
 
     let held = fault.0.write();
@@ -193,7 +197,8 @@ async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools
     assert!(second.index == first.index && second.place > first.place, "{first}, {second}");
 
     // Offline tools skip what the directory skips: they apply only the second erasure.
-    let (dir, scratch) = (cluster.places[leader].config().data_dir, tempfile::tempdir().unwrap());
+    let dir = cluster.places[leader].config().data_dir;
+    let scratch = tempfile::tempdir().unwrap();
     let mut inspection = loop {
         match Inspection::open(&dir, scratch.path(), &OperatorKeys::default()) {
             Ok(inspection) => break inspection,
@@ -248,7 +253,8 @@ async fn a_member_that_has_applied_the_command_refuses_the_setting_and_is_fenced
     let mut cluster =
         Cluster::start_seamed(3, |at, seams| seams.events = fatal().filter(|_| at != SURVIVOR))
             .await;
-    let (survivor, until) = (cluster.nodes[SURVIVOR].clone(), deadline());
+    let survivor = cluster.nodes[SURVIVOR].clone();
+    let until = deadline();
     while survivor.status().level < jeton_core::level::Level::KNOWN {
         pause(until).await;
     }

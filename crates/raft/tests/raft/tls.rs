@@ -104,7 +104,8 @@ async fn answer_to(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_members_with_their_own_certificates_are_answered() {
-    let (office, stranger) = (Office::new(), Office::new());
+    let office = Office::new();
+    let stranger = Office::new();
     let cluster = office.cluster(Mode::Require).await;
     done(&cluster.nodes[0], create_tenant(0)).await;
     new_family(&cluster.nodes[1]).await;
@@ -113,7 +114,8 @@ async fn only_members_with_their_own_certificates_are_answered() {
     assert_eq!(names, ["node0.example", "node1.example", "node2.example"]);
 
     let node = &cluster.nodes[0];
-    let (address, id) = (&cluster.places[0].addr, node.cluster());
+    let address = &cluster.places[0].addr;
+    let id = node.cluster();
     let others = |at: usize| cluster.nodes[at].id();
     let with = |port: Arc<Port>| -> Arc<dyn Connector> {
         Arc::new(With(Dial::members(port, Arc::new(AnyCaller))))

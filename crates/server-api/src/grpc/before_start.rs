@@ -26,7 +26,8 @@ const ANSWER_TIME: Duration = Duration::from_millis(100);
 /// process started.
 pub fn service(progress: Arc<StartProgress>, started: UnixMs) -> LocalService {
     LocalService::from_fn(move |request| {
-        let (progress, limits) = (Arc::clone(&progress), Limits::default());
+        let progress = Arc::clone(&progress);
+        let limits = Limits::default();
         match request.uri().path() {
             pb::GetStatusRequest::PATH => {
                 let status = status(&progress, started);

@@ -73,10 +73,8 @@ impl Incoming {
         let mut bytes = Vec::with_capacity(self.rest.len().clamp(HEAD_BYTES, 256));
         self.fill(&mut bytes, HEAD_BYTES).await?;
         let len = self.length(&bytes)?;
-        let room = match len > SMALL_BYTES {
-            true => Some(self.room.take(self.caller, len).await?),
-            false => None,
-        };
+        let room =
+            if len > SMALL_BYTES { Some(self.room.take(self.caller, len).await?) } else { None };
         bytes.reserve_exact(len);
         let arrival = self.fill(&mut bytes, HEAD_BYTES + len);
         match room {
@@ -89,16 +87,18 @@ impl Incoming {
     /// The message of a call that has only one.
     pub(crate) async fn only(mut self) -> Result<Option<Framed>, Status> {
         let message = self.next().await?;
-        match message.is_some() && self.has_more().await? {
-            true => Err(Status::invalid_argument("this method takes one message, not a stream")),
-            false => Ok(message),
+        if message.is_some() && self.has_more().await? {
+            Err(Status::invalid_argument("this method takes one message, not a stream"))
+        } else {
+            Ok(message)
         }
     }
 
     /// The length that a head announces.
     fn length(&self, mut head: &[u8]) -> Result<usize, Status> {
-        let (is_compressed, len, max) =
-            (head.get_u8() != 0, head.get_u32() as usize, self.bytes_max);
+        let is_compressed = head.get_u8() != 0;
+        let len = head.get_u32() as usize;
+        let max = self.bytes_max;
         if is_compressed {
             return Err(Status::unimplemented("messages can't be compressed: turn that off"));
         }
@@ -251,8 +251,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_message_holds_room_while_a_part_of_it_lives_and_an_idle_stream_none() {
-        let (room, large) = (room(), framed(&"x".repeat(LARGEST - 4)));
-        let (mut streams, mut parts) = (Vec::new(), Vec::new());
+        let room = room();
+        let large = framed(&"x".repeat(LARGEST - 4));
+        let mut streams = Vec::new();
+        let mut parts = Vec::new();
         let refusal = loop {
             streams.push(sent(&room, &large, 16_384, false));
             match streams.last_mut().unwrap().next().await {

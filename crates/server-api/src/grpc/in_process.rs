@@ -47,7 +47,8 @@ impl LocalService {
     /// The service, called for the sender of a request: the caller has the same permissions as in a
     /// direct call.
     pub fn on_behalf_of(&self, request: &Extensions) -> Self {
-        let (service, caller) = (self.clone(), access::caller(request));
+        let service = self.clone();
+        let caller = access::caller(request);
         Self::from_fn(move |mut request| {
             request.extensions_mut().insert(Arc::clone(&caller));
             service.answer(request)

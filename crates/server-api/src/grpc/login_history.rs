@@ -171,6 +171,7 @@ async fn own(
         since_unix_ms = since_unix_ms.max(oldest.unwrap_or(0) + 1);
     }
     let member = v1::MemberHistory { node_id: services.node.id(), since_unix_ms, lost: found.lost };
-    let (events, members) = (found.events, vec![member]);
+    let events = found.events;
+    let members = vec![member];
     v1::GetLoginHistoryResponse { events, members, logins: Vec::new() }
 }

@@ -81,7 +81,8 @@ impl MethodTable {
     /// Creates an empty table. `message_bytes_max` limits the size of requests; the default is 4
     /// MiB.
     pub fn new(services: &Arc<Services>, message_bytes_max: Option<usize>) -> Self {
-        let (services, limits) = (Arc::clone(services), Limits { message_bytes_max });
+        let services = Arc::clone(services);
+        let limits = Limits { message_bytes_max };
         Self { services, limits, by_path: HashMap::new() }
     }
 
@@ -140,7 +141,8 @@ impl MethodTable {
         self.add(path, move |services, request| {
             limits.server_streaming(request, move |request: Request<Q>| async move {
                 let (_, extensions, asked) = request.into_parts();
-                let (caller, mut closing) = (access::caller(&extensions), services.closing.clone());
+                let caller = access::caller(&extensions);
+                let mut closing = services.closing.clone();
                 let permit = admit(&services, &caller, None, path).await?;
                 let call = Call { asked, services, caller, permit, until: Instant::now() };
                 let parts = answer(call).await?;
@@ -212,6 +214,7 @@ pub(crate) fn admit<'a>(
     tenant: Option<&'a TenantId>,
     path: &'static str,
 ) -> BoxFuture<'a, Result<Permit, Failure>> {
-    let (action, until) = (Action::method(path), Instant::now() + CATCH_UP);
+    let action = Action::method(path);
+    let until = Instant::now() + CATCH_UP;
     Box::pin(services.admission.admit_after_catch_up(caller, tenant, action, until))
 }

@@ -66,7 +66,8 @@ impl Pipelines {
             return unknown_method();
         }
         let queue = self.dispatcher.queue(self.outstanding_max, request.extensions());
-        let (body, room) = (request.into_body(), Arc::clone(&self.room));
+        let body = request.into_body();
+        let room = Arc::clone(&self.room);
         let incoming = Incoming::new(body, self.message_bytes_max, room, queue.who.number());
         let (outgoing, responses) = mpsc::channel(MESSAGES_WAITING);
         tokio::spawn(read(self.dispatcher.clone(), incoming, queue.clone()));
@@ -161,7 +162,8 @@ async fn write(dispatcher: Arc<Dispatcher>, queue: Arc<ResponseQueue>, outgoing:
 fn message_of(
     results: &mut Peekable<impl Iterator<Item = v1::OperationResult>>,
 ) -> (Vec<v1::OperationResult>, usize) {
-    let (mut message, mut bytes) = (Vec::new(), 0);
+    let mut message = Vec::new();
+    let mut bytes = 0;
     while message.len() < OPERATIONS_MAX {
         let Some(next) = results.peek() else { break };
         let more = pipeline::result_len(next);

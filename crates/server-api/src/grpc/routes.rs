@@ -41,7 +41,8 @@ fn takes_stream(path: &str) -> bool {
 impl GrpcRoutes {
     /// Creates routes for operations only. `bytes_max` limits the size of their requests.
     pub fn new(dispatcher: &Arc<Dispatcher>, bytes_max: usize, room: &Arc<RequestRoom>) -> Self {
-        let (dispatcher, room) = (Arc::clone(dispatcher), Arc::clone(room));
+        let dispatcher = Arc::clone(dispatcher);
+        let room = Arc::clone(room);
         Self { dispatcher, bytes_max, room, services: Arc::default() }
     }
 
@@ -63,9 +64,10 @@ impl GrpcRoutes {
     /// they serve has it.
     pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
         let is_own = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
-        match is_own || takes_stream(request.uri().path()) {
-            true => self.pass_on(request),
-            false => Box::pin(self.clone().answer_when_read(request)),
+        if is_own || takes_stream(request.uri().path()) {
+            self.pass_on(request)
+        } else {
+            Box::pin(self.clone().answer_when_read(request))
         }
     }
 

@@ -63,7 +63,8 @@ async fn export_subject(
     if call.read_rows(|rows, _| read::tenant(rows, &tenant)).await?.is_none() {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
-    let (mut kept, mut bytes) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut bytes = 0;
     let until = call.until.min(Instant::now() + CALL_TIME);
     loop {
         let (found, next) = read_state(&call.services.node, |tables, _| {
@@ -104,9 +105,11 @@ async fn erase_subject(
                      upgrade all of them first, or resume the subject";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
     }
-    let (begun, mut all) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut all = 0;
     loop {
-        let (tenant, subject) = (tenant.clone(), subject.clone());
+        let tenant = tenant.clone();
+        let subject = subject.clone();
         let step = EraseSubject { tenant, subject, place, rows_max: SWEEP_ROWS_MAX };
         let step = Operation::EraseSubject(Box::new(step));
         let done = call.permit.execute_operation(&call.services.node, step, call.until).await?;

@@ -64,7 +64,8 @@ impl WatchService for Watches {
         request: Request<Streaming<v1::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = access::caller(request.extensions());
-        let (incoming, services) = (request.into_inner(), self.0.clone());
+        let incoming = request.into_inner();
+        let services = self.0.clone();
         Ok(Response::new(respond(self.0.closing.clone(), move |out| async move {
             Watcher::run(services, caller, incoming, out).await
         })))
@@ -254,7 +255,8 @@ impl Watcher {
         let mut speaks = true;
         self.catch_up(Position::default()).await?;
         loop {
-            let (services, gone) = (self.services.clone(), self.out.0.clone());
+            let services = self.services.clone();
+            let gone = self.out.0.clone();
             tokio::select! {
                 () = gone.closed() => return Ok(()),
                 // The sender exists, since this watcher holds the feed.

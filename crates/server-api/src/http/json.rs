@@ -117,9 +117,8 @@ impl Method {
             Route::Batch => self.batch(sent, call).await,
             Route::Service => self.service(sent, call).await,
         };
-        answered.map_err(|failure| match has_proto_names {
-            true => failure.into(),
-            false => failure_in_json_names(failure).into(),
+        answered.map_err(|failure| {
+            if has_proto_names { failure.into() } else { failure_in_json_names(failure).into() }
         })
     }
 
@@ -160,7 +159,8 @@ impl Method {
         request_id::fill(&mut request, call.headers, 0)?;
         let dispatcher = &self.api.dispatcher;
         let queue = dispatcher.queue(1, &call.extensions());
-        let (left_ms, received) = (call.left()?, call.received);
+        let left_ms = call.left()?;
+        let received = call.received;
         let answered = unary::execute(dispatcher, kind, request, left_ms, received, &queue);
         to_json(self.output, &answered.await?)
     }

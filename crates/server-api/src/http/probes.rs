@@ -38,7 +38,8 @@ pub(crate) async fn metrics(
 ) -> Result<Response, Problem> {
     let caller = access::caller(request.extensions());
     let until = Instant::now() + access::CATCH_UP;
-    let (access, action) = (&services.access, Action::method("/metrics"));
+    let access = &services.access;
+    let action = Action::method("/metrics");
     services.admission.admit_after_catch_up(&caller, None, action, until).await?;
     let names = access.check("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
     let page = services.metrics.page(&services.status(), names);

@@ -25,7 +25,8 @@ impl HttpRouter {
     /// `others` has the paths of other protocols that use HTTP.
     pub fn new(api: JsonApi, has_console: bool, others: Router) -> Self {
         let services = Arc::clone(api.dispatcher.services());
-        let (api, metrics) = (Arc::new(api), Arc::clone(&services.metrics));
+        let api = Arc::new(api);
+        let metrics = Arc::clone(&services.metrics);
         let mut router = Router::new()
             .route("/livez", get(probes::live))
             .route("/readyz", get(probes::ready))
@@ -64,7 +65,8 @@ impl HttpRouter {
 
     /// Counts an answer.
     pub fn count<B>(&self, answer: &http::Response<B>) {
-        let (metrics, status) = (&self.metrics, answer.status());
+        let metrics = &self.metrics;
+        let status = answer.status();
         metrics.http.count(status.as_u16());
         if status == http::StatusCode::PAYLOAD_TOO_LARGE {
             metrics.over_limit.count("", REQUEST_SIZE, &status);

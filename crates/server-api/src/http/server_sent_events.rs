@@ -77,9 +77,10 @@ fn streamed(texts: impl Stream<Item = String> + Send + 'static) -> Response {
 /// The gRPC method that a request for a stream calls first.
 pub fn method<B>(request: &http::Request<B>) -> &'static str {
     let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
-    match asked.is_ok_and(|asked| asked.snapshot && asked.from.is_none()) {
-        true => "/jeton.v1.WatchService/SnapshotRevocations",
-        false => "/jeton.v1.WatchService/Watch",
+    if asked.is_ok_and(|asked| asked.snapshot && asked.from.is_none()) {
+        "/jeton.v1.WatchService/SnapshotRevocations"
+    } else {
+        "/jeton.v1.WatchService/Watch"
     }
 }
 
@@ -191,9 +192,10 @@ async fn send(out: &Out, text: String) -> Result<(), Status> {
 /// The last event of a stream. It clears the client's position if that can't be used any more.
 fn end(failure: &Failure) -> String {
     let data = json!({ "reason": failure.reason, "detail": failure.message }).to_string();
-    match must_begin_anew(failure) {
-        true => message("compacted", Some(""), &data),
-        false => message("end", None, &data),
+    if must_begin_anew(failure) {
+        message("compacted", Some(""), &data)
+    } else {
+        message("end", None, &data)
     }
 }
 
@@ -224,7 +226,8 @@ impl WatchParameters {
             let problem = "must be the id of an event of this stream, unchanged";
             place_of(text).ok_or_else(|| Violation::new(field, problem))
         });
-        let (tenant, is_in_address) = (tenant.to_owned(), last.is_none());
+        let tenant = tenant.to_owned();
+        let is_in_address = last.is_none();
         Ok(Self { tenant, snapshot, from: from.transpose()?, is_in_address })
     }
 }
@@ -338,7 +341,9 @@ fn id(place: &v1::FeedPosition) -> String {
 
 fn place_of(text: &str) -> Option<v1::FeedPosition> {
     let mut parts = text.split('.');
-    let (cluster, position, at) = (parts.next()?, parts.next()?, parts.next()?);
+    let cluster = parts.next()?;
+    let position = parts.next()?;
+    let at = parts.next()?;
     let cluster: [u8; size_of::<ClusterId>()] = hex::decode_array(cluster)?;
     let is_plain = parts.next().is_none()
         && [position, at].iter().all(|number| number.bytes().all(|b| b.is_ascii_digit()));

@@ -84,7 +84,8 @@ impl Directory {
         };
         let mut seen = IdentityIndex { changes, ..IdentityIndex::default() };
         for (name, kept) in all {
-            let (name, grants) = (Arc::from(name.as_str()), kept.identity.grants.into());
+            let name = Arc::from(name.as_str());
+            let grants = kept.identity.grants.into();
             let known = CallerIdentity { name, grants };
             for certificate in kept.identity.certificates {
                 seen.by_certificate.insert(certificate, known.clone());
@@ -110,7 +111,8 @@ impl Directory {
         proof: &Proof<'_>,
         from_leader: Option<&LeaderAnswer>,
     ) -> Result<CallerIdentity, Failure> {
-        let (seen, now) = (self.now()?, self.clock.wall());
+        let seen = self.now()?;
+        let now = self.clock.wall();
         let certificate = self.valid(proof);
         let mut names = certificate.iter().flat_map(|it| it.names.all());
         let known = match from_leader {

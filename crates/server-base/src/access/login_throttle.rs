@@ -48,9 +48,10 @@ impl LoginThrottle {
             wrong.count = 0;
         }
         wrong.count = wrong.count.saturating_add(1);
-        wrong.last = match wrong.count <= FREE {
-            true => now,
-            false => refuse_at(wrong.last, PAUSE, Duration::ZERO, now),
+        wrong.last = if wrong.count <= FREE {
+            now
+        } else {
+            refuse_at(wrong.last, PAUSE, Duration::ZERO, now)
         };
         wrong.last
     }

@@ -43,7 +43,9 @@ impl Action {
     /// A call of this method that limits don't count, and whose permit logs nothing.
     pub fn method(method: &'static str) -> Self {
         let is_served_while_draining = SERVED_WHILE_DRAINING.contains(&method);
-        let (client_needs, counting, audited_as) = (None, Counting::Never, None);
+        let client_needs = None;
+        let counting = Counting::Never;
+        let audited_as = None;
         Self { method, client_needs, counting, audited_as, is_served_while_draining }
     }
 

@@ -232,16 +232,19 @@ impl AuditEntry {
             Some(ProposalResult::Unknown) => Outcome::Unknown,
         };
         let actor = Actor { trace: trace.or(self.actor.trace), ..self.actor.clone() };
-        let (tenant, request, position) = (self.tenant.as_deref(), request.as_ref(), *position);
+        let tenant = self.tenant.as_deref();
+        let request = request.as_ref();
+        let position = *position;
         let event = AuditEvent {
             tenant,
             request,
             position,
             ..AuditEvent::new(&actor, self.action, outcome)
         };
-        match FREQUENT.contains(&self.action) {
-            true => self.audit.note_logout(&event),
-            false => self.audit.note(&event),
+        if FREQUENT.contains(&self.action) {
+            self.audit.note_logout(&event)
+        } else {
+            self.audit.note(&event)
         }
     }
 }

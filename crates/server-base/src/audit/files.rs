@@ -152,7 +152,8 @@ impl Log {
             self.put_aside()?;
             (file, at) = self.file()?;
         }
-        let (mut text, mut head) = (String::new(), self.head.clone());
+        let mut text = String::new();
+        let mut head = self.head.clone();
         for line in lines {
             let after = match head.sequence {
                 0 => String::new(),
@@ -434,7 +435,8 @@ mod tests {
             });
             let mut log = open(&disk, 1_500).unwrap();
             log.append(&[line("behind it")]).unwrap();
-            let (key, found) = (log.head().key.clone(), log.head().sequence);
+            let key = log.head().key.clone();
+            let found = log.head().sequence;
             assert!(
                 found > acknowledged,
                 "{calls}: {acknowledged} were acknowledged, and {found} are there"

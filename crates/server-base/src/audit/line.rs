@@ -110,9 +110,10 @@ pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> Str
     }
     if let Some(request) = event.request {
         let bytes = request.to_string().len();
-        let shown = match bytes <= REQUEST_BYTES_MAX {
-            true => request.clone(),
-            false => format!("({bytes} bytes, which is too long for a line)").into(),
+        let shown = if bytes <= REQUEST_BYTES_MAX {
+            request.clone()
+        } else {
+            format!("({bytes} bytes, which is too long for a line)").into()
         };
         put("jeton.request", shown);
     }
@@ -168,11 +169,10 @@ mod tests {
 
     #[test]
     fn secrets_in_the_wrong_field_are_removed() {
-        let (actor, secret) = (Actor::default(), "aB3-_".repeat(9));
-        let (tenant, request) = (
-            format!("jkey_{secret}"),
-            json!({ "client": format!("jrt_{secret}"), "subject": "jsec_admin" }),
-        );
+        let actor = Actor::default();
+        let secret = "aB3-_".repeat(9);
+        let tenant = format!("jkey_{secret}");
+        let request = json!({ "client": format!("jrt_{secret}"), "subject": "jsec_admin" });
         let words = format!("no tenant jsec_{secret}: create it");
         let event =
             AuditEvent::new(&actor, "redis", Outcome::Failure { reason: "", words: &words });

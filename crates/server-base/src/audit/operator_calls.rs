@@ -70,7 +70,8 @@ impl Audit {
         };
         let asked = bytes.get(HEAD_BYTES..).and_then(|it| request_json::of_call(&path, it));
         let text = |name: &str| asked.as_ref()?.get(name)?.as_str();
-        let (tenant, request) = (text("tenant"), asked.as_ref().filter(|it| !is_empty(it)));
+        let tenant = text("tenant");
+        let request = asked.as_ref().filter(|it| !is_empty(it));
         let event =
             |outcome| AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
         if self.required {

@@ -44,8 +44,8 @@ impl LineQuota {
         // Port 0 is not logged: all connections from one address count together.
         let from = event.actor.from.map(|from| (from.ip(), 0).into());
         let actor = Actor { name: event.actor.name.clone(), from, trace: None };
-        let (tenant, action) =
-            (event.tenant.map(|it| cut(it).to_owned()), cut(event.action).to_owned());
+        let tenant = event.tenant.map(|it| cut(it).to_owned());
+        let action = cut(event.action).to_owned();
         let is_done = matches!(event.outcome, Outcome::Success);
         let mut kind = EventKind { actor, tenant, action, reason, is_done };
         if self.counted.len() >= KINDS_MAX && !self.counted.contains_key(&kind) {

@@ -24,7 +24,8 @@ fn cipher(key: &KeyMaterial) -> LessSafeKey {
 
 /// Encrypts each line.
 pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
-    let (cipher, mut sealed) = (cipher(key), String::new());
+    let cipher = cipher(key);
+    let mut sealed = String::new();
     for line in lines.lines() {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;

@@ -68,9 +68,12 @@ impl AuditWriter {
         counted: Arc<AuditLines>,
         own: impl Fn(WriterEvent) -> String + Send + Sync + 'static,
     ) -> std::io::Result<Self> {
-        let (file, (jobs, inbox)) = (log.path.clone(), sync_channel(WAITING_MAX));
-        let (head, failing) = (log.head().clone(), AtomicBool::new(false));
-        let (chain, head) = (ChainId::of(&head.key), Mutex::new(head));
+        let file = log.path.clone();
+        let (jobs, inbox) = sync_channel(WAITING_MAX);
+        let head = log.head().clone();
+        let failing = AtomicBool::new(false);
+        let chain = ChainId::of(&head.key);
+        let head = Mutex::new(head);
         let shared = Arc::new(WriterState { counted, failing, head, chain, own: Box::new(own) });
         let writing = Arc::clone(&shared);
         background::thread("jeton-audit", move || run(log, &inbox, &writing))?;
@@ -180,7 +183,8 @@ fn tidy(log: &mut Log, shared: &WriterState) -> std::io::Result<()> {
 }
 
 fn write(log: &mut Log, jobs: Vec<Job>, shared: &WriterState) {
-    let (mut lines, mut waiting) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut waiting = Vec::new();
     for job in jobs {
         match job {
             Job::Line(line, done) => {
@@ -191,7 +195,8 @@ fn write(log: &mut Log, jobs: Vec<Job>, shared: &WriterState) {
             Job::Begin(_) | Job::Try => {}
         }
     }
-    let (asked, lost) = (lines.len() as u64, shared.counted.lost.load(Ordering::Relaxed));
+    let asked = lines.len() as u64;
+    let lost = shared.counted.lost.load(Ordering::Relaxed);
     let failing = shared.failing.load(Ordering::Relaxed);
     if failing {
         // Readers of the log must see that lines are missing.
@@ -239,10 +244,13 @@ mod tests {
     fn lines_beyond_the_limit_before_the_cluster_forms_are_counted_and_logged() {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
-        let (path, key) = (Path::new("/logs/audit.jsonl"), Path::new("/data/AUDIT"));
+        let path = Path::new("/logs/audit.jsonl");
+        let key = Path::new("/data/AUDIT");
         let limits = FileLimits { file_bytes: u64::MAX, files: 0, encrypt: false };
         let log = Log::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
-        let (head, failing, counted) = (log.head().clone(), AtomicBool::new(false), Arc::default());
+        let head = log.head().clone();
+        let failing = AtomicBool::new(false);
+        let counted = Arc::default();
         let chain = ChainId::of(&head.key);
         let own = |own| match own {
             WriterEvent::Gap(lost) => format!("{{\"lost\":{lost}"),

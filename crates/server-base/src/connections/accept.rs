@@ -65,7 +65,8 @@ pub fn accept_simulated(
     limit: Arc<ConnectionLimit>,
 ) -> impl Stream<Item = io::Result<Connection>> {
     ReceiverStream::new(connections).map(move |stream| {
-        let (stream, probation) = (stream?, limit.open.admit(None, None));
+        let stream = stream?;
+        let probation = limit.open.admit(None, None);
         let remote = Remote::new(stream.shown(), None);
         Ok(Connection::new(stream, remote, probation, &limit))
     })
@@ -231,8 +232,8 @@ impl Connection {
     ) -> Self {
         let stream = stream.on_probation(Arc::clone(&probation));
         let slot = limit.admit(remote, probation);
-        let (_place, _open) =
-            (ReleaseOnDrop(Arc::clone(&slot)), limit.node.take(Resource::Connections, 1));
+        let _place = ReleaseOnDrop(Arc::clone(&slot));
+        let _open = limit.node.take(Resource::Connections, 1);
         Self { stream, put_back: Bytes::new(), slot, _place, look: None, blocked: None, _open }
     }
 

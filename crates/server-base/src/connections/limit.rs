@@ -243,7 +243,8 @@ impl ConnectionSlot {
 impl ConnectionLimit {
     /// A limit with this many places.
     pub(crate) fn of(connections_max: usize) -> Self {
-        let (unidentified_bytes_max, unread_bytes_max) = (usize::MAX, usize::MAX);
+        let unidentified_bytes_max = usize::MAX;
+        let unread_bytes_max = usize::MAX;
         let excess_max = 64;
         Self::new(&ConnectionSizes {
             connections_max,
@@ -286,7 +287,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn beyond_the_limit_probes_are_answered_and_the_rest_waits_for_another_to_close() {
         let limit = ConnectionLimit::of(1);
-        let (first, second) = (caller(&limit), caller(&limit));
+        let first = caller(&limit);
+        let second = caller(&limit);
         assert!(first.allows(CALL));
         for path in ALWAYS_ANSWERED {
             assert!(second.allows(path), "{path}");
@@ -306,7 +308,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stranger_keeps_no_place_from_a_caller() {
         let limit = ConnectionLimit::of(1);
-        let (first, gone, begun) = (stranger(&limit), stranger(&limit), Instant::now());
+        let first = stranger(&limit);
+        let gone = stranger(&limit);
+        let begun = Instant::now();
         assert!(first.allows(CALL) && first.wait(later()).await);
         close(&gone);
         gone.remote.identify();

@@ -89,7 +89,8 @@ fn address(text: &str) -> Option<IpAddr> {
 /// Reads the header that a proxy sends at the beginning of a connection. `None`: there is none, or
 /// the proxy itself is the caller.
 pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-    let (mut seen, mut pause) = (vec![0; HEADER_BYTES_MAX], LOOK_AGAIN);
+    let mut seen = vec![0; HEADER_BYTES_MAX];
+    let mut pause = LOOK_AGAIN;
     loop {
         let len = stream.peek(&mut seen).await?;
         match read_header(&seen[..len]) {

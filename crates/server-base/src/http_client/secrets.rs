@@ -111,7 +111,8 @@ pub fn without_tokens(text: &str, secrets: &[String]) -> String {
 
 /// The letters and digits of a text in lower case, without the escapes of URLs, JSON and HTML.
 fn skeleton(text: &str) -> String {
-    let (mut kept, mut rest) = (String::new(), text);
+    let mut kept = String::new();
+    let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let is_hex = |range| {
             rest.get(range).is_some_and(|it: &str| it.bytes().all(|it| it.is_ascii_hexdigit()))

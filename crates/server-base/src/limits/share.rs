@@ -122,7 +122,8 @@ impl Share {
         now: Instant,
         times: u32,
     ) -> Result<(Option<Holding>, Option<ReachedLimit>), ReachedLimit> {
-        let (mut counted, mut near) = (None, None);
+        let mut counted = None;
+        let mut near = None;
         if let Some(max) = self.limit.in_flight {
             let all = max.saturating_mul(times) as usize;
             let one =
@@ -170,15 +171,20 @@ impl Share {
             return;
         }
         *logged = Some(now);
-        let (what, name, limit) = (self.what, &self.name, self.in_words(met));
-        match refused {
-            true => warn!(what, name, limit, "beyond its limit: operations are refused"),
-            false => warn!(what, name, limit, "near its limit: more than four fifths are used"),
+        let what = self.what;
+        let name = &self.name;
+        let limit = self.in_words(met);
+        if refused {
+            warn!(what, name, limit, "beyond its limit: operations are refused")
+        } else {
+            warn!(what, name, limit, "near its limit: more than four fifths are used")
         }
     }
 
     pub(super) fn refusal(&self, met: ReachedLimit) -> Failure {
-        let (what, name, limit) = (self.what, &self.name, self.in_words(met));
+        let what = self.what;
+        let name = &self.name;
+        let limit = self.in_words(met);
         let then = met.words().2;
         let words = format!(
             "the {what} {name:?} has reached its limit of {limit} at this node; the request was \

@@ -55,7 +55,9 @@ impl LoginCounts {
 
     /// Counts until it is dropped.
     pub async fn run(node: Node, newest: Arc<Self>) {
-        let (mut counter, mut counted, mut rest) = (None, None::<Instant>, EVERY);
+        let mut counter = None;
+        let mut counted = None::<Instant>;
+        let mut rest = EVERY;
         loop {
             sleep(rest).await;
             // This needs no other node.

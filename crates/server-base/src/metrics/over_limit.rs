@@ -37,7 +37,8 @@ impl OverLimit {
     /// Counts a refusal. `error` is what the caller was sent; it contains none of its values.
     pub fn count(&self, tenant: &str, limit: &str, error: &dyn Display) {
         let tenant = if TenantId::new(tenant).is_ok() { tenant } else { "" };
-        let (mut all, now) = (self.0.lock(), Instant::now());
+        let mut all = self.0.lock();
+        let now = Instant::now();
         let mut key = (tenant.to_owned(), limit.to_owned());
         if all.len() >= SERIES_MAX && !all.contains_key(&key) {
             key.0.clear();

@@ -16,7 +16,8 @@ pub(crate) struct Page(String);
 impl Page {
     /// Writes the header of a metric. Its samples must follow.
     pub(crate) fn begin(&mut self, metric: &Metric) {
-        let (name, kind) = (metric.name, metric.kind.as_str());
+        let name = metric.name;
+        let kind = metric.kind.as_str();
         self.0.push_str(&format!("# HELP {name} {}\n# TYPE {name} {kind}\n", metric.sentence()));
     }
 

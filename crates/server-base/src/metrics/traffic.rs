@@ -28,7 +28,8 @@ pub struct Traffic {
 impl Traffic {
     /// Takes samples until it is dropped.
     pub async fn run(metrics: Arc<Metrics>, clock: Arc<dyn Clock>) {
-        let (clock, mut before) = (metrics.traffic.clock.get_or_init(|| clock), totals(&metrics));
+        let clock = metrics.traffic.clock.get_or_init(|| clock);
+        let mut before = totals(&metrics);
         loop {
             // A timer may fire a moment before the wall clock gets there.
             let now = clock.wall().0;
@@ -100,7 +101,8 @@ fn combine(into: &mut TrafficSample, other: &TrafficSample, with: fn(u64, u64) -
 /// Interpolates between two bounds, as Prometheus does. The last cell counts all calls.
 fn percentile(up_to: &[u64], share: f64) -> u32 {
     let Some(all) = up_to.last().filter(|all| **all > 0) else { return 0 };
-    let (wanted, mut lower) = (*all as f64 * share, (0.0, 0.0));
+    let wanted = *all as f64 * share;
+    let mut lower = (0.0, 0.0);
     for ((bound, _), calls) in Durations::default().up_to().zip(up_to) {
         let upper = (bound.as_micros() as f64, *calls as f64);
         if upper.1 >= wanted {

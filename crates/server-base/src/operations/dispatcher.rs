@@ -83,7 +83,8 @@ impl Dispatcher {
     /// Returns a queue for the sender of a request that has arrived. Its operations count as
     /// outstanding on this node.
     pub fn queue(&self, held_max: usize, request: &Extensions) -> Arc<ResponseQueue> {
-        let (caller, unread) = (access::caller(request), limit::unread(request));
+        let caller = access::caller(request);
+        let unread = limit::unread(request);
         // A unary call's message may have arrived long after the call began.
         caller.forget();
         let Services { admission, account, metrics, .. } = &*self.services;
@@ -99,9 +100,10 @@ impl Dispatcher {
         caller: &Arc<ResponseQueue>,
     ) {
         let mut doubtful = Vec::new();
-        match self.services.access.knows(caller.who()) {
-            true => self.take_all(operations, received, caller, |it, _| doubtful.push(it)),
-            false => doubtful = operations,
+        if self.services.access.knows(caller.who()) {
+            self.take_all(operations, received, caller, |it, _| doubtful.push(it))
+        } else {
+            doubtful = operations
         }
         if !doubtful.is_empty() {
             self.take_after_catch_up(doubtful, received, caller);
@@ -117,12 +119,14 @@ impl Dispatcher {
     ) {
         // The open slot keeps the caller's queue from ending while this waits.
         let until = received + CATCH_UP;
-        let (kind, own) = (Kind::Validate, Arc::clone(caller));
+        let kind = Kind::Validate;
+        let own = Arc::clone(caller);
         let call = Call { tag: 0, kind, received, deadline: until, caller: own };
         let slot = caller.open(call.pending(Arc::default(), Permit::of_node()));
         let bytes = |operation| pipeline::operation_len(operation) + size_of::<v1::Operation>();
         let held = caller.unread.hold(operations.iter().map(bytes).sum());
-        let (dispatcher, caller) = (Arc::clone(self), Arc::clone(caller));
+        let dispatcher = Arc::clone(self);
+        let caller = Arc::clone(caller);
         tokio::spawn(async move {
             let access = &dispatcher.services.access;
             let identified = access.identify(caller.who(), until).await;
@@ -155,7 +159,8 @@ impl Dispatcher {
         caller: &Arc<ResponseQueue>,
         mut forbid: impl FnMut(v1::Operation, Failure),
     ) {
-        let (mut asking, mut tenant) = (Vec::new(), Arc::<str>::default());
+        let mut asking = Vec::new();
+        let mut tenant = Arc::<str>::default();
         for operation in operations {
             let tag = operation.tag;
             // The operations of a message usually have the same tenant.
@@ -191,7 +196,8 @@ impl Dispatcher {
             }
         }
         if !asking.is_empty() {
-            let (reader, caller) = (Arc::clone(&self.reader), Arc::clone(caller));
+            let reader = Arc::clone(&self.reader);
+            let caller = Arc::clone(caller);
             run(async move { reader.answer(asking, &caller).await });
         }
     }
@@ -259,7 +265,8 @@ impl Dispatcher {
         }
         // Verifies a token again after this node has caught up, since its tenant or key was
         // unknown. However long that takes, the token counts as presented when its message arrived.
-        let (this, tenant) = (Arc::clone(self), tenant.clone());
+        let this = Arc::clone(self);
+        let tenant = tenant.clone();
         tokio::spawn(async move {
             let caught_up = catch_up(&this.services.node, call.deadline).await;
             match caught_up.and_then(|_| this.refusal_of(&write, &tenant)) {
@@ -426,7 +433,8 @@ struct Call {
 impl Call {
     fn pending(&self, tenant: Arc<str>, permit: Permit) -> Pending {
         let Self { tag, kind, received, deadline, .. } = *self;
-        let (needs, minted) = (Followup::Nothing, None);
+        let needs = Followup::Nothing;
+        let minted = None;
         Pending { tag, kind, tenant, received, deadline, needs, minted, permit }
     }
 }

@@ -57,7 +57,8 @@ impl AcquireName {
     /// The name of a command; `None` if it is no `Acquire`.
     pub(crate) fn of(command: &Command) -> Option<Self> {
         let Operation::Acquire(acquire) = &command.operation else { return None };
-        let (tenant, lock) = (command.tenant.clone()?, acquire.lock.clone());
+        let tenant = command.tenant.clone()?;
+        let lock = acquire.lock.clone();
         Some(Self { tenant, lock, request: command.request.as_ref()?.id })
     }
 }
@@ -297,7 +298,8 @@ impl LockWaiters {
             let awaiting = self.inner.lock().flights.remove(&key).unwrap_or_default();
             let mut left = Vec::new();
             for awaiting in awaiting.into_iter().filter(|it| it.by.queue().is_some()) {
-                let (lock, after) = (&awaiting.asked.lock, awaiting.asked.after);
+                let lock = &awaiting.asked.lock;
+                let after = awaiting.asked.after;
                 let mut position = Position::default();
                 let seen = node.ask(|view, meta| {
                     position = meta.position;

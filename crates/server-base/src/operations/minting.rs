@@ -199,7 +199,9 @@ impl MintedToken {
             Token::Native { secret, family, generation } => (secret.clone(), *family, *generation),
         };
         let key = issued.key.ok_or_else(|| reply::bug("a native token has no mac"))?;
-        let (kid, mac, tenant_tag) = (key.kid, key.mac, tenant_tag(&self.tenant));
+        let kid = key.kid;
+        let mac = key.mac;
+        let tenant_tag = tenant_tag(&self.tenant);
         let token = NativeToken { kid, tenant_tag, family, generation, secret, mac };
         Ok(token.format().expose().to_owned())
     }

@@ -53,11 +53,13 @@ impl Followup {
             Operation::Rotate(rotate) => mac(rotate.successor),
             Operation::Transact(transact) => {
                 let parts = |parts: &[Part]| parts.iter().map(PendingPart::of).collect();
-                let (then, otherwise) = (parts(&transact.then), parts(&transact.otherwise));
+                let then = parts(&transact.then);
+                let otherwise = parts(&transact.otherwise);
                 Self::Macs(Arc::new(Parts { tenant: tenant.clone(), then, otherwise }))
             }
             Operation::RevokeWhere(revoke) => {
-                let (tenant, matching) = (tenant.clone(), revoke.matching.clone());
+                let tenant = tenant.clone();
+                let matching = revoke.matching.clone();
                 let command = command.clone();
                 Self::Count(Arc::new(MatchingRevocation { tenant, matching, command, received }))
             }

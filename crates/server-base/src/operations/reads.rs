@@ -109,7 +109,8 @@ impl Reader {
                 Err(failure) => return refuse(group, &failure, caller),
             };
             let point = &point;
-            let (mut later, mut pages) = (Vec::new(), Vec::new());
+            let mut later = Vec::new();
+            let mut pages = Vec::new();
             let mut looked_at = 0;
             for asking in group {
                 if caller.unread.is_full() {
@@ -145,9 +146,10 @@ impl Reader {
                     return;
                 }
                 // These reads get a barrier of their own, as if they had arrived only then.
-                match caller.has_room(deadline).await {
-                    true => self.answer_group(consistency, rest, caller).await,
-                    false => refuse(rest, &failures::not_taken("answers"), caller),
+                if caller.has_room(deadline).await {
+                    self.answer_group(consistency, rest, caller).await
+                } else {
+                    refuse(rest, &failures::not_taken("answers"), caller)
                 }
             };
             join3(join_all(later), join_all(pages), rest).await;

@@ -141,7 +141,8 @@ impl Inner {
     }
 
     fn close_slot(&mut self, slot: Slot) -> Option<Pending> {
-        let (at, uses) = ((slot.0 & u64::from(u32::MAX)) as usize, (slot.0 >> 32) as u32);
+        let at = (slot.0 & u64::from(u32::MAX)) as usize;
+        let uses = (slot.0 >> 32) as u32;
         self.places.get(at).filter(|place| place.uses == uses)?;
         self.close_at(at)
     }
@@ -243,7 +244,8 @@ impl ResponseQueue {
         pending: Pending,
         response: impl Future<Output = Result<Response, Failure>> + Send + 'static,
     ) {
-        let (queue, slot) = (Arc::clone(self), self.open(pending));
+        let queue = Arc::clone(self);
+        let slot = self.open(pending);
         tokio::spawn(async move { queue.complete(slot, response.await) });
     }
 

@@ -71,7 +71,8 @@ impl ResponseWriter {
     }
 
     fn write_transaction(&self, parts: &Parts, reply: Reply) -> Result<WriteResult, Failure> {
-        let (position, at) = (reply.position, reply.at);
+        let position = reply.position;
+        let at = reply.at;
         let done = match reply.outcome {
             Ok(Done::Transacted(done)) => *done,
             outcome => {

@@ -41,11 +41,16 @@ pub(crate) fn settle(
     let Reply { position, at, outcome } = reply;
     let outcome = match outcome {
         Ok(Done::RevokedWhere(revoked)) => {
-            let (node, deadline) = (node.clone(), pending.deadline);
+            let node = node.clone();
+            let deadline = pending.deadline;
             let revocation = Arc::clone(revocation);
-            let (pacer, number, kind) = (Arc::clone(pacer), caller.who.number(), pending.kind);
+            let pacer = Arc::clone(pacer);
+            let number = caller.who.number();
+            let kind = pending.kind;
             caller.complete_later(pending.clone(), async move {
-                let (node, tenant, kind) = (&node, &revocation.tenant, kind.label());
+                let node = &node;
+                let tenant = &revocation.tenant;
+                let kind = kind.label();
                 let reads = PacedReads { pacer: &pacer, node, tenant, caller: number, kind };
                 let matched = hits(reads, &revocation, position, deadline).await;
                 let response = revoke_where::reply_counted(position.0, &revoked, matched);
@@ -72,17 +77,22 @@ fn try_again(
     retry_after: DurationMs,
     caller: &Arc<ResponseQueue>,
 ) -> bool {
-    let (at, deadline) = (Instant::now() + Duration::from_millis(retry_after.0), pending.deadline);
+    let at = Instant::now() + Duration::from_millis(retry_after.0);
+    let deadline = pending.deadline;
     if at + WAY_BACK >= deadline {
         return false;
     }
     let slot = caller.open(pending.clone());
-    let (node, caller) = (node.clone(), Arc::clone(caller));
-    let (revocation, permit) = (Arc::clone(revocation), pending.permit.clone());
+    let node = node.clone();
+    let caller = Arc::clone(caller);
+    let revocation = Arc::clone(revocation);
+    let permit = pending.permit.clone();
     tokio::spawn(async move {
         tokio::time::sleep_until(at).await;
         let MatchingRevocation { command, received, .. } = &*revocation;
-        let (command, received, tag) = (command.clone(), *received, slot.0);
+        let command = command.clone();
+        let received = *received;
+        let tag = slot.0;
         permit.submit(&node, Submission { command, received, deadline, tag, sink: caller });
     });
     true

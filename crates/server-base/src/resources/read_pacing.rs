@@ -85,9 +85,10 @@ impl ReadPacer {
         if !known.is_busy(now) {
             known.readers.clear();
         }
-        match look.others_write || recent.has_other_than(tenant, now) {
-            true => known.debt.add(timed_work(look.work, look.took), now),
-            false => known.debt.add_time(look.took * TIME_PARTS_ALONE, now),
+        if look.others_write || recent.has_other_than(tenant, now) {
+            known.debt.add(timed_work(look.work, look.took), now)
+        } else {
+            known.debt.add_time(look.took * TIME_PARTS_ALONE, now)
         }
         known.readers.insert(reader);
     }
@@ -100,7 +101,8 @@ impl ReadPacer {
         until: Instant,
     ) -> Option<ReadTurn> {
         let line = {
-            let (mut readers, now) = (self.0.lock(), Instant::now());
+            let mut readers = self.0.lock();
+            let now = Instant::now();
             readers.recent.note(tenant, now);
             let waits = |it: &&CostlyTenant| it.readers.contains(&reader) && it.is_busy(now);
             readers.costly.get(tenant).filter(waits).map(|known| Arc::clone(&known.line))
@@ -133,10 +135,12 @@ impl PacedReads<'_> {
         max: Work,
         question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<Result<T, Refusal>, TablesError> {
-        let (budget, began) = (Budget::new(max), Instant::now());
+        let budget = Budget::new(max);
+        let began = Instant::now();
         let answer = self.node.ask(|rows, meta| question(&Metered::new(rows, &budget), meta));
         if budget.spent() > Work::ORDINARY {
-            let (took, others_write) = (began.elapsed(), self.node.has_other_tenant(self.tenant));
+            let took = began.elapsed();
+            let others_write = self.node.has_other_tenant(self.tenant);
             let look = CostlyRead { work: budget.spent(), took, others_write };
             self.pacer.add(self.tenant, (self.caller, self.kind), &look);
         }
@@ -150,7 +154,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_tenant_pays_only_for_its_time_until_another_one_reads() {
-        let (pacer, begun) = (ReadPacer::default(), Instant::now());
+        let pacer = ReadPacer::default();
+        let begun = Instant::now();
         let [loud, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
         let look = CostlyRead { work: Work::COMMAND, took: Duration::ZERO, others_write: false };
         pacer.add(&loud, (1, "list"), &look);
@@ -162,9 +167,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_costly_reads_of_a_tenant_in_debt_wait() {
-        let (pacer, begun) = (ReadPacer::default(), Instant::now());
+        let pacer = ReadPacer::default();
+        let begun = Instant::now();
         let [loud, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
-        let (soon, late) = (begun + Duration::from_millis(1), begun + Duration::from_secs(5));
+        let soon = begun + Duration::from_millis(1);
+        let late = begun + Duration::from_secs(5);
         let look = CostlyRead { work: Work::COMMAND, took: Duration::ZERO, others_write: true };
         pacer.add(&loud, (1, "list"), &look);
         for (tenant, reader) in [(&quiet, (1, "list")), (&loud, (2, "list")), (&loud, (1, "get"))] {

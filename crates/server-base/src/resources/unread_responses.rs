@@ -287,7 +287,8 @@ impl http_body::Body for CountedBody {
 
     fn size_hint(&self) -> SizeHint {
         let first = self.first.as_ref().map_or(0, |first| bytes_of(first.as_ref()));
-        let (hint, rest) = (self.body.size_hint(), (self.rest.len() + first) as u64);
+        let hint = self.body.size_hint();
+        let rest = (self.rest.len() + first) as u64;
         let mut whole = SizeHint::new();
         whole.set_lower(hint.lower() + rest);
         if let Some(upper) = hint.upper() {
@@ -362,7 +363,8 @@ mod tests {
         let soon = || Instant::now() + Duration::from_millis(100);
         let all = Arc::default();
         let unread = || Unread::new(Account::of_caller(&all), 3 * SHARE_BYTES);
-        let (greedy, modest) = (unread(), unread());
+        let greedy = unread();
+        let modest = unread();
         let lay = |shares: usize| {
             let bytes = Bytes::from(vec![7; shares * SHARE_BYTES]);
             greedy.count_until_read(Body::new(axum::body::Body::from(bytes)), None)

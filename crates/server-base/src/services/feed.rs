@@ -81,7 +81,8 @@ impl Feeds {
         let (from, clock) =
             node.view(|tables, meta| Ok((meta.position, FeedClock::of(tables, meta)?)))?;
         let tail = Tail { entries: VecDeque::new(), from, read_to: from, clock, woken: 0 };
-        let (tenant, wakes) = (tenant.clone(), watch::Sender::new(0));
+        let tenant = tenant.clone();
+        let wakes = watch::Sender::new(0);
         let counts = Arc::clone(counts);
         let feed = Arc::new(Feed { tenant, wakes, tail: Mutex::new(tail), counts });
         feeds.insert(feed.tenant.clone(), Arc::downgrade(&feed));

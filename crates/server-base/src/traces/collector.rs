@@ -92,9 +92,10 @@ fn endpoint_of((name, url): Variable, protocol: Option<Variable>) -> Result<Uri,
         return Err(format!("{name} must be http/json, with the collector's port for HTTP (4318)"));
     }
     let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
-    let whole = match name.contains("TRACES") {
-        true => url.clone(),
-        false => format!("{}/v1/traces{query}", base.trim_end_matches('/')),
+    let whole = if name.contains("TRACES") {
+        url.clone()
+    } else {
+        format!("{}/v1/traces{query}", base.trim_end_matches('/'))
     };
     parse(&whole).ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
 }

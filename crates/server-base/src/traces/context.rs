@@ -37,7 +37,9 @@ impl Trace {
     /// The trace in the text of such a header.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let (version, id, parent) = (parts.next()?, parts.next()?, parts.next()?);
+        let version = parts.next()?;
+        let id = parts.next()?;
+        let parent = parts.next()?;
         let flags = parts.next()?;
         let is_hex = |part: &str, len| {
             part.len() == len && part.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
@@ -67,7 +69,8 @@ pub(crate) fn note(trace_id: Trace, kind: Kind, took: Duration, failure: Option<
     if failure.is_none() && (took < SLOW || waits) || !may_log() {
         return;
     }
-    let (operation, took_ms) = (kind.label(), took.as_millis() as u64);
+    let operation = kind.label();
+    let took_ms = took.as_millis() as u64;
     match failure {
         Some(Failure { reason, .. }) => {
             tracing::warn!(%trace_id, operation, took_ms, %reason, "a call failed");
@@ -79,7 +82,8 @@ pub(crate) fn note(trace_id: Trace, kind: Kind, took: Duration, failure: Option<
 /// Whether this second has room for another line.
 fn may_log() -> bool {
     static LINES: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
-    let (mut lines, now) = (LINES.lock(), Instant::now());
+    let mut lines = LINES.lock();
+    let now = Instant::now();
     if lines.0.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
         *lines = (Some(now), 0);
     }

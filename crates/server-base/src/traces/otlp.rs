@@ -124,7 +124,8 @@ impl SpanExporter {
     }
 
     fn spans(&self, node: &Node, calls: &[TracedCall]) -> Vec<Value> {
-        let (now, wall) = (Instant::now(), u128::from(self.clock.wall().0) * 1_000_000);
+        let now = Instant::now();
+        let wall = u128::from(self.clock.wall().0) * 1_000_000;
         let at = |at: Instant| (wall - now.duration_since(at).as_nanos().min(wall)).to_string();
         let mut spans = Vec::new();
         for call in calls {
@@ -163,7 +164,8 @@ impl SpanExporter {
 
     /// An `ExportTraceServiceRequest`.
     fn message(&self, node: &Node, spans: &[Value]) -> Value {
-        let (id, cluster) = (node.id().to_string(), node.cluster().to_string());
+        let id = node.id().to_string();
+        let cluster = node.cluster().to_string();
         let own = [
             ("service.name", "jeton"),
             ("service.version", release::name()),

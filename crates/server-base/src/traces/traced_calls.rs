@@ -26,8 +26,10 @@ impl TracedCalls {
         for operation in operations {
             let Some(trace) = Trace::parse(&operation.traceparent).or(trace) else { continue };
             let Some(request) = &operation.request else { continue };
-            let (kind, ended) = (Kind::of(request), received);
-            let (position, failure) = (None, None);
+            let kind = Kind::of(request);
+            let ended = received;
+            let position = None;
+            let failure = None;
             let call = TracedCall { trace, kind, received, ended, position, failure };
             calls.insert(operation.tag, call);
         }

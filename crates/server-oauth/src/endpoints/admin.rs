@@ -30,7 +30,9 @@ async fn set_oauth_client(
     let before = before.map(|kept| kept.client.secrets).unwrap_or_default();
     let secrets = merged(&call.services.node, "client.secrets", &before, &secrets)?;
     let client = OauthClient { secrets, ..client };
-    let (of, named, set) = (tenant.clone(), id.clone(), Some(client.clone()));
+    let of = tenant.clone();
+    let named = id.clone();
+    let set = Some(client.clone());
     let set = SetOauthClient { tenant: of, id: named, client: set, version };
     let set = Operation::SetOauthClient(Box::new(set));
     let version = call.change(set).await?;
@@ -46,9 +48,10 @@ async fn remove_oauth_client(
     let kept = call.read_rows(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
     // The streams go first. Receivers need not be registered as clients, so after a crash nothing
     // would show that this one was removed.
-    let streams = match kept.is_some_and(|kept| kept.version == version) {
-        true => release_of_client(&call, &tenant, &id).await?,
-        false => Vec::new(),
+    let streams = if kept.is_some_and(|kept| kept.version == version) {
+        release_of_client(&call, &tenant, &id).await?
+    } else {
+        Vec::new()
     };
     let set = SetOauthClient { tenant, id, client: None, version };
     call.change(Operation::SetOauthClient(Box::new(set))).await?;

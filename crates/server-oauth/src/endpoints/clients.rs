@@ -73,8 +73,11 @@ impl Claim {
 fn of_kept(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
     let OauthClient { kind, revoke, introspect, access_token_kind, secrets: _ } = client;
     let access_token_kind = access_token_kind.map(|kind| kind.to_string());
-    let (id, tenant, secret_sha256) = (id.to_owned(), tenant.to_string(), None);
-    let (keys, certificate) = (None, None);
+    let id = id.to_owned();
+    let tenant = tenant.to_string();
+    let secret_sha256 = None;
+    let keys = None;
+    let certificate = None;
     GatewayClient {
         id,
         tenant,
@@ -160,11 +163,13 @@ impl Clients {
 /// The credentials in a request, in each way that they can be read.
 fn claims(headers: &HeaderMap, form: &Form) -> Result<Vec<Claim>, OAuthError> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
-    let (header, another) = (values.next(), values.next());
+    let header = values.next();
+    let another = values.next();
     if another.is_some() {
         return Err(OAuthError::two_methods());
     }
-    let (id, secret) = (form.get("client_id"), form.get("client_secret"));
+    let id = form.get("client_id");
+    let secret = form.get("client_secret");
     let Some(header) = header else {
         let id = id.ok_or_else(OAuthError::invalid_client)?;
         return Ok(vec![Claim::new(id, secret.unwrap_or_default())]);
@@ -196,7 +201,8 @@ fn basic(header: &[u8]) -> Option<Vec<Claim>> {
     let len = STANDARD.decode_slice(text, &mut decoded[..]).ok()?;
     let decoded = &decoded[..len];
     let colon = decoded.iter().position(|b| *b == b':')?;
-    let (id, secret) = (&decoded[..colon], &decoded[colon + 1..]);
+    let id = &decoded[..colon];
+    let secret = &decoded[colon + 1..];
     let encoded = form::decode(id).zip(form::decode(secret));
     let encoded = encoded.map(|(id, secret)| Claim::new(&id, &secret));
     let plain = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());

@@ -73,7 +73,8 @@ pub(super) async fn answer(
     if !body::is_of_type(&parts.headers, "application/json") {
         return Err(Problem::unsupported_media_type("application/json"));
     }
-    let (endpoints, named) = (&*endpoints, Some(tenant.as_str()));
+    let endpoints = &*endpoints;
+    let named = Some(tenant.as_str());
     let sent = Unproved { endpoints, tenant: named, request: &parts, revokes: true, deadline };
     let (caller, provider) = identify(sent, &tenant).await?;
     // Its operations are admitted one by one, and count then.
@@ -131,12 +132,13 @@ async fn identify(
         return Ok((holder_of_key(sent, tenant, proof).await?, Provider::default()));
     }
     let mut issuer = None;
-    let client = match is_bearer {
-        true => assertion::verify(sent, proof, Use::AsBearer).await.map(|assertion| {
+    let client = if is_bearer {
+        assertion::verify(sent, proof, Use::AsBearer).await.map(|assertion| {
             issuer = assertion.provider;
             assertion.client
-        }),
-        false => authenticate(sent, &Form::default()).await,
+        })
+    } else {
+        authenticate(sent, &Form::default()).await
     };
     let client = check_authentication(sent, client).await;
     let client = client.map_err(OAuthError::into_failure)?;

@@ -60,7 +60,8 @@ impl Claims {
     /// token for longer. `ends_s` is another end that it has.
     pub(super) fn shown(self, asked: &ClientRequest, position: u64, ends_s: Option<u64>) -> Value {
         let whole = |name| self.seconds(name).ok().flatten();
-        let (named_s, begins_s) = (whole("exp").map(|s| s as u64), whole("nbf"));
+        let named_s = whole("exp").map(|s| s as u64);
+        let begins_s = whole("nbf");
         let Self(mut members) = self;
         members.insert("active".to_owned(), json!(true));
         if let Some(begins_s) = begins_s {

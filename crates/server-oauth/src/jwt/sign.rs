@@ -111,9 +111,12 @@ pub(crate) fn from_pem(
 fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
     // Editors add a byte order mark. A copied key may be indented, or lack some of its dashes.
     let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
-    let lines = lines.flat_map(|line| match line.starts_with("-----") {
-        true => [line.trim_end_matches('-'), "-----\n"],
-        false => [line, "\n"],
+    let lines = lines.flat_map(|line| {
+        if line.starts_with("-----") {
+            [line.trim_end_matches('-'), "-----\n"]
+        } else {
+            [line, "\n"]
+        }
     });
     let text = Zeroizing::new(lines.collect::<Vec<_>>().concat());
     let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
@@ -302,7 +305,8 @@ mod tests {
         for algorithm in ALGORITHMS {
             let private = draw(algorithm).expect("a key");
             let first = key(&private, UnixMs(5)).expect("a key");
-            let (url, endpoints) = ("https://i".into(), "https://j".into());
+            let url = "https://i".into();
+            let endpoints = "https://j".into();
             let issuer = Issuer { url, endpoints, keys: vec![first] };
             let claims = json!({ "iss": "https://i", "jti": "a" });
             let token = sign(&issuer, UnixMs(9), "secevent+jwt", &claims).expect("signed");

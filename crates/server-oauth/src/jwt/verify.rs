@@ -201,7 +201,8 @@ impl TokenVerifier {
         let mut rules = Validation::new(header.alg);
         rules.required_spec_claims.clear();
         (rules.validate_exp, rules.validate_aud) = (false, false);
-        let (mut known, mut is_of_others) = (false, false);
+        let mut known = false;
+        let mut is_of_others = false;
         for source in self.0.iter().filter(|source| source.from.tenant == tenant) {
             for key in source.keys.load().iter() {
                 if !key.may_have_signed(header.alg, header.kid.as_deref()) {

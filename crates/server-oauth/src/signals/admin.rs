@@ -143,7 +143,8 @@ async fn set_stream(
     transmitter: Arc<Transmitter>,
 ) -> MethodResult<pb::SetStreamResponse> {
     let (tenant, id, asked) = wire::stream_asked(call.asked.clone())?;
-    let (services, until) = (&call.services, call.until);
+    let services = &call.services;
+    let until = call.until;
     let kept = call.read_rows(|rows, _| stream::of(rows, &tenant, &id)).await?;
     let kept = kept.map(|(kept, _)| kept);
     let version = kept.as_ref().map_or(0, |kept| kept.version);
@@ -265,9 +266,10 @@ async fn key(
     signs_from: UnixMs,
 ) -> Result<SigningKey, Failure> {
     let made = services.threads.run(tenant, move || {
-        let private = match given.is_empty() {
-            true => sign::draw(algorithm.unwrap_or(Algorithm::RS256)),
-            false => sign::from_pem(&String::from_utf8_lossy(&given), algorithm),
+        let private = if given.is_empty() {
+            sign::draw(algorithm.unwrap_or(Algorithm::RS256))
+        } else {
+            sign::from_pem(&String::from_utf8_lossy(&given), algorithm)
         };
         private.and_then(|private| sign::key(&private, signs_from))
     });

@@ -110,17 +110,14 @@ impl SecurityEvent {
         let wants = |event: &str| {
             stream.events.is_empty() || stream.events.iter().any(|wanted| **wanted == *event)
         };
-        let said = match wants(SESSION_REVOKED) {
-            true => {
-                let all = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
-                let at = now.0 / 1_000;
-                let said = json!({ "event_timestamp": at, "reason_admin": { "en": reason } });
-                Self::new(SESSION_REVOKED, all, said)
-            }
-            false => {
-                let said = json!({ "status": "enabled", "reason": reason });
-                Self::new(UPDATED, opaque(id.as_str()), said)
-            }
+        let said = if wants(SESSION_REVOKED) {
+            let all = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
+            let at = now.0 / 1_000;
+            let said = json!({ "event_timestamp": at, "reason_admin": { "en": reason } });
+            Self::new(SESSION_REVOKED, all, said)
+        } else {
+            let said = json!({ "status": "enabled", "reason": reason });
+            Self::new(UPDATED, opaque(id.as_str()), said)
         };
         Self { only: Some(id.clone()), ..said }
     }
@@ -131,9 +128,10 @@ impl SecurityEvent {
         let mut fields = self.details.clone();
         if !self.event.contains("/ssf/") && !self.subject.is_null() {
             let is_user = self.subject["format"] == "iss_sub" && self.event.contains("/caep/");
-            let subject = match is_user {
-                true => json!({ "format": "complex", "user": self.subject }),
-                false => self.subject.clone(),
+            let subject = if is_user {
+                json!({ "format": "complex", "user": self.subject })
+            } else {
+                self.subject.clone()
             };
             fields.entry("subject").or_insert(subject);
         }
@@ -363,13 +361,16 @@ impl EventConverter<'_> {
                 _ => continue,
             };
             for session in ended {
-                let (tables, now, tenant) = (self.tables, self.now, self.tenant);
+                let tables = self.tables;
+                let now = self.now;
+                let tenant = self.tenant;
                 let user = read::signed_in(tables, now, tenant, session, client);
                 let Some(user) = known(user)?.flatten() else { continue };
                 let sid = session.as_str();
-                let subject = match pairwise || user == personal_data::nobody() {
-                    true => json!({ "sid": sid }),
-                    false => json!({ "sub": user.as_str(), "sid": sid }),
+                let subject = if pairwise || user == personal_data::nobody() {
+                    json!({ "sid": sid })
+                } else {
+                    json!({ "sub": user.as_str(), "sid": sid })
                 };
                 logout(sid, subject);
             }
@@ -417,7 +418,8 @@ pub(crate) fn for_stream(
     event: &str,
     details: &Value,
 ) -> Result<Command, Failure> {
-    let (event, details) = (event.into(), details.to_string().into());
+    let event = event.into();
+    let details = details.to_string().into();
     let signal = Signal { subject: None, stream: Some(stream.clone()), event, details };
     Ok(Command {
         tenant: Some(tenant.clone()),

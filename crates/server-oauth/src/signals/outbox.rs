@@ -251,7 +251,8 @@ impl Outbox {
         let (found, end) = node.view(|rows, meta| {
             let behind = self.seen.0.before_it();
             let entries = feed::entries(rows, &self.tenant, behind, ENTRIES_A_LOOK)?;
-            let (mut found, mut items) = (Vec::new(), 0);
+            let mut found = Vec::new();
+            let mut items = 0;
             for entry in &entries {
                 if items >= ITEMS_A_LOOK {
                     break;
@@ -415,7 +416,8 @@ impl Outbox {
     /// The event with this `jti`.
     pub(crate) fn named(&self, jti: &str) -> Option<EventPosition> {
         let mut numbers = jti.split('.').map(|hex| u64::from_str_radix(hex, 16).ok());
-        let (position, part) = (numbers.next()??, numbers.next()??);
+        let position = numbers.next()??;
+        let part = numbers.next()??;
         let event = EventPosition { position: Position(position), part };
         (self.jti(event) == jti).then_some(event)
     }
@@ -441,7 +443,8 @@ impl Outbox {
             }
             "logout+jwt"
         } else {
-            let (mut fields, mut subject) = (said.fields(), said.subject.clone());
+            let mut fields = said.fields();
+            let mut subject = said.subject.clone();
             if self.kept.stream.opaque_subjects {
                 subject = as_opaque(&subject);
                 fields.entry("subject").and_modify(|subject| *subject = as_opaque(subject));

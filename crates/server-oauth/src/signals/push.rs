@@ -253,7 +253,8 @@ impl PushDelivery {
                 this.transmitter.retries.tidy(&wanted, node);
                 for name in wanted {
                     workers.entry(name).or_insert_with_key(|name| {
-                        let (this, name) = (Arc::clone(&this), name.clone());
+                        let this = Arc::clone(&this);
+                        let name = name.clone();
                         Worker(tokio::spawn(async move { this.serve(&name).await }))
                     });
                 }
@@ -280,7 +281,9 @@ impl PushDelivery {
     async fn serve(&self, name: &Name) {
         let (tenant, id, _) = name;
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
-        let (mut wakes, mut pause, mut health) = (feed.wakes(), PAUSE, ReceiverHealth::default());
+        let mut wakes = feed.wakes();
+        let mut pause = PAUSE;
+        let mut health = ReceiverHealth::default();
         loop {
             wakes.borrow_and_update();
             let run = self.send_due(name, &mut health).await;
@@ -313,7 +316,8 @@ impl PushDelivery {
 
     /// Sends the events that are due.
     async fn send_due(&self, name: &Name, health: &mut ReceiverHealth) -> Result<Run, String> {
-        let ((tenant, id, version), retries) = (name, &self.transmitter.retries);
+        let (tenant, id, version) = name;
+        let retries = &self.transmitter.retries;
         let node = &self.transmitter.services.node;
         let caught_up = catch_up(node, Instant::now() + NOTED_WITHIN).await;
         let began = caught_up.map_err(|failure| failure.message.into_owned())?;
@@ -398,9 +402,10 @@ impl PushDelivery {
 
     /// Stores which events the receiver has accepted.
     async fn note(&self, outbox: &Outbox, health: &ReceiverHealth) -> Result<(), String> {
-        let (progress, until) =
-            (outbox.progress_after(&health.accepted), Instant::now() + NOTED_WITHIN);
-        let (permit, node) = (Permit::of_node(), &self.transmitter.services.node);
+        let progress = outbox.progress_after(&health.accepted);
+        let until = Instant::now() + NOTED_WITHIN;
+        let permit = Permit::of_node();
+        let node = &self.transmitter.services.node;
         let noted = outbox.note(&permit, node, progress, until).await;
         noted.map_err(|failure| failure.message.into_owned())
     }
@@ -452,12 +457,14 @@ impl PushDelivery {
                 Message { kind, body, authorization: None }
             }
             Delivery::Push { authorization, .. } => {
-                let (kind, authorization) = ("application/secevent+jwt", authorization.clone());
+                let kind = "application/secevent+jwt";
+                let authorization = authorization.clone();
                 Message { kind, body: token, authorization }
             }
             Delivery::Poll => return Ok(None),
         };
-        let (transmitter, url) = (Arc::clone(&self.transmitter), url.to_owned());
+        let transmitter = Arc::clone(&self.transmitter);
+        let url = url.to_owned();
         let mut call = Box::pin(async move { transmitter.http_client.post(&url, &message).await });
         let patience = if health.slow.is_empty() { SLOW_AFTER } else { SLOW_SOON };
         if let Ok(answered) = timeout(patience, &mut call).await {
@@ -487,7 +494,8 @@ impl PushDelivery {
         fails_alone: bool,
         health: &mut ReceiverHealth,
     ) -> Result<bool, Pause> {
-        let (name, retries) = (outbox.name(), &self.transmitter.retries);
+        let name = outbox.name();
+        let retries = &self.transmitter.retries;
         let (status, words, after) = match answered {
             Ok(HttpResponse { status, .. }) if status.is_success() => {
                 self.transmitter.services.metrics.signals.add("told");
@@ -535,12 +543,11 @@ impl PushDelivery {
         }
         let all_wait = health.accepts_none();
         retries.of(&name, |refused| refused.all_wait = all_wait);
-        match all_wait {
-            true => {
-                let why = format!("it accepts no event, the last failed with {}", why.words);
-                Err(Pause { why, after })
-            }
-            false => Ok(false),
+        if all_wait {
+            let why = format!("it accepts no event, the last failed with {}", why.words);
+            Err(Pause { why, after })
+        } else {
+            Ok(false)
         }
     }
 }

@@ -65,7 +65,8 @@ impl Credentials {
         tenant: &TenantId,
         until: Instant,
     ) -> Result<KnownReceiver, Failure> {
-        let (access, caller) = (&transmitter.services.access, Arc::clone(&self.caller));
+        let access = &transmitter.services.access;
+        let caller = Arc::clone(&self.caller);
         let client = client(transmitter, tenant, self, until).await;
         let client = client.map_err(|why| access.refused(METHOD, &caller, Some(tenant), why))?;
         Ok(client.unwrap_or(KnownReceiver { caller, client: None }))
@@ -81,7 +82,8 @@ impl Credentials {
         counting: Counting,
         until: Instant,
     ) -> Result<Permit, Failure> {
-        let (access, caller) = (&services.access, &receiver.caller);
+        let access = &services.access;
+        let caller = &receiver.caller;
         let admit = |method| {
             let right =
                 if self.manages { ClientRight::ManageStreams } else { ClientRight::ReadStreams };
@@ -162,7 +164,8 @@ async fn client(
         "ssf.read" => &[ClientRight::ReadStreams],
         _ => &[],
     });
-    let (name, rights) = (format!("{tenant}/{client}").into(), rights.copied().collect());
+    let name = format!("{tenant}/{client}").into();
+    let rights = rights.copied().collect();
     let caller = caller.at_endpoint(Some(AuthenticatedClient { name, rights }), false);
     let answered = unary::ask(&transmitter.dispatcher, &caller, until, question).await?;
     let verdict = answered.answers.into_iter().next().and_then(|access| access.verdict);

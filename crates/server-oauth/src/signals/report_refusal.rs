@@ -49,7 +49,8 @@ pub(crate) fn refuse(
     now: UnixMs,
     why: &RefusalCause,
 ) -> bool {
-    let (name, position) = (outbox.name(), item.position);
+    let name = outbox.name();
+    let position = item.position;
     // While it is not available, no event is given up only for lack of room.
     let is_last = outbox.gives_up(item, now) && (why.is_refused || !outbox.is_full());
     // A receiver that polls and refuses everything would gather all events of a day here.
@@ -67,7 +68,9 @@ pub(crate) fn refuse(
         }
         is_new
     });
-    let ((tenant, stream, _), jti, event) = (&name, outbox.jti(position), item.event());
+    let (tenant, stream, _) = &name;
+    let jti = outbox.jti(position);
+    let event = item.event();
     let words = &*why.words;
     warn!(%tenant, %stream, jti, event, why = words, is_last, "a receiver refused an event");
     transmitter.services.metrics.signals.add("refused");
@@ -78,7 +81,8 @@ pub(crate) fn refuse(
         let asked = json!({ "stream": stream.as_str(), "jti": jti, "event": event });
         let outcome = Outcome::Failure { reason: &why.code, words };
         let action = if is_last { "GiveUpEvent" } else { "RefuseEvent" };
-        let (tenant, request) = (Some(tenant.as_str()), Some(&asked));
+        let tenant = Some(tenant.as_str());
+        let request = Some(&asked);
         let event = AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
         transmitter.services.access.audit.note(&event);
     }

@@ -177,7 +177,8 @@ impl Retries {
         let all = self.0.lock();
         let receivers = all.iter().filter_map(|((tenant, stream, _), refused)| {
             let (problem, _) = refused.problem()?;
-            let (tenant, stream) = (tenant.to_string(), stream.to_string());
+            let tenant = tenant.to_string();
+            let stream = stream.to_string();
             Some(ReceiverProblem { tenant, stream, problem: Some(problem) })
         });
         Report { receivers: receivers.take(REPORTED_MAX).collect() }
@@ -251,7 +252,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_receiver_with_a_lasting_problem_is_one_of_the_cluster() {
-        let (retries, position) = (Retries::default(), EventPosition::all_of(Position(7)));
+        let retries = Retries::default();
+        let position = EventPosition::all_of(Position(7));
         let name = |stream| {
             let tenant = TenantId::new("acme").expect("a name");
             (tenant, StreamId::new(stream).expect("a name"), 1)

@@ -100,15 +100,15 @@ impl StatusLists {
             return Ok(None);
         }
         let mut one = None;
-        let slot = match places.has_lost(number) {
-            true => {
-                one = self.lost.acquire().await.ok();
-                Slot::default()
-            }
-            false => self.slot(tenant, number),
+        let slot = if places.has_lost(number) {
+            one = self.lost.acquire().await.ok();
+            Slot::default()
+        } else {
+            self.slot(tenant, number)
         };
         let ttl_s = self.ttl_s;
-        let (services, tenant) = (Arc::clone(services), tenant.clone());
+        let services = Arc::clone(services);
+        let tenant = tenant.clone();
         // In a task of its own, which continues if the caller goes away: other callers may wait for
         // the same list, and its checks are reused.
         let making = tokio::spawn(async move {
@@ -121,7 +121,8 @@ impl StatusLists {
             let made = Instant::now();
             let now = catch_up(&services.node, until).await?;
             let before = ready.take().map(|ready| (ready.list, ready.signed));
-            let (node, own) = (services.node.clone(), tenant.clone());
+            let node = services.node.clone();
+            let own = tenant.clone();
             let making = move || make(&node, &own, number, before, now, ttl_s);
             let Some((list, signed)) = services.threads.run(&tenant, making).await?? else {
                 return Ok(None);
@@ -136,7 +137,8 @@ impl StatusLists {
     }
 
     fn slot(&self, tenant: &TenantId, number: u64) -> Slot {
-        let (mut lists, now) = (self.lists.lock(), Instant::now());
+        let mut lists = self.lists.lock();
+        let now = Instant::now();
         let key = (tenant.clone(), number);
         let kept = Duration::from_secs(self.ttl_s) * FORGOTTEN_AFTER;
         lists.retain(|_, (slot, asked)| Arc::strong_count(slot) > 1 || *asked + kept > now);
@@ -195,7 +197,8 @@ fn make(
     // Writing to memory can't fail.
     let _ = gzipped.write_all(&token);
     let gzipped = gzipped.finish().unwrap_or_default().into();
-    let (changes, issuer) = (list.changes(), kept.issuer);
+    let changes = list.changes();
+    let issuer = kept.issuer;
     Ok(Some((list, Signed { token, gzipped, at: now, changes, issuer })))
 }
 

@@ -106,7 +106,8 @@ impl Mailbox {
         }
         if let Ok(waiting) = &mut *self.waiting.lock() {
             let _shares = [self.backlog.add(message.bytes()), node.add(size_of::<Delivery>())];
-            let (message, pattern) = (Arc::clone(message), pattern.cloned());
+            let message = Arc::clone(message);
+            let pattern = pattern.cloned();
             waiting.push_back(Delivery { message, pattern, _shares });
             self.has_changed.notify_one();
         }

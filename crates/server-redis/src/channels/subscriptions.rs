@@ -105,7 +105,8 @@ impl Subscriptions {
 
     /// Puts a message into the mailboxes of its subscribers, and returns how much work that was.
     pub(super) fn deliver(&self, message: &Arc<QueuedMessage>, node: &Backlog) -> Work {
-        let (content, mut work) = (&message.content, Work::NONE);
+        let content = &message.content;
+        let mut work = Work::NONE;
         let mut send = |listeners: &Listeners, pattern| {
             let earlier = listeners.values().filter(|(_, after)| *after < message.number);
             earlier.for_each(|(mailbox, _)| mailbox.push(message, pattern, node));
@@ -114,7 +115,8 @@ impl Subscriptions {
         if let Some(listeners) = self.0[TopicKind::of(content) as usize].get(&content.channel) {
             send(listeners, None);
         }
-        let (mut left, mut spent) = (self.names(TopicKind::Pattern).len() as u64, Work::NONE);
+        let mut left = self.names(TopicKind::Pattern).len() as u64;
+        let mut spent = Work::NONE;
         for (pattern, listeners) in self.patterns(content) {
             // Each pattern gets its part, so a costly one can't take the others' budget.
             let budget = Budget::new(Work((Work::STEP - spent).0 / left).max(PATTERN_WORK));

@@ -56,10 +56,13 @@ impl Session {
             admitted => commands.get(..admitted)?,
         };
         check_in_time(&self.server.services().ok()?.node, self.received).ok()?;
-        let (begun, tenant) = (Instant::now(), self.authorize().await.ok()?);
-        let (mut memory, mut jobs) = (self.server.pinned.claim(Some(&tenant)), Vec::new());
+        let begun = Instant::now();
+        let tenant = self.authorize().await.ok()?;
+        let mut memory = self.server.pinned.claim(Some(&tenant));
+        let mut jobs = Vec::new();
         for (place, words) in commands.iter().enumerate() {
-            let (name, args) = (lower(&words[0]), &words[1..]);
+            let name = lower(&words[0]);
+            let args = &words[1..];
             let named = digest_in(&name, args).and_then(|it| self.known_text(&tenant, &it));
             let Ok(script) = self.parse_script(&tenant, &name, args, named) else {
                 break;

@@ -217,8 +217,10 @@ impl Session {
             ("maint_notifications", _) => RedisAnswer::Ok,
             ("info" | "list", _) => {
                 let address = self.slot.remote.from.map_or_else(String::new, |it| it.to_string());
-                let (number, name) = (self.number, String::from_utf8_lossy(&self.name));
-                let (db, library) = (self.db, &self.library);
+                let number = self.number;
+                let name = String::from_utf8_lossy(&self.name);
+                let db = self.db;
+                let library = &self.library;
                 text(format!(
                     "id={number} addr={address} name={name} db={db} resp={} lib-name={library}\n",
                     self.version.number()
@@ -235,7 +237,8 @@ impl Session {
 /// `COMMAND`, from which some clients learn where keys are.
 fn commands(args: &[Bytes]) -> RedisAnswer {
     let line = |(name, arity, flag, keys): &(&str, i64, &str, [i64; 3])| {
-        let (name, arity) = (text(*name), RedisAnswer::Int(*arity));
+        let name = text(*name);
+        let arity = RedisAnswer::Int(*arity);
         let flags = RedisAnswer::List(vec![RedisAnswer::Word((*flag).into())]);
         let [first, last, step] = keys.map(RedisAnswer::Int);
         RedisAnswer::List(vec![name, arity, flags, first, last, step])

@@ -128,11 +128,14 @@ impl Session {
 
     /// Keys are stored in the order of their digests, so the first ones are a fair sample.
     async fn keyspace(&self, tenant: &TenantId) -> Result<String, RedisError> {
-        let (reader, mut fields) = (self.local_reader(tenant, "redis info")?, String::new());
+        let reader = self.local_reader(tenant, "redis info")?;
+        let mut fields = String::new();
         let mut work = Work::NONE;
         for db in 0..KEY_DATABASES {
             let counted = reader.read_rows(|rows, now| {
-                let (mut keys, mut ending, mut cursor) = (0, 0, 0);
+                let mut keys = 0;
+                let mut ending = 0;
+                let mut cursor = 0;
                 loop {
                     let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, false)?;
                     (keys, ending, cursor) =
@@ -149,13 +152,10 @@ impl Session {
                 let _ = writeln!(fields, "db{db}:keys={keys},expires={ending},avg_ttl=0");
             }
         }
-        match work > SAMPLE_WORK {
-            true => self
-                .server
-                .keyspaces
-                .lock()
-                .insert(tenant.clone(), (Instant::now(), fields.clone())),
-            false => self.server.keyspaces.lock().remove(tenant),
+        if work > SAMPLE_WORK {
+            self.server.keyspaces.lock().insert(tenant.clone(), (Instant::now(), fields.clone()))
+        } else {
+            self.server.keyspaces.lock().remove(tenant)
         };
         Ok(fields)
     }

@@ -279,7 +279,8 @@ impl Session {
                 return Ok(ran);
             }
         }
-        let (keys, db) = (self.key_reader(tenant, "redis").await?, run.db);
+        let keys = self.key_reader(tenant, "redis").await?;
+        let db = run.db;
         let look = |rows: &MeteredRows<'_, '_>, now| {
             if !run.guards.is_empty() && !redis::holds(rows, now, tenant, db, &run.guards)? {
                 return Ok(None);
@@ -308,7 +309,9 @@ impl Session {
         kind: &'static str,
     ) -> Result<KeyReader<'a>, RedisError> {
         let services = self.server.services()?;
-        let (node, pacer, now) = (&services.node, &services.read_pacer, UnixMs(0));
+        let node = &services.node;
+        let pacer = &services.read_pacer;
+        let now = UnixMs(0);
         let caller = services.admission.requester(&self.caller).number();
         Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller, kind }, now })
     }

@@ -17,7 +17,8 @@ impl Session {
     ) -> Result<RedisAnswer, RedisError> {
         let [name] = args else { return Err(RedisError::arity("jeton.owner")) };
         let _permit = self.admit_alone(tenant, false).await?;
-        let (rules, db) = (self.server.subjects.rules_of(tenant), self.db);
+        let rules = self.server.subjects.rules_of(tenant);
+        let db = self.db;
         let keys = self.key_reader(tenant, "redis").await?;
         let report = keys.read_rows(|rows, now| owner::report(rows, now, tenant, db, name, &rules));
         let (state, subject, reason) = match report.await? {

@@ -33,7 +33,8 @@ impl Session {
         names: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let (begun, mut memory) = (Instant::now(), self.server.pinned.claim(None));
+        let begun = Instant::now();
+        let mut memory = self.server.pinned.claim(None);
         let answer = self.run_in_parts(spoken, names, &mut memory).await;
         self.count(spoken.name, begun);
         self.reply(out, answer.unwrap_or_else(RedisAnswer::Error)).await
@@ -52,7 +53,9 @@ impl Session {
         let counting = if spoken.writes { Counting::AsRevocation } else { Counting::Always };
         let permit = self.admit_or_hold(&tenant, counting, false).await?;
         let mut most = if fits_a_request(all) { all.len() } else { PART_KEYS };
-        let (mut done, mut sum, mut values) = (0, 0, Vec::new());
+        let mut done = 0;
+        let mut sum = 0;
+        let mut values = Vec::new();
         while done < all.len() {
             let part = &all[done..all.len().min(done + most)];
             let step = [spoken.parse(part, 0)?];

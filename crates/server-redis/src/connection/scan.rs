@@ -51,7 +51,8 @@ impl Keys<'_> {
         rows_max: usize,
         wanted: &ScanOptions<'_>,
     ) -> Result<(Vec<RedisAnswer>, u64), RedisError> {
-        let (tenant, db) = (self.reader.reads.tenant, self.db);
+        let tenant = self.reader.reads.tenant;
+        let db = self.db;
         let page = self.reader.read_rows(|rows, now| {
             let page =
                 redis::page(rows, now, tenant, db, cursor, rows_max, wanted.includes_suspended)?;
@@ -98,7 +99,8 @@ impl Session {
             ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
             ("keys", [pattern]) => {
                 let wanted = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
-                let (mut names, mut cursor) = (Vec::new(), 0);
+                let mut names = Vec::new();
+                let mut cursor = 0;
                 let mut memory = self.server.pinned.claim(Some(tenant));
                 loop {
                     let (page, next) = keys.page(cursor, ROWS_MAX, &wanted).await?;
@@ -111,7 +113,8 @@ impl Session {
                 }
             }
             ("dbsize", []) => {
-                let (mut count, mut cursor) = (0, 0);
+                let mut count = 0;
+                let mut cursor = 0;
                 loop {
                     let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
                     (count, cursor) = (count + page.len(), next);
@@ -145,7 +148,8 @@ impl Session {
 async fn scan(keys: &mut Keys<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
-    let (mut wanted, mut count) = (ScanOptions::default(), 10);
+    let mut wanted = ScanOptions::default();
+    let mut count = 10;
     let (pairs, rest) = options.as_chunks::<2>();
     for [option, value] in pairs {
         match &*option.to_ascii_lowercase() {
@@ -165,7 +169,8 @@ async fn scan(keys: &mut Keys<'_>, cursor: &[u8], options: &[Bytes]) -> CommandR
     if !rest.is_empty() {
         return Err(RedisError::Syntax);
     }
-    let (mut names, mut left) = (Vec::new(), count.min(COUNT_MAX));
+    let mut names = Vec::new();
+    let mut left = count.min(COUNT_MAX);
     while left > 0 {
         let rows = left.min(ROWS_MAX);
         let (page, next) = keys.page(cursor, rows, &wanted).await?;

@@ -78,7 +78,8 @@ impl Session {
     /// `SCRIPT`.
     pub(super) async fn script_texts(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
         let [what, args @ ..] = args else { return Err(RedisError::arity("script")) };
-        let (permit, cache) = (self.admit_alone(tenant, false).await?, &self.server.scripts.cache);
+        let permit = self.admit_alone(tenant, false).await?;
+        let cache = &self.server.scripts.cache;
         match (&*lower(what), args) {
             ("load", [text]) => self.load(&permit, tenant, text).await,
             ("exists", digests) => {
@@ -111,7 +112,8 @@ impl Session {
             _ => false,
         };
         self.check_syntax(permit, tenant, text).await?;
-        let (field, value) = (digest.clone().into(), text.clone());
+        let field = digest.clone().into();
+        let value = text.clone();
         let add = vec![HashCommand::SetNew { name: LOADED, field, value }.into()];
         let is_stored = has_room
             && match self.on_loaded(permit, tenant, add, true).await {

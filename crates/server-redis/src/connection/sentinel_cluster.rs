@@ -31,7 +31,8 @@ impl Place {
     }
 
     fn slot_owner(&self) -> RedisAnswer {
-        let (host, port) = (text(&*self.host), RedisAnswer::Int(self.port));
+        let host = text(&*self.host);
+        let port = RedisAnswer::Int(self.port);
         RedisAnswer::List(vec![host, port, text(&*self.id), RedisAnswer::List(Vec::new())])
     }
 
@@ -68,13 +69,11 @@ impl Session {
             let words = "LOADING this node can't answer now: use another one";
             return Err(RedisError::new(words));
         }
-        let (mut own, mut others) = (None, Vec::new());
+        let mut own = None;
+        let mut others = Vec::new();
         for member in &status.members {
             let place = Place::of(member.id, &member.member.client_addr);
-            match member.id == status.node {
-                true => own = place,
-                false => others.extend(place),
-            }
+            if member.id == status.node { own = place } else { others.extend(place) }
         }
         let words = "ERR this node has no address for clients: set client_advertise";
         Ok((own.ok_or_else(|| RedisError::new(words))?, others))

@@ -57,7 +57,8 @@ impl Session {
         topics: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let (begun, mut topics) = (Instant::now(), topics.to_vec());
+        let begun = Instant::now();
+        let mut topics = topics.to_vec();
         let prepared = match subscribes {
             true if topics.is_empty() => Err(RedisError::arity(name)),
             _ => self.prepare_change().await,
@@ -97,7 +98,8 @@ impl Session {
             admitted.await.inspect_err(|_| self.ends = self.tenant.is_some())?;
         // Without a leader, the next check closes the connection, too.
         let _ = catch_up(&self.server.services()?.node, Instant::now() + PATIENCE).await;
-        let (channels, memory) = (&self.server.channels, self.server.pinned.claim(Some(&tenant)));
+        let channels = &self.server.channels;
+        let memory = self.server.pinned.claim(Some(&tenant));
         let join = || channels.join(&tenant, self.number, memory);
         self.subscriber.get_or_insert_with(join).flush().await;
         Ok(())
@@ -163,7 +165,8 @@ impl Session {
         let [what, args @ ..] = args else { return Err(RedisError::arity("pubsub")) };
         let _permit = self.admit_alone(tenant, false).await?;
         let (answer, work) = {
-            let (what, budget) = (lower(what), Budget::new(Work::STEP));
+            let what = lower(what);
+            let budget = Budget::new(Work::STEP);
             let answer = match self.server.channels.of(tenant) {
                 Some(channels) => about(&channels.subscriptions.lock(), &what, args, &budget),
                 None => about(&Subscriptions::default(), &what, args, &budget),

@@ -131,7 +131,8 @@ impl Session {
         }
         let memory = self.watched.memory.get_or_insert_with(|| self.server.pinned.claim(None));
         memory.set_for(Some(tenant), memory.bytes() + bytes_of(names))?;
-        let (keys, db) = (self.key_reader(tenant, "redis watch").await?, self.db);
+        let keys = self.key_reader(tenant, "redis watch").await?;
+        let db = self.db;
         let guards = keys.read_rows(|rows, now| {
             let guard = |name: &Bytes| redis::guard(rows, now, tenant, db, name);
             names.iter().map(guard).collect::<Result<Vec<_>, _>>()
@@ -163,9 +164,10 @@ impl Session {
         let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
         let flushes = queue.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
         let permit = self.admit_alone(tenant, flushes).await?;
-        let answers = match queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
-            true => self.run_scripts(&permit, tenant, queue.items, guards).await?,
-            false => self.run_queue(&permit, tenant, queue, guards).await?,
+        let answers = if queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
+            self.run_scripts(&permit, tenant, queue.items, guards).await?
+        } else {
+            self.run_queue(&permit, tenant, queue, guards).await?
         };
         Ok(answers.map_or(RedisAnswer::NilList, RedisAnswer::List))
     }

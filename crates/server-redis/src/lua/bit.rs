@@ -52,8 +52,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
     let budget = Rc::clone(budget);
     let hex = move |lua: &Lua, values: MultiValue| {
         let mut rest = Arguments::new(lua, &budget, values);
-        let (number, digits) =
-            (bits(&mut rest)?, if rest.left() > 0 { bits(&mut rest)? } else { 8 });
+        let number = bits(&mut rest)?;
+        let digits = if rest.left() > 0 { bits(&mut rest)? } else { 8 };
         let mut all = if digits < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
         Ok(all.split_off(8 - digits.unsigned_abs().min(8) as usize))
     };

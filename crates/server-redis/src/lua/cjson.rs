@@ -86,7 +86,8 @@ impl<'a> Reader<'a> {
     }
 
     fn table(&mut self, [open, close]: [&str; 2], depth: usize) -> mlua::Result<Value> {
-        let (table, mut count) = (self.lua.create_table()?, 0);
+        let table = self.lua.create_table()?;
+        let mut count = 0;
         self.expect(open)?;
         while !self.skip(close) {
             if count > 0 {
@@ -197,7 +198,8 @@ impl Writer<'_> {
 
     /// A table with only positive numbers as keys is an array; an empty one is an object.
     fn length(&self, table: &Table) -> mlua::Result<Option<usize>> {
-        let (mut length, mut count) = (0, 0);
+        let mut length = 0;
+        let mut count = 0;
         for pair in table.pairs::<Value, Value>() {
             self.budget.spend(VALUE_STEPS)?;
             let index = match pair?.0 {

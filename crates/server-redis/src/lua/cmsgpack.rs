@@ -85,7 +85,8 @@ impl Packer<'_> {
 
     /// A table is an array if its keys are the numbers from 1 on.
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        let (mut count, mut highest) = (0, 0);
+        let mut count = 0;
+        let mut highest = 0;
         for pair in table.pairs::<Value, Value>() {
             self.budget.spend(VALUE_STEPS)?;
             let index = pair?.0.as_usize().filter(|index| *index > 0);
@@ -107,10 +108,13 @@ fn unpack(
     call: &mut Arguments<'_>,
     part: fn(&mut Arguments<'_>) -> mlua::Result<(usize, usize)>,
 ) -> mlua::Result<MultiValue> {
-    let (data, (count, offset)) = (call.text()?, part(call)?);
-    let (data, is_all) = (data.as_bytes(), (count, offset) == (0, 0));
+    let data = call.text()?;
+    let (count, offset) = part(call)?;
+    let data = data.as_bytes();
+    let is_all = (count, offset) == (0, 0);
     let rest = data.get(offset..).ok_or_else(|| call.wrong("the offset is behind the input"))?;
-    let (mut unpacker, mut results) = (Unpacker { rest, call }, MultiValue::new());
+    let mut unpacker = Unpacker { rest, call };
+    let mut results = MultiValue::new();
     while !unpacker.rest.is_empty() && (is_all || results.len() < count) {
         call.add_result(&mut results, unpacker.value(0)?)?;
     }
@@ -161,8 +165,8 @@ impl<'a> Unpacker<'a> {
             }
             0xa0..=0xbf | 0xd9..=0xdb => self.call.new_text(self.take(number)?)?,
             0x80..=0x9f | 0xdc..=0xdf if depth < READ_DEPTH_MAX => {
-                let (table, is_map) =
-                    (self.call.lua.create_table()?, !(0x90..0xde).contains(&marker));
+                let table = self.call.lua.create_table()?;
+                let is_map = !(0x90..0xde).contains(&marker);
                 for at in 1..=number {
                     let key =
                         if is_map { self.value(depth + 1)? } else { Value::Number(at as f64) };

@@ -101,7 +101,8 @@ pub(super) fn bad_argument(lua: &Lua, number: usize, why: &str) -> mlua::Error {
 
 /// An error of Redis, as scripts see it.
 pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Table> {
-    let (table, rules) = (lua.create_table()?, lua.create_table()?);
+    let table = lua.create_table()?;
+    let rules = lua.create_table()?;
     table.set("err", text)?;
     let show = |_: &Lua, table: Table| table.raw_get::<LuaString>("err");
     rules.set("__tostring", lua.create_function(show)?)?;

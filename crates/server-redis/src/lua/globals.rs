@@ -95,7 +95,8 @@ pub(super) fn read_only(lua: &Lua, table: &Table) -> mlua::Result<Table> {
     let refuse = |_: &Lua, (): ()| -> mlua::Result<()> {
         Err(mlua::Error::runtime("Attempt to modify a readonly table"))
     };
-    let (shown, rules) = (lua.create_table()?, lua.create_table()?);
+    let shown = lua.create_table()?;
+    let rules = lua.create_table()?;
     rules.set("__index", table)?;
     rules.set("__newindex", lua.create_function(refuse)?)?;
     rules.set("__metatable", false)?;
@@ -124,7 +125,8 @@ fn wrap(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Functio
         weighing.spend(values.len() + bytes / DIGITS_PER_STEP)
     };
     let readable = move |lua: &Lua, raised| readable(lua, &reading, raised);
-    let (spend, weigh) = (lua.create_function(spend)?, lua.create_function(weigh)?);
+    let spend = lua.create_function(spend)?;
+    let weigh = lua.create_function(weigh)?;
     let arguments = (spend, weigh, lua.create_function(readable)?);
     lua.load(&compiled[..]).set_mode(ChunkMode::Binary).call(arguments)
 }

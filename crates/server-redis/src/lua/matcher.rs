@@ -63,7 +63,9 @@ impl<'a> Matcher<'a> {
     pub(super) fn new(text: &'a [u8], pattern: &'a [u8], budget: &'a ScriptBudget) -> Self {
         let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
         let remembers = !pattern.windows(2).any(|two| matches!(two, [b'%', b'0'..=b'9']));
-        let (captures, failures, uncharged) = (Vec::new(), Vec::new(), pattern.len());
+        let captures = Vec::new();
+        let failures = Vec::new();
+        let uncharged = pattern.len();
         Self { text, pattern, budget, captures, failures, remembers, depth: 0, uncharged }
     }
 
@@ -73,7 +75,8 @@ impl<'a> Matcher<'a> {
         from: usize,
         is_anchored: bool,
     ) -> Result<Option<Range<usize>>, MatchError> {
-        let (mut found, last) = (None, if is_anchored { from } else { self.text.len() });
+        let mut found = None;
+        let last = if is_anchored { from } else { self.text.len() };
         for start in from..=last {
             self.captures.clear();
             if let Some(end) = self.items(start, Place { at: 0, repeats: 0 })? {
@@ -164,7 +167,8 @@ impl<'a> Matcher<'a> {
 
     /// Repeats a class as often as possible, and then less often.
     fn longest(&mut self, from: usize, class: &[u8], next: Place) -> Matched {
-        let (failed, mut end) = (self.failed(next), from);
+        let failed = self.failed(next);
+        let mut end = from;
         if failed.start <= from && from < failed.end {
             return Ok(None);
         }
@@ -186,7 +190,8 @@ impl<'a> Matcher<'a> {
 
     /// Repeats a class as seldom as possible, and then more often.
     fn shortest(&mut self, from: usize, class: &[u8], next: Place) -> Matched {
-        let (failed, mut at) = (self.failed(next), from);
+        let failed = self.failed(next);
+        let mut at = from;
         while at < failed.start || failed.end <= at {
             if let Some(end) = self.rest(at, Place { repeats: next.repeats + 1, ..next })? {
                 return Ok(Some(end));

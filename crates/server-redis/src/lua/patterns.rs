@@ -46,9 +46,12 @@ impl Patterns {
     }
 
     fn search(&self, lua: &Lua, args: &Arguments<'_>, is_find: bool) -> mlua::Result<MultiValue> {
-        let (text, pattern) = (args.text(1)?, args.text(2)?);
-        let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
-        let (first, len) = (args.integer(3)?.unwrap_or(1), text.len() as i64);
+        let text = args.text(1)?;
+        let pattern = args.text(2)?;
+        let text = &*text.as_bytes();
+        let pattern = &*pattern.as_bytes();
+        let first = args.integer(3)?.unwrap_or(1);
+        let len = text.len() as i64;
         let from = if first < 0 { first + len } else { first - 1 }.clamp(0, len) as usize;
         let is_plain = || {
             args.values.get(3).is_some_and(is_true)
@@ -78,10 +81,13 @@ impl Patterns {
     fn gmatch(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
         // Rust can refer to only a few thousand values of Lua, and closures are freed late. So
         // Lua keeps the text and the pattern.
-        let (text, pattern) = (args.text(1)?, args.text(2)?);
-        let (budget, from) = (Rc::clone(&self.budget), Cell::new(0));
+        let text = args.text(1)?;
+        let pattern = args.text(2)?;
+        let budget = Rc::clone(&self.budget);
+        let from = Cell::new(0);
         let next = move |lua: &Lua, (text, pattern): (LuaString, LuaString)| {
-            let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
+            let text = &*text.as_bytes();
+            let pattern = &*pattern.as_bytes();
             let mut matcher = Matcher::new(text, pattern, &budget);
             let Some(found) = Match::next(lua, &mut matcher, text, from.get(), false)? else {
                 return Ok(MultiValue::new());
@@ -93,8 +99,10 @@ impl Patterns {
     }
 
     fn gsub(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
-        let (text, pattern) = (args.text(1)?, args.text(2)?);
-        let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
+        let text = args.text(1)?;
+        let pattern = args.text(2)?;
+        let text = &*text.as_bytes();
+        let pattern = &*pattern.as_bytes();
         // Lua cuts the number to 32 bits.
         let count_max = args.integer(4)?.map_or(i32::MAX, |max| max as i32);
         let with = match args.values.get(2) {
@@ -106,7 +114,10 @@ impl Patterns {
         };
         let (pattern, is_anchored) = without_anchor(pattern);
         let mut matcher = Matcher::new(text, pattern, &self.budget);
-        let (mut result, mut count, mut copied, mut from) = (Vec::new(), 0, 0, 0);
+        let mut result = Vec::new();
+        let mut count = 0;
+        let mut copied = 0;
+        let mut from = 0;
         while count < count_max && (count == 0 || !is_anchored) {
             let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
                 break;
@@ -122,7 +133,8 @@ impl Patterns {
 
     /// Appends what replaces a match.
     fn replace(&self, found: &Match<'_>, with: &Value, result: &mut Vec<u8>) -> mlua::Result<()> {
-        let (lua, budget) = (found.lua, &*self.budget);
+        let lua = found.lua;
+        let budget = &*self.budget;
         let call = match with {
             Value::String(template) => return self.fill(found, &template.as_bytes(), result),
             Value::Table(_) => (&self.index, with, found.values(budget, 1)?).into_lua_multi(lua),

@@ -82,7 +82,8 @@ impl<'a> Layout<'a> {
 }
 
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let (format, mut packed) = (call.text()?.as_bytes().to_vec(), Vec::new());
+    let format = call.text()?.as_bytes().to_vec();
+    let mut packed = Vec::new();
     let mut layout = Layout::new(&format, call)?;
     while let Some(LayoutItem { letter, bytes, padding }) = layout.next(packed.len(), call)? {
         call.budget.append(&mut packed, &[0; INTEGER_BYTES_MAX][..padding])?;
@@ -110,8 +111,12 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
 }
 
 fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let (format, data, mut at) = (call.text()?, call.text()?, call.count(1)? - 1);
-    let (format, data, mut results) = (format.as_bytes(), data.as_bytes(), MultiValue::new());
+    let format = call.text()?;
+    let data = call.text()?;
+    let mut at = call.count(1)? - 1;
+    let format = format.as_bytes();
+    let data = data.as_bytes();
+    let mut results = MultiValue::new();
     let mut layout = Layout::new(&format, call)?;
     let too_short = || bad_argument(call.lua, 2, "data string too short");
     while let Some(LayoutItem { letter, bytes, padding }) = layout.next(at, call)? {
@@ -150,7 +155,8 @@ fn number(letter: u8, lowest_first: &[u8]) -> f64 {
 }
 
 fn size(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let (format, mut size) = (call.text()?.as_bytes().to_vec(), 0);
+    let format = call.text()?.as_bytes().to_vec();
+    let mut size = 0;
     let mut layout = Layout::new(&format, call)?;
     while let Some(item) = layout.next(size, call)? {
         if item.bytes == 0 {

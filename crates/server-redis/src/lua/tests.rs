@@ -218,7 +218,8 @@ fn a_budget_may_end_at_any_point() {
                 xpcall(redis.call, tostring) pcall(string.find, 'a', '[') \
                 pcall(string.gsub, 'a', '.', error) redis.error_reply(redis.sha1hex('a')) \
                 return {(cjson.encode(t):gsub('%d', {})), redis.call('echo', 'a')}";
-    let (whole, mut steps) = (run(text), 0);
+    let whole = run(text);
+    let mut steps = 0;
     while run_within(steps, NO_HURRY, text) == "SCRIPT_STEPS_MAX" {
         steps += CHECK_EVERY as usize;
     }

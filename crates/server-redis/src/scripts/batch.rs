@@ -77,12 +77,15 @@ impl Batch {
     /// Runs jobs in order.
     pub(super) fn run(draft: Draft<'static>, jobs: &[Arc<Job>]) -> Self {
         let state = Rc::new(RefCell::new(State::new(draft)));
-        let (mut batch, mut step_count, begun) = (Self::default(), 0, thread_time());
+        let mut batch = Self::default();
+        let mut step_count = 0;
+        let begun = thread_time();
         for job in jobs {
             let budget = Rc::new(ScriptBudget::new(job.departure.clone()));
             let ran = run_job(&state, job, &budget);
             batch.time += budget.time().saturating_sub(FREE_TIME);
-            let (mut state, is_first) = (state.borrow_mut(), batch.answers.is_empty());
+            let mut state = state.borrow_mut();
+            let is_first = batch.answers.is_empty();
             let answers = match (budget.refusal(), ran) {
                 (None, Ok(answers)) => answers,
                 _ if state.is_full && !is_first => break,
@@ -125,7 +128,8 @@ fn run_job(
     if !state.borrow_mut().holds(&job.guards, budget)? {
         return Ok(None);
     }
-    let (called, charged) = (Rc::clone(state), Rc::clone(budget));
+    let called = Rc::clone(state);
+    let charged = Rc::clone(budget);
     let commands: Commands = Rc::new(move |words| called.borrow_mut().call(words, &charged));
     let interpreter = Interpreter::new(budget, &commands)?;
     let mut answers = Vec::with_capacity(job.items.len());
@@ -162,8 +166,12 @@ fn run_job(
 
 impl State {
     fn new(draft: Draft<'static>) -> Self {
-        let (steps, time, refusal) = (Vec::new(), None, None);
-        let (is_full, only_reads, swallowed) = (false, false, Vec::new());
+        let steps = Vec::new();
+        let time = None;
+        let refusal = None;
+        let is_full = false;
+        let only_reads = false;
+        let swallowed = Vec::new();
         Self {
             draft,
             steps,
@@ -315,7 +323,8 @@ mod tests {
 
     fn run(texts: &[&str]) -> Batch {
         let job = |text: &&str| {
-            let (digest, text) = (sha1(text.as_bytes()).into(), text.to_string().into());
+            let digest = sha1(text.as_bytes()).into();
+            let text = text.to_string().into();
             let items = vec![Item::Script(Script { digest, text, ..Script::default() })];
             let (guards, departure) = Default::default();
             Arc::new(Job {

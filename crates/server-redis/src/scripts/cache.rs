@@ -60,7 +60,8 @@ impl ScriptCache {
             return known;
         }
         self.uses += 1;
-        let (used, text) = (self.uses, Bytes::copy_from_slice(text));
+        let used = self.uses;
+        let text = Bytes::copy_from_slice(text);
         self.change(tenant, |texts| {
             texts.by_digest.insert(Arc::clone(digest), (used, text.clone()));
             texts.by_use.insert(used, Arc::clone(digest));
@@ -104,7 +105,8 @@ mod tests {
 
     #[test]
     fn thousands_of_tenants_with_large_scripts_leave_small_ones_alone() {
-        let (mut cache, large) = (ScriptCache::default(), vec![b' '; 100_000]);
+        let mut cache = ScriptCache::default();
+        let large = vec![b' '; 100_000];
         cache.put(&tenant(0), &"lock".into(), b"return 1");
         for number in 1..4_096 {
             cache.put(&tenant(number), &"large".into(), &large);

@@ -95,7 +95,8 @@ impl KeyWorker {
     /// until they are answered.
     fn next_jobs(&self) -> Option<(Arc<[Arc<Job>]>, bool)> {
         let mut all = self.scripts.waiting.lock();
-        let (waiting, now) = (all.get_mut(&self.turn)?, Instant::now());
+        let waiting = all.get_mut(&self.turn)?;
+        let now = Instant::now();
         while let Some(late) = waiting.pop_front_if(|first| first.jobs[0].until <= now) {
             let _ = late.results.send(vec![Err(waited_too_long())]);
         }
@@ -118,7 +119,9 @@ impl KeyWorker {
         jobs: &Arc<[Arc<Job>]>,
         may_move: bool,
     ) -> Result<Vec<GuardedResult>, RedisError> {
-        let (tenant, first, mut jobs) = (&self.turn.0, &jobs[0], Arc::clone(jobs));
+        let tenant = &self.turn.0;
+        let first = &jobs[0];
+        let mut jobs = Arc::clone(jobs);
         let mut unconfirmed = self.time_without_asking().await;
         loop {
             let is_confirmed = unconfirmed.is_none();
@@ -128,7 +131,8 @@ impl KeyWorker {
                     .await
                     .map_err(error_of)?,
             };
-            let (asked, permit) = (Instant::now(), self.scripts.threads.acquire(tenant));
+            let asked = Instant::now();
+            let permit = self.scripts.threads.acquire(tenant);
             let Ok(permit) = timeout_at(first.until, permit).await else {
                 return Ok(vec![Err(waited_too_long())]);
             };
@@ -199,8 +203,10 @@ impl KeyWorker {
         jobs: Arc<[Arc<Job>]>,
     ) -> Result<Batch, RedisError> {
         let (tenant, db, _) = self.turn.clone();
-        let (node, channels) = (self.services.node.clone(), Arc::clone(&self.scripts.channels));
-        let (level, is_torn) = (level(&node), Arc::default());
+        let node = self.services.node.clone();
+        let channels = Arc::clone(&self.scripts.channels);
+        let level = level(&node);
+        let is_torn = Arc::default();
         let keys = NodeKeys { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
         let (sender, done) = oneshot::channel();
         let run = move || {
@@ -233,7 +239,8 @@ impl KeyWorker {
         guards: Vec<RedisKeyGuard>,
         steps: Vec<RedisCommand>,
     ) -> Result<bool, RedisError> {
-        let (node, (tenant, db, _)) = (&self.services.node, &self.turn);
+        let node = &self.services.node;
+        let (tenant, db, _) = &self.turn;
         if steps.is_empty() {
             let held = node
                 .ask(|rows, meta| redis::holds(rows, now.max(meta.clock), tenant, *db, &guards));

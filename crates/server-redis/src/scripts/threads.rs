@@ -112,9 +112,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_scripts_in_a_loop_get_a_third_of_a_core_and_delay_no_other_tenant() {
-        let (threads, budget) = (ScriptThreads::default(), Duration::from_millis(500));
+        let threads = ScriptThreads::default();
+        let budget = Duration::from_millis(500);
         let [slow, quick] = ["slow", "quick"].map(|it| TenantId::new(it).unwrap());
-        let (begun, mut used) = (Instant::now(), Duration::ZERO);
+        let begun = Instant::now();
+        let mut used = Duration::ZERO;
         while begun.elapsed() < Duration::from_secs(60) {
             let permit = threads.acquire(&slow).await;
             tokio::time::sleep(budget).await;

@@ -347,7 +347,8 @@ pub fn rules() -> String {
         .to_owned();
     for (name, expr, time, severity, words) in ALERTS {
         // JSON's strings are YAML's.
-        let (expr, words) = (json!(expr), json!(words));
+        let expr = json!(expr);
+        let words = json!(words);
         page.push_str(&format!(
             "      - alert: {name}\n        expr: {expr}\n        for: {time}\n"
         ));

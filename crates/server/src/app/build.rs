@@ -48,8 +48,10 @@ impl App {
         let client = |error| StartError::listen(config.client_listen, "client_listen", error);
         let peer = |error| StartError::listen(config.peer_listen, "peer_listen", error);
         // A port in use is reported before anything is opened.
-        let (mut client_addr, mut peer_addr) = (config.client_listen, config.peer_listen);
-        let (mut socket, mut peers) = (None, None);
+        let mut client_addr = config.client_listen;
+        let mut peer_addr = config.peer_listen;
+        let mut socket = None;
+        let mut peers = None;
         if simulated.is_none() {
             let bound = accept::bind(client_addr).map_err(client)?;
             client_addr = bound.local_addr().map_err(client)?;
@@ -80,7 +82,8 @@ impl App {
         // A simulation has no threads for it.
         let days = Some(config.login_history_days).filter(|days| *days > 0 && simulated.is_none());
         let history = days.map(|days| {
-            let (clock, lost) = (Arc::clone(&clock), Arc::clone(&metrics.login_events_lost));
+            let clock = Arc::clone(&clock);
+            let lost = Arc::clone(&metrics.login_events_lost);
             Arc::new(History::new(&config.data_dir, days, clock, lost))
         });
         let events = Arc::new(EventFanout { log, history, ..EventFanout::default() });
@@ -123,7 +126,8 @@ impl App {
         // Both are set only here.
         let _ = metrics.protection.set(Protection { missing, served });
         let _ = metrics.settings.set(config.without_secrets());
-        let (limited, near) = (Arc::clone(&metrics.limited), Arc::clone(&metrics.near_limit));
+        let limited = Arc::clone(&metrics.limited);
+        let near = Arc::clone(&metrics.near_limit);
         let limits = Arc::new(Limits::new(&config.limits, limited, near));
         let parts = Parts {
             config,
@@ -154,7 +158,8 @@ fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerif
 
 /// Platforms set OpenTelemetry's variables for all their programs, so wrong ones stop no node.
 fn trace_collector(config: &Config) -> Option<Collector> {
-    let (url, authorities) = (&config.trace_collector, &config.outgoing_tls_authorities);
+    let url = &config.trace_collector;
+    let authorities = &config.outgoing_tls_authorities;
     let found = Collector::find(url, authorities, &|name| std::env::var(name).ok());
     found.inspect_err(|why| warn!("this node exports no traces: {why}")).ok().flatten()
 }
@@ -165,7 +170,8 @@ fn audit_log(
     metrics: &Metrics,
     clock: &Arc<dyn Clock>,
 ) -> Result<Arc<Audit>, StartError> {
-    let (file, clock) = (&config.audit_log, Arc::clone(clock));
+    let file = &config.audit_log;
+    let clock = Arc::clone(clock);
     if file.as_os_str().is_empty() {
         return Ok(Audit::off(clock));
     }

@@ -30,7 +30,8 @@ pub(super) fn open(
 ) -> Port {
     let dispatcher = &endpoints.dispatcher;
     let services = dispatcher.services();
-    let (cluster, bytes_max) = (services.node.cluster(), config.message_bytes_max);
+    let cluster = services.node.cluster();
+    let bytes_max = config.message_bytes_max;
     let outstanding_max = config.pipeline_outstanding_max;
     let room = Arc::new(RequestRoom::new(memory::for_state() / 2, bytes_max));
     let pipelines = Pipelines {

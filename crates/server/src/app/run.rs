@@ -63,7 +63,8 @@ impl App {
         let health_service = HealthService::from_health_reporter(reporter.clone());
         let health_service = HealthServer::new(HealthChecks(health_service));
         health::report(&reporter, false).await;
-        let (progress, disk) = (starting.progress(), Arc::clone(starting.disk()));
+        let progress = starting.progress();
+        let disk = Arc::clone(starting.disk());
         let gate = Gate {
             health: LocalService::named(health_service.clone()).1,
             waiting: grpc::before_start::service(starting.progress(), metrics.started),
@@ -111,8 +112,8 @@ impl App {
             never = log_why_it_waits(&progress, &why_not) => match never {},
         };
         info!(node = node.id(), cluster = %node.cluster(), "started");
-        let (drain_time, events) =
-            (Duration::from_millis(config.drain_ms), Arc::clone(&parts.events));
+        let drain_time = Duration::from_millis(config.drain_ms);
+        let events = Arc::clone(&parts.events);
         let services = parts.services(node, account, closing);
         let mut tasks = JoinSet::new();
         // Before the first call that the audit log must contain.
@@ -196,11 +197,12 @@ impl Parts {
         redis: &Arc<RedisServer>,
         health: HealthServer<HealthChecks>,
     ) -> Arc<Transmitter> {
-        let (config, lock_waiters) = (&self.config, Arc::clone(&self.events.lock_waiters));
+        let config = &self.config;
+        let lock_waiters = Arc::clone(&self.events.lock_waiters);
         let dispatcher = Dispatcher::new(Arc::clone(services), lock_waiters, self.spans.clone());
         let http_client = HttpClient::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
-        let (token_keys, ttl) =
-            (self.token_keys.clone(), Duration::from_secs(config.status_list_ttl_s));
+        let token_keys = self.token_keys.clone();
+        let ttl = Duration::from_secs(config.status_list_ttl_s);
         let transmitter =
             Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), http_client, ttl);
         services.node.answer_others(Box::new(RelayedCalls {
@@ -209,7 +211,8 @@ impl Parts {
             port: Arc::downgrade(port),
             redis: Arc::downgrade(redis),
         }));
-        let (configured, keys) = (config.gateway_clients.clone(), self.client_keys.clone());
+        let configured = config.gateway_clients.clone();
+        let keys = self.client_keys.clone();
         let clients = Clients::new(configured, keys, Arc::clone(&self.clock));
         let subject_issuers = config.subject_issuers.clone();
         let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
@@ -245,7 +248,8 @@ impl Parts {
 
 /// The configured number of connections, or fewer if this process may not open enough files.
 fn connection_limit(config: &Config) -> ConnectionLimit {
-    let (wanted, files) = (config.connections_max, open_files::raise());
+    let wanted = config.connections_max;
+    let files = open_files::raise();
     let connections_max = open_files::connections(wanted, files);
     if connections_max < wanted {
         warn!(

@@ -130,7 +130,8 @@ impl Archive {
         name: Name,
         keys: &BackupKeys,
     ) -> Result<Finding, BackupError> {
-        let (name, keys) = (name.to_string(), keys.clone());
+        let name = name.to_string();
+        let keys = keys.clone();
         let begin = match &self.place {
             Place::Bucket(it) => self.steps.in_bucket(0, it.beginning(&name, HEADER_BYTES)).await?,
             Place::Folder(folder) => self.on_disk(&folder.join(&name), beginning).await?,
@@ -159,7 +160,8 @@ impl Archive {
             let (file, bytes) = self.fetch(node, name).await?;
             let log = 2 * LogOptions::default().segment_bytes;
             self.check_room(node, &self.scratch, TRIAL_ROOM * bytes + log).await?;
-            let (read, keys) = (file.clone(), keys.clone());
+            let read = file.clone();
+            let keys = keys.clone();
             let restore = move || {
                 background::let_others_first();
                 offline::restore(&read, keys.current(), &plan).map_err(explain)
@@ -184,9 +186,12 @@ impl Archive {
         self.on_disk(dir, move |dir| prepare(dir, name)).await?;
         let with_own_key = keys.passphrase.forms().next().is_none();
         let backup = node.backup(with_own_key).await.map_err(explain)?;
-        let (file, bytes) = (dir.join(name.to_string()), backup.bytes);
+        let file = dir.join(name.to_string());
+        let bytes = backup.bytes;
         self.check_room(node, dir, bytes).await?;
-        let (pieces, to, keys) = (backup.stream().map_err(explain)?, file.clone(), keys.clone());
+        let pieces = backup.stream().map_err(explain)?;
+        let to = file.clone();
+        let keys = keys.clone();
         let write = move || {
             // It is of no use, and the next attempt has another name.
             let abandon = |_: &_| drop(RealDisk.remove(&to.with_added_extension("partial")));
@@ -205,7 +210,8 @@ impl Archive {
         self.with_scratch(async {
             let (file, bytes) = self.fetch(node, name).await?;
             let begin = self.on_disk(&file, beginning).await?;
-            let (read, keys) = (file.clone(), keys.clone());
+            let read = file.clone();
+            let keys = keys.clone();
             self.steps
                 .in_file(&file, bytes, move || keys.verify(&read, &begin, is_expected))
                 .await?
@@ -226,7 +232,8 @@ impl Archive {
         };
         let (bytes, mut download) = self.steps.in_bucket(0, bucket.get(&name)).await?;
         self.check_room(node, &self.scratch, bytes).await?;
-        let (file, (sender, pieces)) = (self.scratch.join(&name), mpsc::channel(4));
+        let file = self.scratch.join(&name);
+        let (sender, pieces) = mpsc::channel(4);
         let receive = async move {
             while let Some(piece) = download.next().await
                 && sender.send(piece).await.is_ok()
@@ -251,7 +258,8 @@ impl Archive {
     }
 
     async fn check_room(&self, node: &Node, dir: &Path, bytes: u64) -> Result<(), BackupError> {
-        let (data_dir, needed) = (self.data_dir.clone(), node.needed_space());
+        let data_dir = self.data_dir.clone();
+        let needed = node.needed_space();
         self.on_disk(dir, move |dir| leave_room(dir, bytes, &data_dir, needed)).await
     }
 
@@ -325,7 +333,8 @@ fn write(mut pieces: Pieces, to: &Path, keys: BackupKeys) -> Result<Verified, Ba
 
 /// Saves a download of at most so many bytes.
 fn save(mut pieces: Pieces, to: &Path, bytes: u64) -> io::Result<()> {
-    let (file, mut at) = (RealDisk.create_new(to)?, 0);
+    let file = RealDisk.create_new(to)?;
+    let mut at = 0;
     while let Some(piece) = pieces.blocking_recv().transpose()? {
         if at + piece.len() as u64 > bytes {
             return Err(io::Error::other("the storage sends more than the backup has"));

@@ -65,7 +65,8 @@ impl Bucket {
     /// tag.
     pub(super) async fn list(&self, prefix: &str) -> io::Result<Vec<(String, String)>> {
         let prefix = format!("{}{prefix}", self.folder);
-        let (mut names, mut page_token) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut page_token = None;
         for _ in 0..PAGES_MAX {
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
             let page = self.store.list_paginated(Some(&prefix), options).await;
@@ -90,8 +91,8 @@ impl Bucket {
     async fn upload(&self, key: &Key, file: &Path) -> io::Result<()> {
         let file = RealDisk.open_to_read(file)?;
         let bytes = file.len()?;
-        let (mut pieces, part_bytes) =
-            (pieces(file, bytes)?, PART_BYTES.max(bytes / PARTS_MAX + 1));
+        let mut pieces = pieces(file, bytes)?;
+        let part_bytes = PART_BYTES.max(bytes / PARTS_MAX + 1);
         if bytes <= part_bytes {
             self.store.put(key, next_part(&mut pieces, bytes).await?.unwrap_or_default()).await?;
             return Ok(());
@@ -129,7 +130,8 @@ impl Bucket {
 
     /// Reads at least the first `bytes` of an object, or all of a shorter one.
     pub(super) async fn beginning(&self, name: &str, bytes: usize) -> io::Result<Vec<u8>> {
-        let ((_, mut pieces), mut begin) = (self.get(name).await?, Vec::new());
+        let (_, mut pieces) = self.get(name).await?;
+        let mut begin = Vec::new();
         while begin.len() < bytes
             && let Some(piece) = pieces.try_next().await?
         {
@@ -150,7 +152,8 @@ impl Bucket {
     }
 
     fn failed(&self, action: &str, name: &str, error: &dyn Display) -> io::Error {
-        let (Self { address, folder, .. }, error) = (self, error.to_string());
+        let Self { address, folder, .. } = self;
+        let error = error.to_string();
         let why = connector::own_words(&error).replace(char::is_control, " ");
         io::Error::other(format!("can't {action} {address}/{folder}{name}: {why}"))
     }
@@ -166,7 +169,8 @@ async fn next_part(
     pieces: &mut mpsc::Receiver<io::Result<Bytes>>,
     bytes: u64,
 ) -> io::Result<Option<PutPayload>> {
-    let (mut part, mut collected) = (Vec::new(), 0);
+    let mut part = Vec::new();
+    let mut collected = 0;
     while collected < bytes
         && let Some(piece) = pieces.recv().await.transpose()?
     {

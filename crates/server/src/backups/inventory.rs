@@ -143,7 +143,8 @@ impl Inventory {
     /// Describes the backups that none of this node's keys opens.
     pub(super) fn missing_keys(&self) -> Option<String> {
         let mut locked = self.findings.iter().filter(|(_, it)| matches!(it, Finding::NeedsKey(_)));
-        let (count, (name, finding)) = (locked.clone().count(), locked.next_back()?);
+        let count = locked.clone().count();
+        let (name, finding) = locked.next_back()?;
         Some(format!("it lacks the key for {count} of the backups: {name} {finding}"))
     }
 }
@@ -156,8 +157,8 @@ mod tests {
 
     #[test]
     fn a_backup_that_was_overwritten_or_read_too_long_ago_no_longer_counts() {
-        let (name, mut inventory) =
-            (Name::new(ClusterId([7; 16]), UnixMs(0)), Inventory::default());
+        let name = Name::new(ClusterId([7; 16]), UnixMs(0));
+        let mut inventory = Inventory::default();
         inventory.update([(name, "first".to_owned())].into());
         inventory.note(name, Finding::Opens { at: Instant::now(), with_current_key: true });
         assert_eq!(inventory.newest_that_opened(Duration::ZERO), None);

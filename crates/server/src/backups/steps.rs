@@ -74,12 +74,14 @@ impl Steps {
         step: impl Future<Output = io::Result<T>>,
     ) -> Result<T, BackupError> {
         let usual = LOG_EVERY + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        let (begun, mut step) = (Instant::now(), pin!(step));
+        let begun = Instant::now();
+        let mut step = pin!(step);
         loop {
             if let Ok(done) = timeout(LOG_EVERY, &mut step).await {
                 return done.map_err(explain);
             }
-            let (waited, seconds) = (begun.elapsed(), begun.elapsed().as_secs());
+            let waited = begun.elapsed();
+            let seconds = begun.elapsed().as_secs();
             if waited >= usual * GIVEN_UP_AFTER {
                 return Err(format!("{storage} did not answer within {seconds} s"));
             } else if waited >= usual {

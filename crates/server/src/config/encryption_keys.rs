@@ -93,7 +93,8 @@ async fn output_of(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut child = command.spawn()?;
     let mut output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut printed = Zeroizing::new(Vec::with_capacity(PRINTED_BYTES_MAX));
-    let (mut is_open, mut runs) = (true, true);
+    let mut is_open = true;
+    let mut runs = true;
     while is_open || runs {
         let is_done = !runs && !printed.is_empty();
         tokio::select! {

@@ -45,7 +45,8 @@ pub fn misspelled<'n>(names: impl IntoIterator<Item = &'n str>, others: &[&str])
         let bare = known.iter().filter_map(|known| known.strip_prefix(PREFIX));
         let bare: Vec<String> = bare.map(str::to_ascii_lowercase).collect();
         let meant = nearest(&key, bare.iter().map(String::as_str))?;
-        let (name, meant) = (name.escape_debug(), Config::env_name(meant));
+        let name = name.escape_debug();
+        let meant = Config::env_name(meant);
         Some(format!("the environment variable {name} is not known: did you mean {meant}?"))
     });
     problems.collect()

@@ -175,9 +175,10 @@ impl Layers {
     /// [`ConfigError`] names the key and where it stands.
     pub fn load(&self) -> Result<Config, ConfigError> {
         let mut explained = self.explain();
-        match explained.faults.is_empty() {
-            true => Ok(explained.config),
-            false => Err(explained.faults.remove(0)),
+        if explained.faults.is_empty() {
+            Ok(explained.config)
+        } else {
+            Err(explained.faults.remove(0))
         }
     }
 
@@ -230,7 +231,8 @@ fn file(all: &mut Explained, path: &Path, text: &str) {
     let table: toml::Table = match text.parse() {
         Ok(table) => table,
         Err(source) => {
-            let (path, source) = (path.to_owned(), Box::new(source));
+            let path = path.to_owned();
+            let source = Box::new(source);
             all.faults.push(ConfigError::Syntax { path, source });
             return;
         }

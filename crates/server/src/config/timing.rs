@@ -53,8 +53,9 @@ impl Config {
 
     pub(super) fn check_timers(&self, faults: &mut Faults) {
         let Timers { heartbeat, election_min, election_max } = self.timers();
-        let (heartbeat, election_min, election_max) =
-            (millis(heartbeat), millis(election_min), millis(election_max));
+        let heartbeat = millis(heartbeat);
+        let election_min = millis(election_min);
+        let election_max = millis(election_max);
         // Where a value comes from that nobody has written down.
         let source = |set: Option<u64>| match set {
             Some(_) => String::new(),
@@ -91,7 +92,8 @@ impl Config {
             ("election_max_ms", self.election_max_ms, needed.election_max_ms),
         ];
         let too_short = timers.into_iter().filter_map(|(key, set, needed)| {
-            let (set, needed) = (set?, needed?);
+            let set = set?;
+            let needed = needed?;
             (set < needed).then(|| {
                 format!(
                     "{key} is set to {set} and wins over timing = \"{}\", which has {needed}: \

@@ -30,7 +30,8 @@ impl Entry for TokenKeys {
     }
 
     fn to_toml(&self) -> String {
-        let (tenant, file) = (quoted(&self.tenant), quoted(&self.file.display().to_string()));
+        let tenant = quoted(&self.tenant);
+        let file = quoted(&self.file.display().to_string());
         let issuer = self.issuer.as_deref().map(|issuer| format!(", issuer = {}", quoted(issuer)));
         format!("{{ tenant = {tenant}, file = {file}{} }}", issuer.unwrap_or_default())
     }

@@ -100,9 +100,10 @@ impl Gate {
         let admitted = port::method(&request).is_none_or(|method| {
             self.access.check(&method, &caller, None).is_ok() && self.access.knows(&caller)
         });
-        match admitted {
-            true => answer_with_room(port, request),
-            false => Box::pin(answer_late(port.clone(), Arc::clone(&self.access), caller, request)),
+        if admitted {
+            answer_with_room(port, request)
+        } else {
+            Box::pin(answer_late(port.clone(), Arc::clone(&self.access), caller, request))
         }
     }
 
@@ -126,9 +127,10 @@ impl Gate {
         if let Err(failure) = self.access.check(path, &caller, None) {
             // Identities are known only after the start, so callers with a proof get this failure
             // instead.
-            let failure = match caller.is_anonymous() {
-                true => self.access.refused(path, &caller, None, failure),
-                false => failures::not_started(&self.progress),
+            let failure = if caller.is_anonymous() {
+                self.access.refused(path, &caller, None, failure)
+            } else {
+                failures::not_started(&self.progress)
             };
             return refuse(&request, failure);
         }

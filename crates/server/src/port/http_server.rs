@@ -44,7 +44,8 @@ pub(crate) async fn serve(
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
         // Calls have their own deadlines. This one ends calls whose body never arrives.
         .timeout(Duration::from_millis(DEADLINE_MS_MAX));
-    let (mut incoming, mut servers) = (Box::pin(incoming), JoinSet::new());
+    let mut incoming = Box::pin(incoming);
+    let mut servers = JoinSet::new();
     loop {
         let connection = tokio::select! {
             biased;
@@ -58,7 +59,8 @@ pub(crate) async fn serve(
         };
         let Some(connection) = connection else { break };
         let Ok(connection) = connection else { continue };
-        let (slot, mut closing) = (connection.connect_info(), closing.clone());
+        let slot = connection.connect_info();
+        let mut closing = closing.clone();
         let leaves = async move {
             tokio::select! {
                 biased;

@@ -55,7 +55,8 @@ impl RelayHandler for RelayedCalls {
             let redis = self.redis.upgrade();
             return Box::pin(async move { redis?.run_relayed(&read).await });
         }
-        let (dispatcher, port) = (self.dispatcher.upgrade(), self.port.upgrade());
+        let dispatcher = self.dispatcher.upgrade();
+        let port = self.port.upgrade();
         Box::pin(async move {
             let dispatcher = dispatcher?;
             let mut called = Extensions::new();

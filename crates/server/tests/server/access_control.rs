@@ -281,7 +281,8 @@ async fn every_method_and_path_is_open_to_those_who_may_and_to_nobody_else() {
     let guarded = Guarded::start().await;
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
     let expected: BTreeMap<&str, &str> = METHODS.iter().copied().collect();
-    let (mut walked, mut refused) = (0, Vec::new());
+    let mut walked = 0;
+    let mut refused = Vec::new();
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let name = method.full_name().to_owned();
         let may = expected.get(&*name).unwrap_or_else(|| panic!("{name} has no line here"));

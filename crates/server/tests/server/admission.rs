@@ -198,12 +198,13 @@ async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mu
 
     let mut bytes = [0; 16];
     OsEntropy.fill(&mut bytes).expect("random bytes");
-    let (tenant, name) =
-        (TENANT.to_owned(), v1::RequestName { id: bytes.to_vec().into(), age_ms: 0 });
+    let tenant = TENANT.to_owned();
+    let name = v1::RequestName { id: bytes.to_vec().into(), age_ms: 0 };
     let family = json!({ "tenant": TENANT, "familyId": login.family });
     match door {
         Door::Grpc => {
-            let (request, session) = (Some(name), "browser".to_owned());
+            let request = Some(name);
+            let session = "browser".to_owned();
             let end = v1::EndSessionRequest { tenant, request, session, ..Default::default() };
             let mut sessions =
                 v1::session_service_client::SessionServiceClient::new(rig.channel.clone());
@@ -211,7 +212,8 @@ async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mu
             ended.map_or_else(|status| Seen::of_error(status.message()), |_| Seen::Admitted)
         }
         Door::GrpcPipeline => {
-            let (request, subject) = (Some(name), "alice".to_owned());
+            let request = Some(name);
+            let subject = "alice".to_owned();
             let revoke = v1::RevokeWhereRequest { tenant, request, subject, ..Default::default() };
             let request = Some(v1::operation::Request::RevokeWhere(revoke));
             let operation = v1::Operation { deadline_ms: 20_000, request, ..Default::default() };
@@ -266,7 +268,8 @@ async fn named_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_door_names_who_ends_logins_and_who_is_refused() {
-    let (allowed, forbidden) = (Caller::allowed(), Caller::forbidden());
+    let allowed = Caller::allowed();
+    let forbidden = Caller::forbidden();
     for (door, action) in DOORS {
         let (rig, login) = node(|config| config.access_control = true).await;
         let mut redis = forbidden.redis(&rig).await;

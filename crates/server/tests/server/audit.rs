@@ -133,13 +133,12 @@ async fn a_log_that_is_full_stops_operators_only_where_it_is_required() {
             ..Default::default()
         };
         let made = rig.tenants().create_tenant(soon(tenant)).await;
-        match required {
-            false => drop(made.expect("the log need not be written")),
-            true => {
-                let status = made.expect_err("nothing may happen unseen");
-                assert_eq!(status.code(), Code::Unavailable);
-                assert!(status.message().contains("audit log"), "{status}");
-            }
+        if required {
+            let status = made.expect_err("nothing may happen unseen");
+            assert_eq!(status.code(), Code::Unavailable);
+            assert!(status.message().contains("audit log"), "{status}");
+        } else {
+            drop(made.expect("the log need not be written"))
         }
         let page = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
         let lost = page.lines().find(|line| line.contains("audit_lines_total{result=\"lost\"}"));
@@ -218,7 +217,8 @@ async fn a_flood_of_logouts_is_whole_in_the_log_of_a_node_that_stops_at_once() {
     rig.family(1).await;
     let revoke = |tag: u64| {
         let name = v1::RequestName { id: u128::from(tag).to_be_bytes().to_vec().into(), age_ms: 0 };
-        let (tenant, request) = (TENANT.to_owned(), Some(name));
+        let tenant = TENANT.to_owned();
+        let request = Some(name);
         let revoke =
             v1::RevokeFamilyRequest { tenant, request, family_id: id(1), ..Default::default() };
         operation(tag, v1::operation::Request::RevokeFamily(revoke))

@@ -94,7 +94,8 @@ async fn a_node_that_can_make_no_backup_reports_it() {
 #[tokio::test]
 async fn a_file_that_hangs_is_reported_and_holds_up_neither_the_node_nor_later_backups() {
     let dir = tempfile::tempdir().unwrap();
-    let (pipe, folder) = (dir.path().join("passphrase"), dir.path().join("backups"));
+    let pipe = dir.path().join("passphrase");
+    let folder = dir.path().join("backups");
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let mut config = config(&dir.path().join("data"));
     config.backup_to = folder.display().to_string();

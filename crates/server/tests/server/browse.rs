@@ -36,7 +36,8 @@ async fn logins_are_listed_newest_first_and_found_by_the_beginning_of_a_name() {
     for (name, client) in names.iter().zip(["web", "tv", "mobile"].iter().cycle()) {
         log_in(&rig, name, client).await;
     }
-    let (mut listed, mut token) = (Vec::new(), json!(""));
+    let mut listed = Vec::new();
+    let mut token = json!("");
     while listed.is_empty() || token != "" {
         let asked = json!({ "kind": "LOGIN_KIND_FAMILY", "pageToken": token });
         let mut page = browse(&rig, "ListLogins", asked).await;
@@ -63,7 +64,8 @@ async fn a_theft_leads_to_its_user_until_that_user_is_erased() {
         ask(&rig, "/v1/TokenService/Rotate", asked).await;
     }
     let rig = Rig::start_in(rig.stop().await).await;
-    let (thefts, alice) = (json!({ "kind": "EVENT_KIND_THEFT" }), json!({ "subject": "alice" }));
+    let thefts = json!({ "kind": "EVENT_KIND_THEFT" });
+    let alice = json!({ "subject": "alice" });
     let listed = browse(&rig, "ListEvents", thefts.clone()).await;
     assert_eq!(column(&listed["events"], "subject"), ["alice"]);
     let story = browse(&rig, "GetTimeline", alice.clone()).await;
@@ -111,8 +113,8 @@ async fn the_apps_of_a_deleted_tenant_reach_no_other_one() {
             .status
     };
     assert_eq!(create("default").await, 200);
-    let (token, delete) =
-        (log_in(&rig, "alice", "web").await, "/admin/v1/TenantService/DeleteTenant");
+    let token = log_in(&rig, "alice", "web").await;
+    let delete = "/admin/v1/TenantService/DeleteTenant";
     assert_eq!(call(rig.addr, delete, &json!({ "tenant": TENANT })).await.status, 400);
     ask(&rig, delete, json!({ "forever": true })).await;
 

@@ -45,7 +45,8 @@ async fn a_token_is_made_on_one_node_rotated_on_another_and_seen_on_the_third() 
             followers.push(rig);
         }
     }
-    let (one, two) = (followers[0], followers[1]);
+    let one = followers[0];
+    let two = followers[1];
     // The second follower may not know tenant, key or family yet when it is asked: it must find
     // out.
     one.create_tenant().await;

@@ -213,7 +213,9 @@ async fn a_client_that_can_not_resume_gets_an_event_that_clears_its_position() {
     let id = source.next().await.id.expect("an id");
     let mut parts = id.split('.').map(str::to_owned);
     let mut part = || parts.next().expect("three parts");
-    let (cluster, position, at) = (part(), part(), part());
+    let cluster = part();
+    let position = part();
+    let at = part();
     let long_ago = at.parse::<u64>().expect("a number") - 24 * 60 * 60 * 1_000;
     let old = format!("{cluster}.{position}.{long_ago}");
     let elsewhere = format!("{}.{position}.{at}", "09".repeat(16));

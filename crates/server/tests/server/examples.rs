@@ -77,7 +77,8 @@ fn the_pages_list_replies_in_the_order_in_which_they_are_answered() {
 fn what_the_entries_name_is_there() {
     let known: Vec<String> = reference::operations().into_iter().map(|it| it.name).collect();
     for operation in reference::operations() {
-        let (name, entry) = (&operation.name, operation.entry.expect("an entry"));
+        let name = &operation.name;
+        let entry = operation.entry.expect("an entry");
         for transcript in &entry.transcripts {
             let path = root().join(format!("crates/core/tests/transcripts/{transcript}.txt"));
             assert!(path.exists(), "{name}: there is no transcript {transcript:?}");

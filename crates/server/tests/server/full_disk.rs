@@ -71,7 +71,8 @@ async fn who(rig: &Rig, key: &ApiKey) -> Result<String, Status> {
 async fn a_member_that_can_not_keep_up_knows_who_calls_and_answers_reads() {
     let signer = Signer::new("1", Algorithm::ES256);
     let (keys, _beside) = published(&[&signer], None);
-    let (disks, peers) = ([(); 3].map(|()| MemDisk::new()), peers());
+    let disks = [(); 3].map(|()| MemDisk::new());
+    let peers = peers();
     let start = async |access_control: bool, key: Option<&ApiKey>| {
         let starting = disks.iter().zip(&peers).map(|(disk, peers)| {
             let dir = tempfile::tempdir().expect("a directory");
@@ -82,7 +83,8 @@ async fn a_member_that_can_not_keep_up_knows_who_calls_and_answers_reads() {
         });
         join_all(starting).await
     };
-    let (operator, server) = (key(1), key(2));
+    let operator = key(1);
+    let server = key(2);
     let rigs = start(false, None).await;
     rigs[0].create_tenant().await;
     let set = identity("operator", &operator, admin::Role::Operator);

@@ -132,7 +132,8 @@ async fn a_mutation_needs_no_name_and_a_key_makes_calls_one_request() {
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.json()
     };
-    let (first, second) = (position(None, &cut).await, position(None, &cut).await);
+    let first = position(None, &cut).await;
+    let second = position(None, &cut).await;
     assert_ne!(first["position"], second["position"], "each is a request of its own");
     let first = position(Some("logout-1"), &cut).await;
     assert_eq!(position(Some("logout-1"), &cut).await["position"], first["position"]);

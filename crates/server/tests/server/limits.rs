@@ -81,7 +81,8 @@ async fn on_a_pipeline_each_operation_is_counted_by_itself() {
     let message = v1::PipelineRequest { operations: (0..6).map(operation).collect() };
     let asked = tokio_stream::once(message);
     let mut answers = rig.pipelines().pipeline(asked).await.expect("a stream").into_inner();
-    let (mut taken, mut refused) = (0, 0);
+    let mut taken = 0;
+    let mut refused = 0;
     while let Some(answer) = answers.message().await.expect("no error") {
         for result in answer.results {
             match result.response {

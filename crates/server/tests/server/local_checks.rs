@@ -41,7 +41,8 @@ async fn only_what_is_active_and_far_from_its_end_is_answered_locally() {
         done(&rig, path, body)
     };
     let session = |name, ms| json!({ "session": name, "subject": name, "lifetimeMs": ms });
-    let (alice, bob) = (json!({ "subject": "alice" }), json!({ "subject": "bob" }));
+    let alice = json!({ "subject": "alice" });
+    let bob = json!({ "subject": "bob" });
     call("/v1/SessionService/CreateSession", session("alice", 600_000)).await;
     call("/v1/SessionService/CreateSession", session("bob", 600_000)).await;
     call("/v1/RevocationService/RevokeWhere", bob.clone()).await;
@@ -70,7 +71,8 @@ async fn only_what_is_active_and_far_from_its_end_is_answered_locally() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_kind_of_reference_tokens_becomes_local_by_their_introspection() {
-    let (rig, token) = (start().await, "at-3f1c8a52b7d94e60a1c5d2e8");
+    let rig = start().await;
+    let token = "at-3f1c8a52b7d94e60a1c5d2e8";
     done(&rig, SET, json!({ "enabled": true })).await;
     keep(&rig, 20, token, json!({ "client_id": CLIENT }).to_string().as_bytes()).await;
     let form = format!("token={token}");

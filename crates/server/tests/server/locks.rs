@@ -198,7 +198,8 @@ async fn those_who_wait_are_sent_elsewhere_by_a_server_that_stops() {
 }
 
 fn awaiting(after_fence: u64, wait_ms: u64) -> v1::AwaitRequest {
-    let (tenant, lock) = (TENANT.into(), "l".into());
+    let tenant = TENANT.into();
+    let lock = "l".into();
     v1::AwaitRequest { tenant, lock, after_fence, wait_ms, consistency: None }
 }
 

@@ -389,7 +389,8 @@ async fn keep(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, tonic::S
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_the_cluster_keeps_revokes_beside_those_of_the_settings() {
     let rig = start().await;
-    let (first, second) = (rig.family(1).await, rig.family(2).await);
+    let first = rig.family(1).await;
+    let second = rig.family(2).await;
     let form = |holder, secret| {
         format!("token={}&client_id={CLIENT}&client_secret={secret}", text(holder))
     };

@@ -464,7 +464,8 @@ async fn what_a_receiver_echoes_of_its_token_and_credential_is_not_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_shows_its_certificate() {
     const DAY: Duration = Duration::from_secs(86_400);
-    let (dir, beside) = (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("one"));
+    let dir = tempfile::tempdir().expect("one");
+    let beside = tempfile::tempdir().expect("one");
     let (authority, _) = Authority::new("acme", DAY).expect("an authority");
     let save = |name: &str, text: &str| {
         let path = beside.path().join(name);
@@ -512,7 +513,8 @@ async fn a_client_shows_its_certificate() {
 /// Nothing else on this machine trusts it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receivers_certificate_may_come_from_an_authority_that_a_setting_names() {
-    let (dir, beside) = (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("one"));
+    let dir = tempfile::tempdir().expect("one");
+    let beside = tempfile::tempdir().expect("one");
     let pki = Pki::new(beside.path()).expect("an authority");
     pki.node("receiver", beside.path()).expect("a certificate");
     let [certificate, key] = ["cert.pem", "key.pem"].map(|name| beside.path().join(name));
@@ -548,7 +550,8 @@ async fn an_introspection_is_signed_for_those_who_want_it() {
     let answer =
         request(rig.addr, "POST", INTROSPECT, &headers, b"token=tGzv3JOkF0XG5Qx2TlKWIA").await;
     assert_eq!(answer.header("content-type"), Some(accept.1));
-    let (header, claims) = (part(&answer.body, 0), part(&answer.body, 1));
+    let header = part(&answer.body, 0);
+    let claims = part(&answer.body, 1);
     assert_eq!(header["typ"], "token-introspection+jwt");
     assert_eq!((&claims["iss"], &claims["aud"]), (&json!(ISSUER), &json!("api")));
     assert_eq!(claims["token_introspection"], json!({ "active": false }));

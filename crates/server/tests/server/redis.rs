@@ -50,7 +50,8 @@ impl Redis {
 
     async fn answer(&mut self) -> String {
         // How many parts are still to come, for each array that has begun.
-        let (mut shown, mut left) = (String::new(), vec![1_usize]);
+        let mut shown = String::new();
+        let mut left = vec![1_usize];
         loop {
             while left.last() == Some(&0) {
                 left.pop();
@@ -164,7 +165,8 @@ async fn a_pipeline_in_pieces_is_answered_in_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_is_done_whole_or_not_at_all() {
     let rig = Rig::start().await;
-    let (mut one, mut other) = (Redis::log_in(&rig).await, Redis::log_in(&rig).await);
+    let mut one = Redis::log_in(&rig).await;
+    let mut other = Redis::log_in(&rig).await;
     one.talk(&[
         ("WATCH stock", "OK"),
         ("MULTI", "OK"),
@@ -211,11 +213,11 @@ async fn a_transaction_is_done_whole_or_not_at_all() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watched_key_that_was_absent_or_ends_stops_the_transaction() {
     let rig = Rig::start().await;
-    let (mut one, mut other) = (Redis::log_in(&rig).await, Redis::log_in(&rig).await);
-    let (failing, passing) = (
-        [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "nil"), ("EXISTS mine", "0")],
-        [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "[OK]"), ("DEL mine", "1")],
-    );
+    let mut one = Redis::log_in(&rig).await;
+    let mut other = Redis::log_in(&rig).await;
+    let failing =
+        [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "nil"), ("EXISTS mine", "0")];
+    let passing = [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "[OK]"), ("DEL mine", "1")];
     one.talk(&[("WATCH code", "OK"), ("GET code", "nil")]).await;
     other.talk(&[("SET code a", "OK")]).await;
     one.talk(&failing).await;
@@ -280,7 +282,8 @@ async fn scripts_run_whole_and_many_on_one_key_at_once() {
     let before = rig.status().await.committed_index;
     let mut callers = Vec::new();
     for _ in 0..16 {
-        let (mut redis, digest) = (Redis::log_in(&rig).await, digest.clone());
+        let mut redis = Redis::log_in(&rig).await;
+        let digest = digest.clone();
         callers.push(tokio::spawn(async move {
             for _ in 0..25 {
                 let answer = redis.ask(&["EVALSHA", &digest, "1", "hits", "60000"]).await;
@@ -408,7 +411,8 @@ async fn with_access_control_the_password_is_an_api_key() {
     let rig = Rig::start_as(dir, config, Some(keys[0].clone())).await;
 
     let mut redis = Redis::connect(&rig).await;
-    let (good, poor) = (keys[0].reveal(), keys[1].reveal());
+    let good = keys[0].reveal();
+    let poor = keys[1].reveal();
     redis.talk(&[("GET a", "-NOAUTH"), ("MULTI", "-NOAUTH"), ("HELLO 3", "-NOAUTH")]).await;
     redis.talk(&[("AUTH wrong", "-WRONGPASS")]).await;
     let refused = redis.ask(&["AUTH", poor]).await;
@@ -429,7 +433,8 @@ async fn with_access_control_the_password_is_an_api_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_read_between_the_writes_of_a_pipeline_is_answered_in_its_place() {
     let rig = Rig::start().await;
-    let (mut redis, large) = (Redis::log_in(&rig).await, "x".repeat(200_000));
+    let mut redis = Redis::log_in(&rig).await;
+    let large = "x".repeat(200_000);
     assert_eq!(redis.ask(&["SET", "a", &large]).await, "OK");
     let count = command(&["INCR", "n"]);
     redis.send(&[count.clone(), command(&["MGET", "a", "a", "n"]), count].concat()).await;

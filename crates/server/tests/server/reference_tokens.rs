@@ -66,7 +66,8 @@ async fn a_reference_token_is_described_by_its_record() {
         assert_eq!(&members[member], value, "{members}");
     }
     assert_eq!((&members["active"], &members["token_type"]), (&json!(true), &json!("Bearer")));
-    let (issued, ends) = (members["iat"].as_u64(), members["exp"].as_u64());
+    let issued = members["iat"].as_u64();
+    let ends = members["exp"].as_u64();
     assert!(issued.zip(ends).is_some_and(|(issued, ends)| (599..=600).contains(&(ends - issued))));
     assert_eq!(post(&rig, INTROSPECT, WEB, &form).await.json()["active"], true, "its own");
     inactive(&post(&rig, INTROSPECT, APP, &form).await);
@@ -79,7 +80,8 @@ async fn a_reference_token_ends_with_its_roots_and_by_revocation_of_its_own_clie
     let rig = start().await;
     keep(&rig, 20, FIRST, of_alice().to_string().as_bytes()).await;
     keep(&rig, 21, SECOND, of_alice().to_string().as_bytes()).await;
-    let (first, second) = (format!("token={FIRST}"), format!("token={SECOND}"));
+    let first = format!("token={FIRST}");
+    let second = format!("token={SECOND}");
     error(&post(&rig, REVOKE, APP, &first).await, 400, "invalid_grant");
     assert_eq!(post(&rig, INTROSPECT, API, &first).await.json()["active"], true);
     succeeded(&post(&rig, REVOKE, WEB, &first).await);
@@ -102,7 +104,8 @@ async fn what_is_revoked_during_a_suspension_stays_revoked() {
     let rig = start().await;
     keep(&rig, 20, FIRST, of_alice().to_string().as_bytes()).await;
     keep(&rig, 21, SECOND, of_alice().to_string().as_bytes()).await;
-    let (first, second) = (format!("token={FIRST}"), format!("token={SECOND}"));
+    let first = format!("token={FIRST}");
+    let second = format!("token={SECOND}");
     let what = json!({ "tenant": TENANT, "what": { "subject": "alice" } });
     done(&rig, "/v1/RevocationService/Suspend", what.clone()).await;
     inactive(&post(&rig, INTROSPECT, API, &first).await);
@@ -136,9 +139,10 @@ async fn a_resource_server_sees_access_tokens_for_itself_and_nothing_else() {
         let value = json!({ "client_id": CLIENT, "aud": audience, "exp": "4000000000.5" });
         keep(&rig, number, &text, value.to_string().as_bytes()).await;
         let answer = asks(&text).await;
-        match is_meant {
-            true => assert_eq!(answer.json()["active"], true, "{audience}"),
-            false => inactive(&answer),
+        if is_meant {
+            assert_eq!(answer.json()["active"], true, "{audience}")
+        } else {
+            inactive(&answer)
         }
     }
     let bound = json!({ "client_id": CLIENT, "cnf": { "jkt": "x" }, "token_type": "Bearer" });

@@ -139,15 +139,19 @@ async fn receive_slowly(
 ) -> (String, Calls) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}/events", listener.local_addr().expect("an address"));
-    let (calls, answer) = (Calls::default(), Arc::new(answer));
+    let calls = Calls::default();
+    let answer = Arc::new(answer);
     let own = Arc::clone(&calls);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (own, answer) = (Arc::clone(&own), Arc::clone(&answer));
+            let own = Arc::clone(&own);
+            let answer = Arc::clone(&answer);
             tokio::spawn(async move {
                 let Ok(Some(call)) = Call::take(stream).await else { return };
                 let claims = claims(call.body.trim_start_matches("logout_token="));
-                let (answer, at, head) = (answer(&claims), Instant::now(), call.head.clone());
+                let answer = answer(&claims);
+                let at = Instant::now();
+                let head = call.head.clone();
                 let status = answer.unwrap_or_default();
                 own.lock().expect("nobody panics").push(Got { status, claims, head, at });
                 sleep(pause).await;
@@ -301,7 +305,8 @@ async fn whatever_a_receiver_does_all_others_get_each_event_within_a_second() {
     }
     let mut ended = Vec::new();
     for number in 0..100 {
-        let (user, session) = (format!("user{}", number % 20), format!("s{number}"));
+        let user = format!("user{}", number % 20);
+        let session = format!("s{number}");
         end(&rig, &user, &session).await;
         ended.push((session, Instant::now()));
         sleep(Duration::from_millis(20)).await;

@@ -98,7 +98,8 @@ async fn is_active(rig: &Rig, jti: &str, client: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signed_token_is_denied_by_its_name_for_whom_it_was_issued_to() {
-    let (old, new) = (Signer::new("1", Algorithm::ES256), Signer::new("2", Algorithm::ES384));
+    let old = Signer::new("1", Algorithm::ES256);
+    let new = Signer::new("2", Algorithm::ES384);
     let (rig, _keys) = start(&[&old, &new]).await;
     for (signer, jti) in [(&old, "a"), (&new, "b")] {
         let form = format!("token={}", signer.sign(json!({ "jti": jti })));
@@ -121,7 +122,8 @@ async fn a_signed_token_is_denied_by_its_name_for_whom_it_was_issued_to() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_denied_that_the_tenants_keys_did_not_sign() {
-    let (known, forger) = (Signer::new("1", Algorithm::ES384), Signer::new("1", Algorithm::ES384));
+    let known = Signer::new("1", Algorithm::ES384);
+    let forger = Signer::new("1", Algorithm::ES384);
     let unknown = Signer::new("2", Algorithm::ES384);
     let (rig, _keys) = start(&[&known]).await;
     let forged = format!("token={}", forger.sign(json!({})));

@@ -79,7 +79,8 @@ async fn a_server_that_drains_refuses_what_is_new_and_answers_what_is_old() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_server_refuses_connections_and_frees_port_and_directory() {
     let rig = Rig::start().await;
-    let (addr, channel) = (rig.addr, rig.channel.clone());
+    let addr = rig.addr;
+    let channel = rig.channel.clone();
     let dir = rig.stop().await;
     assert!(tokio::net::TcpStream::connect(addr).await.is_err(), "nobody listens");
     let mut tokens = jeton_wire::pb::v1::token_service_client::TokenServiceClient::new(channel);

@@ -120,7 +120,8 @@ async fn callers_with_a_key_displace_strangers_of_every_protocol() {
 #[tokio::test]
 async fn a_caller_gets_in_while_strangers_reconnect_and_keeps_its_place() {
     let (rig, key) = guarded(|config| config.connections_max = 4).await;
-    let (addr, mut flood) = (rig.addr, JoinSet::new());
+    let addr = rig.addr;
+    let mut flood = JoinSet::new();
     let mut pooled = open(addr, &auth(&key)).await;
     expect(&mut pooled, b"+OK").await;
     for begin in UNFINISHED.into_iter().cycle().take(200) {
@@ -141,7 +142,8 @@ async fn a_caller_gets_in_while_strangers_reconnect_and_keeps_its_place() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_more_callers_log_in_than_the_limit_allows() {
     let (rig, key) = guarded(|config| config.connections_max = 2).await;
-    let (mut late, mut early) = (open(rig.addr, b"").await, open(rig.addr, b"").await);
+    let mut late = open(rig.addr, b"").await;
+    let mut early = open(rig.addr, b"").await;
     answers_ping(&mut late).await;
     early.write_all(&auth(&key)).await.expect("sent");
     expect(&mut early, b"+OK").await;
@@ -164,7 +166,8 @@ async fn strangers_are_closed_at_their_deadline_and_known_callers_stay() {
     let authorities = save("ca.pem", authority.certificate());
     let issue = |purpose, name: &str| {
         let issued = authority.issue(purpose, &[name.to_owned()], DAY).expect("a certificate");
-        let (certificate, key) = (&issued.certificate, save(&format!("{name}.key"), &issued.key));
+        let certificate = &issued.certificate;
+        let key = save(&format!("{name}.key"), &issued.key);
         Files { certificate: save(name, certificate), key, authorities: authorities.clone() }
     };
     let (rig, key) = guarded(|config| {
@@ -185,8 +188,10 @@ async fn strangers_are_closed_at_their_deadline_and_known_callers_stay() {
     for begin in UNFINISHED.into_iter().chain([handshake, PING, &auth("jkey_wrong")]) {
         strangers.push(open(rig.addr, begin).await);
     }
-    let (mut pooled, mut http2) = (open(rig.addr, b"").await, open(rig.addr, HTTP2).await);
-    let (mut resets, mut prober) = (open(rig.addr, PING).await, open(rig.addr, PROBE).await);
+    let mut pooled = open(rig.addr, b"").await;
+    let mut http2 = open(rig.addr, HTTP2).await;
+    let mut resets = open(rig.addr, PING).await;
+    let mut prober = open(rig.addr, PROBE).await;
     assert!(!expect(&mut prober, b"ok\n").await.contains("connection: close"));
     let mut silent_prober = open(rig.addr, b"").await;
     // All of them have been accepted.

@@ -75,7 +75,8 @@ impl Stage {
 
     /// The events that `siem` gets by polling.
     async fn poll(&self, id: &str) -> usize {
-        let (path, now) = (format!("/t/acme/ssf/poll/{id}"), json!({ "returnImmediately": true }));
+        let path = format!("/t/acme/ssf/poll/{id}");
+        let now = json!({ "returnImmediately": true });
         let answer = show(&self.rig, &self.siem, "POST", &path, &now).await.json();
         answer["sets"].as_object().map_or(0, serde_json::Map::len)
     }

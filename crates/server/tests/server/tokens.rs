@@ -270,7 +270,8 @@ async fn tenants_are_listed_page_by_page_and_their_keys_change() {
         let again = rig.tenants().create_tenant(soon(request)).await.expect("a retry");
         assert_eq!(again.into_inner().tenant.map(|t| t.tenant).as_deref(), Some(tenant));
     }
-    let (mut names, mut page_token) = (Vec::new(), String::new());
+    let mut names = Vec::new();
+    let mut page_token = String::new();
     loop {
         let request = admin::ListTenantsRequest { page_size: 3, page_token };
         let page = rig.tenants().list_tenants(soon(request)).await.expect("a page").into_inner();

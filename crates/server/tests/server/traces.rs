@@ -42,7 +42,8 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
     let (collector, rig) = traced().await;
     // A collector that refuses spans harms nothing.
     for (status, session) in [(400, "s-1"), (200, "s-2")] {
-        let (trace, parent) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+        let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+        let parent = "00f067aa0ba902b7";
         for sampled in ["00", "01"] {
             let context = format!("00-{trace}-{parent}-{sampled}");
             let headers = [("Content-Type", "application/json"), ("traceparent", &*context)];
@@ -63,7 +64,8 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
         };
         for step in &spans[1..] {
             assert_eq!(step["parentSpanId"], spans[0]["spanId"]);
-            let (begin, end) = ("startTimeUnixNano", "endTimeUnixNano");
+            let begin = "startTimeUnixNano";
+            let end = "endTimeUnixNano";
             assert!(time(&spans[0], begin) <= time(step, begin), "{spans:?}");
             assert!(time(step, begin) <= time(step, end), "{spans:?}");
             assert!(time(step, end) <= time(&spans[0], end), "{spans:?}");
@@ -82,7 +84,8 @@ async fn a_refresh_through_the_client_is_one_trace_from_its_caller_to_the_disk()
         let new = NewFamily::new("alice", CLIENT);
         let issued = acme.create_family(new, PATIENCE).await.expect("a family");
 
-        let (trace, parent) = (TraceId::from(trace), SpanId::from(9));
+        let trace = TraceId::from(trace);
+        let parent = SpanId::from(9);
         let state = TraceState::default();
         let span = SpanContext::new(trace, parent, TraceFlags::SAMPLED, false, state);
         let caller = Context::new().with_remote_span_context(span);

@@ -79,7 +79,8 @@ async fn is_active(rig: &Rig, holder: &Holder) -> bool {
 async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     let rig = Rig::start().await;
     let old = rig.family(1).await;
-    let (two, three) = (Holder::first(2), Holder::first(3));
+    let two = Holder::first(2);
+    let three = Holder::first(3);
     let request = asked(10, vec![begin(&two), put(1, b"yes"), rotate(&old), begin(&three)]);
     let first = transact(&rig, request.clone()).await.expect("an answer");
     let mut holders = Vec::new();

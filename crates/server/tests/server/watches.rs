@@ -190,7 +190,8 @@ async fn a_snapshot_is_what_is_in_force_and_where_to_go_on() {
     let mut client = WatchServiceClient::new(rig.channel.clone());
     let request = v1::SnapshotRevocationsRequest { tenant: TENANT.to_owned() };
     let mut parts = client.snapshot_revocations(request).await.expect("an answer").into_inner();
-    let (mut received, mut complete) = (Vec::new(), None);
+    let mut received = Vec::new();
+    let mut complete = None;
     while let Some(part) = parts.message().await.expect("no error") {
         assert!(complete.is_none(), "the last part is the last");
         received.extend(part.events.iter().map(position));

@@ -34,7 +34,8 @@ async fn ask(rig: &Rig, line: &str, host: &str, headers: &str) -> Answer {
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_pages_are_refused() {
     let rig = start().await;
-    let (own, rebound) = ("127.0.0.1:7401", "pages.example:7401");
+    let own = "127.0.0.1:7401";
+    let rebound = "pages.example:7401";
     for (line, host, headers) in [
         (WHO, rebound, "Origin: http://pages.example:7401"),
         (WHO, rebound, "Origin: http://pages.example:7401\r\nSec-Fetch-Site: same-origin"),

@@ -190,7 +190,8 @@ impl MemDisk {
     pub fn fork(&self) -> Self {
         let copy = Self::new();
         {
-            let (from, to) = (self.state.lock(), &mut *copy.state.lock());
+            let from = self.state.lock();
+            let to = &mut *copy.state.lock();
             to.inodes = (from.inodes.iter())
                 .map(|inode| Inode {
                     content: inode.content.clone(),
@@ -296,7 +297,8 @@ impl Disk for MemDisk {
         if !state.locks.insert(path.to_owned()) {
             return Ok(None);
         }
-        let (path, epoch) = (path.to_owned(), state.epoch);
+        let path = path.to_owned();
+        let epoch = state.epoch;
         let held = MemLock { state: Arc::clone(&self.state), path, epoch };
         Ok(Some(Lock { _held: Box::new(held) }))
     }

@@ -26,7 +26,8 @@ impl KeyId {
     /// # Errors
     /// If scrypt fails.
     pub fn of(key: &Passphrase) -> io::Result<Self> {
-        let (params, mut id) = (scrypt::Params::new(COST, 8, 1, 32).map_err(cipher_error)?, [0; 4]);
+        let params = scrypt::Params::new(COST, 8, 1, 32).map_err(cipher_error)?;
+        let mut id = [0; 4];
         scrypt::scrypt(&key.0, b"jeton/key-id/1", &params, &mut id).map_err(cipher_error)?;
         Ok(Self(id))
     }

@@ -37,7 +37,8 @@ impl Change {
         keyring: Arc<Keyring>,
         is_settled: bool,
     ) -> Result<Self, EncryptionError> {
-        let (outdated, is_complete) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let outdated = AtomicUsize::new(0);
+        let is_complete = AtomicBool::new(false);
         let change = Self { dir, operator, keyring, outdated, is_complete };
         change.is_complete.store(change.count()? == 0 && is_settled, Ordering::Release);
         Ok(change)
@@ -83,7 +84,8 @@ impl Change {
             self.keyring.refuse_clear();
         } else {
             self.dir.set_encrypted(false)?;
-            let (path, disk) = (self.dir.path().join(KEYS), self.dir.disk());
+            let path = self.dir.path().join(KEYS);
+            let disk = self.dir.disk();
             let _held = self.dir.hold().map_err(io_error("remove", &path))?;
             disk.remove(&path).map_err(io_error("remove", &path))?;
             disk.sync_dir(self.dir.path()).map_err(io_error("sync", self.dir.path()))?;
@@ -104,7 +106,8 @@ impl Change {
 
     /// Whether the history of logins still has to replace its key. It does that by itself.
     fn history_is_outdated(&self) -> Result<bool, EncryptionError> {
-        let (disk, logins) = (self.dir.disk().as_ref(), self.dir.path().join(LOGINS));
+        let disk = self.dir.disk().as_ref();
+        let logins = self.dir.path().join(LOGINS);
         // In this order: the mark is there before the new key is.
         let look = || -> io::Result<bool> {
             Ok(is_outdated(disk, &logins.join(LOGINS_KEY), &self.keyring)?

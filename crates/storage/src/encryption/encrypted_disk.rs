@@ -198,7 +198,8 @@ impl Form {
             let words = "a newer release has encrypted it in another way";
             return Err(io::Error::new(io::ErrorKind::InvalidData, words));
         }
-        let (body, sealed) = (end - HEAD_BYTES as u64, SEALED_CHUNK_BYTES as u64);
+        let body = end - HEAD_BYTES as u64;
+        let sealed = SEALED_CHUNK_BYTES as u64;
         // Reading the rest of a chunk that was cut off must fail, however short it is.
         let rest = match body % sealed {
             0 => 0,
@@ -231,14 +232,17 @@ impl Chunks {
     /// Decrypts the content from `from` to `to`, which must not be empty.
     fn read(&self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<Vec<u8>> {
         let chunk_bytes = CHUNK_BYTES as u64;
-        let (first, behind) = (from / chunk_bytes, to.div_ceil(chunk_bytes));
-        let (start, end) = (place(first), place(behind).min(self.end));
+        let first = from / chunk_bytes;
+        let behind = to.div_ceil(chunk_bytes);
+        let start = place(first);
+        let end = place(behind).min(self.end);
         let mut sealed = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
         file.read_exact_at(&mut sealed, start)?;
         let mut content = Vec::with_capacity((to - first * chunk_bytes) as usize);
         for (nth, chunk) in (first..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
             let opened = self.cipher.open(&nth.to_be_bytes(), chunk).ok_or_else(|| {
-                let (from, to) = (place(nth), place(nth + 1).min(self.end));
+                let from = place(nth);
+                let to = place(nth + 1).min(self.end);
                 let words = format!("bytes {from} to {to} of {} are damaged or altered", self.end);
                 io::Error::new(io::ErrorKind::InvalidData, words)
             })?;

@@ -38,9 +38,10 @@ impl KeysFile {
     ) -> Result<Option<(Self, &'o Arc<Passphrase>)>, EncryptionError> {
         let path = dir.path().join(KEYS);
         if !dir.disk().exists(&path).map_err(io_error("look for", &path))? {
-            return match dir.is_encrypted() {
-                true => Err(EncryptionError::Lost { file: path }),
-                false => Ok(None),
+            return if dir.is_encrypted() {
+                Err(EncryptionError::Lost { file: path })
+            } else {
+                Ok(None)
             };
         }
         if operator.all().next().is_none() {
@@ -87,7 +88,8 @@ impl KeysFile {
         let mut content = Zeroizing::new(vec![VERSION]);
         let proof = self.keys.first().filter(|_| self.has_proof).map(DataKey::proof);
         self.keys.iter().chain(&proof).for_each(|key| content.extend_from_slice(key.secret()));
-        let (path, disk) = (dir.path().join(KEYS), dir.disk());
+        let path = dir.path().join(KEYS);
+        let disk = dir.disk();
         let write = || {
             let _held = dir.hold()?;
             let tmp = tmp_path(&path);

@@ -43,7 +43,8 @@ impl History {
         // In ascending order, so `DAY.new` comes before `DAY.old`.
         for name in RealDisk.list(&self.dir)? {
             let Some((day, kind @ ("new" | "old"))) = name.split_once('.') else { continue };
-            let (path, day) = (self.dir.join(&name), self.dir.join(day));
+            let path = self.dir.join(&name);
+            let day = self.dir.join(day);
             let is_whole = kind == "new" && RealDisk.exists(&day.with_extension("old"))?;
             if is_whole && !RealDisk.exists(&day)? {
                 RealDisk.rename(&path, &day)?;
@@ -134,7 +135,8 @@ impl History {
 
     /// Puts a finished copy in the place of its day.
     fn replace_by(&mut self, mut copy: DayCopy) -> io::Result<()> {
-        let (day, new) = (self.path(copy.of), self.copy_path(copy.of));
+        let day = self.path(copy.of);
+        let new = self.copy_path(copy.of);
         let old = day.with_extension("old");
         let mut replace = || {
             copy.db.call(self.patience, |db| db.flush().map(drop))?;
@@ -170,7 +172,8 @@ impl History {
     /// Repeats a change of a day in its copy. If that fails, the copy begins again.
     pub(super) fn write_copy(&mut self, name: Name, entries: &[Entry], removed: &[Vec<u8>]) {
         let Some(copy) = self.copy.as_mut().filter(|copy| copy.of == name) else { return };
-        let (entries, removed) = (entries.to_vec(), removed.to_vec());
+        let entries = entries.to_vec();
+        let removed = removed.to_vec();
         if copy.db.call(self.patience, move |db| apply(db, entries, removed)).is_err() {
             self.abandon_copy();
         }

@@ -44,7 +44,9 @@ impl Database {
         patience: Duration,
         call: impl FnOnce(&sled::Db) -> sled::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (path, is_written, db) = (self.path.clone(), self.is_written, self.db.clone());
+        let path = self.path.clone();
+        let is_written = self.is_written;
+        let db = self.db.clone();
         let called = limited(patience, move || {
             let db = match db {
                 Some(db) => db,

@@ -219,9 +219,10 @@ fn a_damaged_day_is_begun_anew() {
 /// Whether any file below `dir` contains this text.
 fn holds(dir: &Path, text: &[u8]) -> bool {
     fs::read_dir(dir).expect("a directory").map(|it| it.expect("a file").path()).any(|path| {
-        match path.is_dir() {
-            true => holds(&path, text),
-            false => memchr::memmem::find(&fs::read(path).expect("it is read"), text).is_some(),
+        if path.is_dir() {
+            holds(&path, text)
+        } else {
+            memchr::memmem::find(&fs::read(path).expect("it is read"), text).is_some()
         }
     })
 }
@@ -283,7 +284,8 @@ fn writes_and_erasures_during_a_copy_are_not_lost() {
 #[test]
 fn a_crash_at_any_step_of_a_compaction_loses_nothing_and_keeps_nothing() {
     for step in 0..4 {
-        let (dir, done) = (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("one"));
+        let dir = tempfile::tempdir().expect("one");
+        let done = tempfile::tempdir().expect("one");
         drop(erased(&dir));
         compact(&mut erased(&done));
         let [day, new, old] =

@@ -127,7 +127,8 @@ impl Shared {
         if self.options.inline || self.in_turns {
             return Ok(Vec::new());
         }
-        let (shared, spare) = (Arc::clone(self), Arc::clone(&self.spare));
+        let shared = Arc::clone(self);
+        let spare = Arc::clone(&self.spare);
         let preparer = background::thread("jeton-log-spare", move || spare.run())
             .map_err(LogError::io("start a thread for", dir))?;
         let flusher = background::thread("jeton-log", move || shared.run()).map_err(|error| {
@@ -221,7 +222,8 @@ impl Shared {
     pub fn stats(&self) -> LogStats {
         let core = self.core.lock();
         let segments = self.index.lock().segments();
-        let (full, cache_bytes) = (self.spare.full(), core.cache.bytes());
+        let full = self.spare.full();
+        let cache_bytes = core.cache.bytes();
         LogStats { segments, cache_bytes, full, ..core.stats }
     }
 
@@ -288,7 +290,8 @@ impl Shared {
                 }
                 return Ok(found.entries);
             }
-            let (to, room) = (to.min(core.cache.first()), bytes_max.saturating_sub(found.bytes));
+            let to = to.min(core.cache.first());
+            let room = bytes_max.saturating_sub(found.bytes);
             let run = self.index.lock().run(next, to, room);
             drop(core);
             let run = run.ok_or(LogError::Absent { index: next })?;

@@ -202,7 +202,8 @@ impl Replay {
             self.marked = header.kind == Kind::Synced;
             at += record::size(payload.len());
             self.index.set_end(at as u32);
-            let (file, synced_to) = (file.clone(), header.synced_to as usize);
+            let file = file.clone();
+            let synced_to = header.synced_to as usize;
             self.newest = Some(Newest { sequence, file, synced_to, end: at });
             if header.kind == Kind::Seal {
                 return Ok(SegmentEnd::Sealed);
@@ -212,7 +213,8 @@ impl Replay {
     }
 
     fn take(&mut self, header: &record::Header, payload: Bytes, at: usize) -> Result<(), String> {
-        let (kept, index) = (&mut self.kept, header.index);
+        let kept = &mut self.kept;
+        let index = header.index;
         if index == u64::MAX {
             return Err("no entry has this index".to_owned());
         }
@@ -297,7 +299,9 @@ impl Replay {
             marked: self.marked && self.torn.is_none(),
             torn: self.torn,
         };
-        let (index, kept, blank) = (self.index, self.kept, self.blank);
+        let index = self.index;
+        let kept = self.kept;
+        let blank = self.blank;
         Ok(Recovered { index, kept, tail, blank, unneeded, report })
     }
 
@@ -352,7 +356,8 @@ mod tests {
 
     /// Recovers a log with one segment, which begins with entry `next` and names `first`.
     fn recovered(first: u64, next: u64) -> Result<Recovered, LogError> {
-        let (disk, dir) = (MemDisk::new(), Path::new("/log"));
+        let disk = MemDisk::new();
+        let dir = Path::new("/log");
         disk.create_dir_all(dir).unwrap();
         let file = segment::create(&disk, dir, 1, 4_096)?;
         let mut begin = Vec::new();

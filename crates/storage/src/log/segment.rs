@@ -203,7 +203,8 @@ fn check(file: &Path, content: &[u8], expected: u64) -> Result<(), LogError> {
     }
     let format = number(8) as u32;
     if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
-        let (file, known) = (file.into(), ENCRYPTED_FORMAT);
+        let file = file.into();
+        let known = ENCRYPTED_FORMAT;
         return Err(LogError::NewerFormat { file, found: format, known });
     }
     if number(16) != expected {

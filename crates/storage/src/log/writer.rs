@@ -69,7 +69,8 @@ impl Writer {
         spare: Arc<Spare>,
         marked: bool,
     ) -> Self {
-        let (synced_to, begun) = (tail.at, tail.at > FIRST_RECORD);
+        let synced_to = tail.at;
+        let begun = tail.at > FIRST_RECORD;
         spare.prepare(tail.sequence + 1);
         let mut writer = Self {
             dir,

@@ -71,9 +71,11 @@ pub fn write_backup(
     strip: Strip<'_>,
     header: &dyn Fn(&Marker, u64) -> Result<Bytes, StateError>,
 ) -> Result<(Arc<dyn DiskFile>, u64), StateError> {
-    let (mut digest, mut rows) = (0_u128, 0_u64);
+    let mut digest = 0_u128;
+    let mut rows = 0_u64;
     // Open both before any slow work: a newer base may remove this one's name.
-    let (first, second) = (BaseReader::open(disk, base)?, BaseReader::open(disk, base)?);
+    let first = BaseReader::open(disk, base)?;
+    let second = BaseReader::open(disk, base)?;
     let marker = first.marker().clone();
     each(first, base, strip, &mut |key, value| {
         digest = digest.wrapping_add(row_digest(key, value));

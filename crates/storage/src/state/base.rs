@@ -34,7 +34,8 @@ pub struct BaseInfo {
 
 impl BaseInfo {
     pub(super) fn of(base: &Reader) -> Self {
-        let (marker, path) = (base.head().marker.clone(), base.path().to_owned());
+        let marker = base.head().marker.clone();
+        let path = base.path().to_owned();
         Self { marker, path, bytes: base.file_bytes() }
     }
 }
@@ -74,7 +75,8 @@ impl BaseReader {
     /// [`StateError`] if it can't be read, or is damaged.
     pub fn verify(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
         let mut reader = Self::open(disk, path)?;
-        let (mut rows, mut sum) = (0, 0_u128);
+        let mut rows = 0;
+        let mut sum = 0_u128;
         while let Some(page) = reader.next_rows()? {
             for (key, value) in &page {
                 sum = sum.wrapping_add(row_digest(key, value));
@@ -168,7 +170,8 @@ impl<'d> BaseBuilder<'d> {
             if !go_on()? {
                 return Ok(false);
             }
-            let (frame, end) = (&frames[at], frames.end(at));
+            let frame = &frames[at];
+            let end = frames.end(at);
             let changed = changes.peek().is_some_and(|(key, _)| end.is_none_or(|end| key < end));
             if !changed && self.open.is_empty() && frame.summary.is_well_sized() {
                 let mut summary = frame.summary.clone();

@@ -82,7 +82,8 @@ fn head_for(base: &Reader) -> Result<Head, StateError> {
 }
 
 fn write(place: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateError> {
-    let (disk, path) = (place.disk.as_ref(), index_path(&place.dir, info.marker.index));
+    let disk = place.disk.as_ref();
+    let path = index_path(&place.dir, info.marker.index);
     // An index has about a fifteenth of its base's size. The next base must still fit.
     check_room(disk, &place.dir, info.bytes / 8 * 9).map_err(disk_error("write", &path))?;
     let head = head_for(&Reader::open(disk, &info.path, Kind::Base)?)?;
@@ -101,7 +102,8 @@ fn write(place: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateEr
 
 /// Opens the base at `index` by its index file, without reading its rows.
 pub(super) fn read(place: &Location, index: u64) -> Result<Frames, StateError> {
-    let (disk, path) = (place.disk.as_ref(), index_path(&place.dir, index));
+    let disk = place.disk.as_ref();
+    let path = index_path(&place.dir, index);
     let base = Reader::open(disk, &base_path(&place.dir, index), Kind::Base)?;
     let mut reader = Reader::open(disk, &path, Kind::Index)?;
     if *reader.head() != head_for(&base)? {
@@ -133,7 +135,9 @@ fn encode(FrameSummary { place, rows, digest, keys }: &FrameSummary) -> Vec<u8> 
 fn decode(mut value: Bytes) -> Option<FrameSummary> {
     let (words @ [_, ..], []) = value.get(FIXED_BYTES..)?.as_chunks() else { return None };
     let keys = Filter::from_words(words.iter().map(|word| u64::from_be_bytes(*word)).collect());
-    let (at, stored, raw) = (value.get_u64(), value.get_u32() as usize, value.get_u32() as usize);
+    let at = value.get_u64();
+    let stored = value.get_u32() as usize;
+    let raw = value.get_u32() as usize;
     let place = FramePlace { at, stored, raw };
     Some(FrameSummary { place, rows: value.get_u64(), digest: value.get_u128(), keys })
 }

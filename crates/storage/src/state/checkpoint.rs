@@ -91,7 +91,8 @@ impl State {
     #[must_use]
     pub fn base_due_percent(&self) -> usize {
         let layers = self.layers();
-        let (raw, changes) = (layers.base().raw_bytes(), layers.changes());
+        let raw = layers.base().raw_bytes();
+        let changes = layers.changes();
         let redo = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
         let memory = self.inner.options.memory_bytes;
         let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
@@ -138,7 +139,8 @@ impl State {
     /// redo files, those are deleted: the next base frees space, and without it the disk would stay
     /// full.
     fn make_room(&self) -> Result<(), StateError> {
-        let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
+        let disk = self.inner.place.disk.as_ref();
+        let dir = self.inner.place.dir.as_path();
         let needed = base_bytes(&self.layers());
         let Err(full) = disk::check_room(disk, dir, needed) else { return Ok(()) };
         let bytes = self.inner.spared_bytes.load(Ordering::Acquire);
@@ -157,7 +159,8 @@ impl State {
     /// Those of the disk. The store continues, unless the newest base can't be read.
     pub fn remove_older_files(&self) -> Result<(), StateError> {
         let _building = self.inner.building.lock();
-        let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
+        let disk = self.inner.place.disk.as_ref();
+        let dir = self.inner.place.dir.as_path();
         self.check_rest_of_base().map_err(|error| self.stopped_by(error))?;
         for (path, _) in self.second_way()? {
             self.inner.lonely.store(true, Ordering::Release);
@@ -196,7 +199,8 @@ impl State {
     pub(super) fn measure_files(&self) -> Result<(), StateError> {
         let bytes = self.second_way()?.iter().map(|(_, bytes)| bytes).sum();
         self.inner.spared_bytes.store(bytes, Ordering::Release);
-        let (place, base) = (&self.inner.place, self.base().map(|base| base.marker.index));
+        let place = &self.inner.place;
+        let base = self.base().map(|base| base.marker.index);
         let bytes = files::redo_bytes(place.disk.as_ref(), &place.dir, base)?;
         self.inner.redo_bytes.store(bytes, Ordering::Release);
         Ok(())
@@ -210,7 +214,8 @@ impl State {
             let (Some(marker), layers) = (durable.clone(), self.layers()) else { return Ok(false) };
             (marker, layers.checkpointed(), Arc::clone(layers.rows()))
         };
-        let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
+        let disk = self.inner.place.disk.as_ref();
+        let dir = self.inner.place.dir.as_path();
         let go_on = || {
             if !self.inner.is_overdue.load(Ordering::Relaxed) {
                 background::give_way();
@@ -256,7 +261,8 @@ impl State {
     ) -> Result<u64, StateError> {
         let index = frozen.marker.index;
         synced(index).map_err(|source| StateError::Log { index, source })?;
-        let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
+        let disk = self.inner.place.disk.as_ref();
+        let dir = self.inner.place.dir.as_path();
         // The next base, which will contain these changes too, must still fit beside the redo file.
         let base = self.inner.left_free.load(Ordering::Acquire);
         let bytes = redo::bytes(frozen);

@@ -41,7 +41,8 @@ impl Checkpointer {
         }
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
-            let (state, stop) = (state.clone(), Arc::clone(&stop));
+            let state = state.clone();
+            let stop = Arc::clone(&stop);
             background::thread("checkpointer", move || {
                 let_others_first();
                 run(&state, &sync_log, &stop);

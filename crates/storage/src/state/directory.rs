@@ -53,7 +53,8 @@ impl<T> Default for Directory<T> {
 /// The last item that is at or before a key, or else the first. `is_before` decides for the items
 /// whose hint equals the key's.
 fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool) -> usize {
-    let (mut from, mut to) = (0, hints.len());
+    let mut from = 0;
+    let mut to = hints.len();
     while from < to {
         let middle = from.midpoint(to);
         let order = hints[middle].cmp(hint);
@@ -107,7 +108,8 @@ impl<T> Directory<T> {
             return self.insert_group(0, vec![edge], vec![part]);
         };
         debug_assert!(*self.edge(before) < *edge);
-        let (group, nth) = (&mut self.groups[before.group], before.nth + 1);
+        let group = &mut self.groups[before.group];
+        let nth = before.nth + 1;
         if group.parts.len() == group.parts.capacity() {
             // Doubling would waste a third of the directory's memory.
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
@@ -117,7 +119,8 @@ impl<T> Directory<T> {
         group.parts.insert(nth, part);
         if group.parts.len() > GROUP_PARTS_MAX {
             let half = group.parts.len() / 2;
-            let (edges, parts) = (group.edges.split_off(half), group.parts.split_off(half));
+            let edges = group.edges.split_off(half);
+            let parts = group.parts.split_off(half);
             group.edges.shrink_to_fit();
             group.parts.shrink_to_fit();
             self.insert_group(before.group + 1, edges, parts);

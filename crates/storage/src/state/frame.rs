@@ -61,7 +61,8 @@ impl FrameRows {
 
     /// Returns the first key and the summary, if there were rows, and begins the next frame.
     pub(super) fn finish(&mut self, place: FramePlace) -> Option<(Box<[u8]>, FrameSummary)> {
-        let (rows, keys) = (self.hashes.len() as u64, Filter::of(&self.hashes));
+        let rows = self.hashes.len() as u64;
+        let keys = Filter::of(&self.hashes);
         self.hashes.clear();
         let digest = std::mem::take(&mut self.digest);
         Some((self.first_key.take()?, FrameSummary { place, rows, digest, keys }))

@@ -56,7 +56,8 @@ impl Frames {
         mut reader: Reader,
         mut each: impl FnMut(&[u8], u128),
     ) -> Result<Self, StateError> {
-        let (mut frames, mut rows) = (Directory::default(), FrameRows::default());
+        let mut frames = Directory::default();
+        let mut rows = FrameRows::default();
         while reader
             .visit_rows(|_, key, value| each(key, rows.add(key, value.unwrap_or(&[]))))?
             .is_some()

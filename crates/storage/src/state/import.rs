@@ -126,7 +126,8 @@ fn take_over(
         return Err(RowsError::Damaged("there are rows, but no record of their index").into());
     };
     if newest > index {
-        let (base, rows) = (newest.unwrap_or(0), index);
+        let base = newest.unwrap_or(0);
+        let rows = index;
         findings.push(Finding::BaseAhead { base, rows });
         return Ok(());
     }

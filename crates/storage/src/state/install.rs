@@ -133,7 +133,8 @@ impl State {
 
     /// Removes the replaced files at once, not in steps: consensus waits for this.
     fn clean_up_below(&self, index: u64) -> Result<(), StateError> {
-        let (disk, dir) = (self.inner.place.disk.as_ref(), &self.inner.place.dir);
+        let disk = self.inner.place.disk.as_ref();
+        let dir = &self.inner.place.dir;
         let Found { redos, bases, indexes, incoming, .. } = find(disk, dir)?;
         let indexes = indexes.into_iter().map(|older| index_path(dir, older));
         let redos = redos.into_iter().map(|redo| redo_path(dir, redo));

@@ -67,8 +67,8 @@ fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
 
 impl Layers {
     pub(super) fn new(loaded: LoadedBase, redone: Redone, memory_bytes: usize) -> Self {
-        let (LoadedBase { base, pinned, marker, .. }, Redone { table, mut tally }) =
-            (loaded, redone);
+        let LoadedBase { base, pinned, marker, .. } = loaded;
+        let Redone { table, mut tally } = redone;
         tally.note_freeze(REDONE);
         tally.note_checkpoint();
         Self {
@@ -152,7 +152,8 @@ impl Layers {
     pub(super) fn merge(&mut self, writes: Writes, marker: Marker) {
         let mut table = self.rows.table();
         for (key, value) in &writes {
-            let (key, value) = (&key[..], value.as_deref());
+            let key = &key[..];
+            let value = value.as_deref();
             let replaced = table.put(key, value, self.active.last() + 1);
             self.active.push((key, value), replaced.map(|old| old.number));
             self.tally.add(key, value, replaced);
@@ -179,7 +180,8 @@ impl Layers {
     /// Returns `None` before the first entry.
     pub(super) fn freeze(&mut self) -> Option<Arc<Frozen>> {
         assert!(self.frozen.is_none(), "one overlay is frozen at a time");
-        let (marker, overlay) = (self.marker.clone()?, self.active.freeze());
+        let marker = self.marker.clone()?;
+        let overlay = self.active.freeze();
         self.tally.note_freeze(overlay.last());
         self.frozen = Some(Arc::new(Frozen { overlay, marker }));
         self.frozen.clone()
@@ -224,7 +226,8 @@ impl Layers {
             return Ok(Vec::new());
         }
         let own = own.map(|own| own.range::<[u8], _>(span(from, to)));
-        let (mut own, mut found) = (own.into_iter().flatten().peekable(), Vec::new());
+        let mut own = own.into_iter().flatten().peekable();
+        let mut found = Vec::new();
         let copy = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
             value.clone().map(|value| (Bytes::copy_from_slice(key), value))
         };
@@ -257,7 +260,8 @@ impl Layers {
         }
         // Skip a range that is known to be empty.
         let start = self.gaps.lock().skip(from, to);
-        let (mut removals, mut first) = (0, None);
+        let mut removals = 0;
+        let mut first = None;
         let each_row = |row: Row<'_>| {
             let Some(value) = row.value else {
                 removals += usize::from(first.is_none());

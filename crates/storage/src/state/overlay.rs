@@ -75,9 +75,10 @@ impl Overlay {
         let has_room =
             |nth: &usize| self.chunks[*nth].len() + bytes <= self.chunks[*nth].capacity();
         let chunk = (0..self.chunks.len()).rev().take(16).find(has_room).unwrap_or_else(|| {
-            self.chunks.push(match bytes > CHUNK_BYTES / 4 {
-                true => Vec::with_capacity(bytes),
-                false => self.spare.pop().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES)),
+            self.chunks.push(if bytes > CHUNK_BYTES / 4 {
+                Vec::with_capacity(bytes)
+            } else {
+                self.spare.pop().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES))
             });
             self.chunks.len() - 1
         });
@@ -119,7 +120,8 @@ mod tests {
 
     #[test]
     fn a_row_that_keeps_growing_takes_a_few_times_its_size() {
-        let (mut overlay, value) = (Overlay::after(7), vec![1; 100_000]);
+        let mut overlay = Overlay::after(7);
+        let value = vec![1; 100_000];
         overlay.push((b"b", None), Some(7));
         for len in (0..=value.len()).step_by(100) {
             overlay.push((b"a", Some(&value[..len])), (len > 0).then(|| overlay.last()));

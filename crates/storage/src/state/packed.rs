@@ -127,7 +127,8 @@ impl Packed {
         bytes.extend_from_slice(&first[..prefix]);
         bytes.resize(len, 0);
         let slots = Vec::with_capacity(size_class(rows.len() + 1));
-        let (mut packed, mut at) = (Self { slots, bytes, prefix }, prefix);
+        let mut packed = Self { slots, bytes, prefix };
+        let mut at = prefix;
         for row in rows {
             let slot = packed.write(at, row);
             packed.slots.push(slot);
@@ -141,7 +142,8 @@ impl Packed {
     fn write(&mut self, at: usize, row: &Row<'_>) -> Slot {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
         assert!(row.number >> 48 == 0, "the numbers of writes are used up: restart the node");
-        let (rest_len, mut to) = (row.key_len() - self.prefix, &mut self.bytes[at..]);
+        let rest_len = row.key_len() - self.prefix;
+        let mut to = &mut self.bytes[at..];
         to.put_u64_ne(row.number << 16 | rest_len as u64);
         to.put_u32_ne(row.value.map_or(REMOVED, |value| value.len() as u32));
         to.put_slice(&row.head[self.prefix.min(row.head.len())..]);
@@ -183,7 +185,8 @@ impl Packed {
 
     /// Moves all bytes from one offset on to another one.
     fn move_rows(&mut self, from: usize, to: usize) {
-        let (old_len, len) = (self.bytes.len(), self.bytes.len() - from + to);
+        let old_len = self.bytes.len();
+        let len = self.bytes.len() - from + to;
         let capacity = capacity_for(len, self.len());
         if len > old_len {
             self.bytes.reserve_exact(capacity - old_len);
@@ -213,7 +216,8 @@ impl Packed {
 
     fn row(&self, slot: Slot) -> Row<'_> {
         let mut stored = &self.bytes[slot.at as usize..];
-        let (first, value_len) = (stored.get_u64_ne(), stored.get_u32_ne());
+        let first = stored.get_u64_ne();
+        let value_len = stored.get_u32_ne();
         let (tail, value) = stored.split_at(usize::from(first as u16));
         let value = (value_len != REMOVED).then(|| &value[..value_len as usize]);
         Row { head: &self.bytes[..self.prefix], tail, value, number: first >> 16 }

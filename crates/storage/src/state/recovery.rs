@@ -83,7 +83,8 @@ pub(super) fn recover(
     open_kept: OpenKept<'_>,
     uses_index: bool,
 ) -> Result<Recovered, StateError> {
-    let (disk, dir) = (place.disk.as_ref(), place.dir.as_path());
+    let disk = place.disk.as_ref();
+    let dir = place.dir.as_path();
     disk.create_dir_all(dir).map_err(disk_error("create", dir))?;
     for name in files::find(disk, dir)?.unfinished {
         remove(disk, &dir.join(name))?;
@@ -151,7 +152,8 @@ impl Recovery<'_> {
             }
             Err(error) => {
                 // The log still has the content of these redo files.
-                let (index, why) = (last.index, error.to_string());
+                let index = last.index;
+                let why = error.to_string();
                 self.report.findings.push(Finding::RedoDamaged { index, why });
                 let changes = Redone::default();
                 let loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
@@ -174,7 +176,8 @@ impl Recovery<'_> {
     /// Reads the redo files that continue from `index`, up to the first damaged one. Also returns
     /// the marker of the last one.
     fn follow(&mut self, mut index: Option<u64>) -> Result<(Redone, Option<Marker>), StateError> {
-        let (mut chain, mut markers) = (Vec::new(), Vec::new());
+        let mut chain = Vec::new();
+        let mut markers = Vec::new();
         for redo in self.found.redos.clone() {
             if Some(redo) <= index {
                 continue;
@@ -290,7 +293,8 @@ impl LoadedBase {
         path: Option<&Path>,
         changes: &Redone,
     ) -> Result<Self, StateError> {
-        let (mut sums, mut news) = (Sums::default(), changes.table.range((&[], None)).peekable());
+        let mut sums = Sums::default();
+        let mut news = changes.table.range((&[], None)).peekable();
         let each = |key: &[u8], digest| {
             while news.next_if(|new| new.cmp_key(key).is_lt()).is_some() {}
             if news.next_if(|new| new.cmp_key(key).is_eq()).is_none() {
@@ -312,7 +316,9 @@ impl LoadedBase {
 
     /// Reads the pinned rows.
     fn of(base: Frames, changes: &Redone, sums: Option<Sums>) -> Result<Self, StateError> {
-        let (mut pinned, frames, end) = (BTreeMap::new(), base.frames(), [PINNED_END].as_slice());
+        let mut pinned = BTreeMap::new();
+        let frames = base.frames();
+        let end = [PINNED_END].as_slice();
         let copy = Bytes::copy_from_slice;
         for at in frames.from(b"").take_while(|at| frames.edge(*at) < end) {
             let payload = base.payload(at)?;

@@ -107,7 +107,8 @@ pub(super) struct Redone {
 
 /// Reads the changes of redo files.
 pub(super) fn read(disk: &dyn Disk, dir: &Path, indexes: &[u64]) -> Result<Redone, Unreadable> {
-    let (mut files, mut redone) = (RedoFiles::open(disk, dir, indexes)?, Redone::default());
+    let mut files = RedoFiles::open(disk, dir, indexes)?;
+    let mut redone = Redone::default();
     let mut batch = Vec::new();
     while let Some((key, value)) = files.peek() {
         redone.tally.add(key, value, None);

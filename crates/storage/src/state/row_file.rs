@@ -253,7 +253,8 @@ impl<'d> Writer<'d> {
             return Ok(None);
         }
         let mut rows = std::mem::take(&mut self.frame);
-        let (at, raw) = (self.at, rows.len());
+        let at = self.at;
+        let raw = rows.len();
         self.frame(ROWS, &rows)?;
         self.rows += std::mem::take(&mut self.frame_rows);
         rows.clear();
@@ -439,7 +440,8 @@ impl Reader {
         payload: &Bytes,
         mut each: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
     ) -> Result<(), StateError> {
-        let (mut last, mut rest) = (self.last.as_deref(), &payload[..]);
+        let mut last = self.last.as_deref();
+        let mut rest = &payload[..];
         while !rest.is_empty() {
             let Some((key, value)) = take_row(&mut rest) else {
                 return Err(self.damaged("a row does not fit its frame"));
@@ -517,7 +519,9 @@ impl FrameHead {
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         let (under_crc, mut crc) = bytes.split_first_chunk().ok_or("a frame has no head")?;
         let mut head = under_crc.as_slice();
-        let (kind, stored, raw) = (head.get_u8(), head.get_u32() as usize, head.get_u32() as usize);
+        let kind = head.get_u8();
+        let stored = head.get_u32() as usize;
+        let raw = head.get_u32() as usize;
         if raw > FRAME_BYTES_MAX || stored > FRAME_BYTES_MAX {
             return Err("a frame is too long");
         }

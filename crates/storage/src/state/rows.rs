@@ -108,7 +108,8 @@ fn cold_bytes(base: &Frames, at: Place) -> usize {
 
 impl Rows {
     pub(super) fn new(base: Frames, changes: Sorted, memory_bytes: usize) -> Self {
-        let (table, base) = (changes, Arc::new(base));
+        let table = changes;
+        let base = Arc::new(base);
         Self(RwLock::new(Inner { table, base, memory_bytes, ..Inner::default() }))
     }
 
@@ -234,7 +235,8 @@ impl Rows {
         based: WriteNumber,
         go_on: impl Fn() -> bool,
     ) -> Result<(), RowsError> {
-        let (base, mut inner) = (Arc::new(base), self.0.write());
+        let base = Arc::new(base);
+        let mut inner = self.0.write();
         let older = std::mem::replace(&mut inner.base, Arc::clone(&base));
         (inner.based, inner.loaded_bytes, inner.cold_bytes) = (based, 0, 0);
         inner.loaded.clear();

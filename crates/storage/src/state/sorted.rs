@@ -128,7 +128,8 @@ impl Sorted {
         value: Option<&[u8]>,
         number: WriteNumber,
     ) -> Option<Replaced> {
-        let (place, row) = (self.place(key), Row::new(key, value, number));
+        let place = self.place(key);
+        let row = Row::new(key, value, number);
         let part = &mut self.parts[place];
         let before = part.bytes();
         if let Ok(replaced) = part.rows.put(key, &row) {
@@ -159,7 +160,8 @@ impl Sorted {
 
     /// Drops rows at the beginning of a span. Returns the key at which the next step must go on.
     pub(super) fn trim(&mut self, span: Span<'_>, dropped: Dropped) -> Option<Vec<u8>> {
-        let (mut run, mut next) = (Vec::new(), None);
+        let mut run = Vec::new();
+        let mut next = None;
         for (nth, place) in self.places(span).enumerate() {
             let part = &self.parts[place];
             let is_affected =
@@ -210,12 +212,14 @@ impl Sorted {
 
 /// Merges rows that are in order. Of two with one key, the later write stays.
 fn merged<'r>(mut own: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
-    let (mut merged, mut key) = (Vec::with_capacity(own.len() + others.len()), Vec::new());
+    let mut merged = Vec::with_capacity(own.len() + others.len());
+    let mut key = Vec::new();
     for other in others {
         let key = other.key_in(&mut key);
-        let found = match own.first().is_some_and(|row| row.cmp_key(key).is_le()) {
-            true => own.binary_search_by(|row| row.cmp_key(key)),
-            false => Err(0),
+        let found = if own.first().is_some_and(|row| row.cmp_key(key).is_le()) {
+            own.binary_search_by(|row| row.cmp_key(key))
+        } else {
+            Err(0)
         };
         let at = found.unwrap_or_else(|at| at);
         merged.extend_from_slice(&own[..at]);
@@ -233,7 +237,10 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let prefix = common_prefix(&first.key(), &last.key());
     let mut left: usize = rows.iter().map(|row| row.cost() - prefix).sum();
     let share_of = |left: usize| left / left.div_ceil(FILLED_BYTES).max(1);
-    let (mut parts, mut edge, mut from, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut edge = Vec::new();
+    let mut from = 0;
+    let mut bytes = 0;
     let mut share = share_of(left);
     for (at, row) in rows.iter().enumerate() {
         bytes += row.cost() - prefix;
@@ -251,7 +258,8 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
 /// A short key that parts two rows. The keys between them don't belong with a very large row, since
 /// each of them would copy it.
 fn edge_between(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
-    let (below, mut edge) = (before.key(), after.key());
+    let below = before.key();
+    let mut edge = after.key();
     if before.cost() > PIECE_BYTES_MAX {
         return [&below[..], &[0]].concat();
     }
@@ -292,7 +300,8 @@ mod tests {
                 1..6,
             ),
         ) {
-            let (mut sorted, mut model) = (Sorted::default(), BTreeMap::new());
+            let mut sorted = Sorted::default();
+            let mut model = BTreeMap::new();
             for ((written, loaded, from, end, up_to, rows), number) in steps.into_iter().zip(1..) {
                 for (key, value) in written.into_iter().rev() {
                     let replaced = sorted.put(&key, value.as_deref(), number).map(|it| it.number);
@@ -305,7 +314,8 @@ mod tests {
                         model.insert(key, (value, 0));
                     }
                 }
-                let (end, mut next) = (end.as_deref(), Some(from.clone()));
+                let end = end.as_deref();
+                let mut next = Some(from.clone());
                 let is_inside = |key: &[u8]| *key >= *from && end.is_none_or(|end| key < end);
                 let keys = sorted.range((&from, end)).map(|row| row.key());
                 prop_assert!(keys.eq(model.keys().filter(|key| is_inside(key)).cloned()));

@@ -221,7 +221,8 @@ fn last_clone_may_be_dropped_by_a_callback() {
     let disk = MemDisk::new();
     let (log, _) = open_with(&disk, threaded()).unwrap();
     let (sender, receiver) = std::sync::mpsc::channel();
-    let (clone, gate) = (log.clone(), Arc::new(std::sync::Barrier::new(2)));
+    let clone = log.clone();
+    let gate = Arc::new(std::sync::Barrier::new(2));
     let inside = Arc::clone(&gate);
     let done = Box::new(move |outcome: Result<(), LogError>| {
         inside.wait();

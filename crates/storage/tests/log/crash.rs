@@ -65,7 +65,8 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
     for loss in losses.into_iter().chain((0..few(6)).map(Loss::Some)) {
         let mut calls = 0;
         loop {
-            let (disk, mut history) = (MemDisk::new(), History::default());
+            let disk = MemDisk::new();
+            let mut history = History::default();
             let stopped = run(&disk, &mut history, &tour(), calls, loss)
                 .unwrap_or_else(|error| panic!("{loss:?} at call {calls}: {error}"));
             // What was found is as good as any other log: first for a batch that needs one more
@@ -87,7 +88,8 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
     let options = LogOptions { segment_bytes: 16 << 10, ..small() };
     let mut torn = 0;
     for seed in 0..few(200) {
-        let (disk, mut history) = (MemDisk::new(), History::default());
+        let disk = MemDisk::new();
+        let mut history = History::default();
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         for step in &tour()[..6] {
             history.step(&log, step).unwrap();
@@ -122,7 +124,8 @@ proptest! {
             1..6,
         ),
     ) {
-        let (disk, mut history) = (MemDisk::new(), History::default());
+        let disk = MemDisk::new();
+        let mut history = History::default();
         for (steps, calls, seed) in rounds {
             let loss = match seed % 8 {
                 0 => Loss::Nothing,

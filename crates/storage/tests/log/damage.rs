@@ -68,7 +68,8 @@ fn every_flipped_bit_is_refused_or_costs_nothing() {
     let original = MemDisk::new();
     let before = observe(&varied(&original));
     original.crash(Loss::Nothing);
-    let (mut refused, mut cut) = (0, 0);
+    let mut refused = 0;
+    let mut cut = 0;
     for file in segments(&original) {
         for bit in bits(&original.content(&file).unwrap()) {
             let disk = original.fork();
@@ -96,7 +97,8 @@ fn without_the_note_of_the_sync_only_the_last_batch_can_be_cut_and_that_is_repor
     let report = open(&original.fork()).1;
     assert!(!report.marked && report.torn.is_none());
     let last_batch = 25;
-    let (mut refused, mut cut) = (0, 0);
+    let mut refused = 0;
+    let mut cut = 0;
     // The segments before have one in use behind them, whatever the note says.
     for file in segments(&original).split_off(1) {
         for bit in bits(&original.content(&file).unwrap()) {
@@ -206,7 +208,8 @@ pub fn shortened_swapped_and_emptied_files_are_noticed() {
 
 #[test]
 fn segment_of_another_log_is_noticed_even_if_it_is_whole() {
-    let (ours, theirs) = (MemDisk::new(), MemDisk::new());
+    let ours = MemDisk::new();
+    let theirs = MemDisk::new();
     for (disk, time) in [(&ours, 1), (&theirs, 2)] {
         let (log, _) = open(disk);
         let entries: Vec<_> = (0..150).map(|index| entry(index, time, 100)).collect();

@@ -66,7 +66,8 @@ fn what_a_failed_sync_left_behind_is_durable_once_it_was_read() {
         drop(log);
         disk.crash(Loss::Nothing);
         let (log, _) = open(&disk);
-        let (state, found) = (log.state(), all(&log));
+        let state = log.state();
+        let found = all(&log);
         assert_eq!(state.vote.as_deref(), Some(b"term".as_slice()));
         drop(log);
         disk.crash(Loss::Unsynced);

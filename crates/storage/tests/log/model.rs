@@ -123,7 +123,8 @@ impl History {
 }
 
 fn observe(log: &RaftLog) -> Model {
-    let (state, entries) = (log.state(), all(log));
+    let state = log.state();
+    let entries = all(log);
     assert_eq!(state.first, entries.first().map(|(index, _)| *index));
     assert_eq!(state.last, entries.last().map(|(index, _)| *index));
     let after_purge = state.purged.as_ref().map_or(0, |(index, _)| index + 1);

@@ -126,7 +126,8 @@ fn frames_can_not_be_left_out_or_exchanged() {
     let frames = starts.len() - 1;
     assert!(frames >= 5, "a head, rows, rows, rows, an end: {frames}");
     for frame in 0..frames {
-        let (from, to) = (starts[frame], starts[frame + 1]);
+        let from = starts[frame];
+        let to = starts[frame + 1];
         put(&world, &[&whole[..from], &whole[to..]].concat());
         assert!(read(&world).is_err(), "frame {frame} is missing");
         put(&world, &whole[..to]);

@@ -92,11 +92,10 @@ fn no_base_is_built_from_a_damaged_or_missing_redo_file_and_a_restart_repairs_th
     for (index, is_missing) in [(2, true), (4, true), (2, false), (4, false)] {
         let (world, state) = world(&log, &[1]);
         let path = file(&world, &format!("redo-{index:020}"));
-        match is_missing {
-            true => world.stored().remove(&path).unwrap(),
-            false => world
-                .disk
-                .flip_bit(&path, world.disk.content(&path).unwrap().len() as u64 * 8 - 400),
+        if is_missing {
+            world.stored().remove(&path).unwrap()
+        } else {
+            world.disk.flip_bit(&path, world.disk.content(&path).unwrap().len() as u64 * 8 - 400)
         }
         let error = state.build_base().unwrap_err().to_string();
         assert!(error.contains(path.to_str().unwrap()), "{error}");

@@ -76,7 +76,8 @@ pub fn a_power_cut_at_any_call_loses_at_most_the_index() {
         let world = World::default();
         let (state, _) = open(&world);
         world.disk.stop_after(calls);
-        let (ended, durable) = (live(&state, &log), state.checkpointed());
+        let ended = live(&state, &log);
+        let durable = state.checkpointed();
         drop(state);
         world.crash(calls);
         let (state, report) = open(&world);

@@ -170,7 +170,8 @@ fn start(dir: &Path, install: Option<&Path>) -> Child {
 fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> Killed {
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut killed = Killed { base: 0, checkpoint: 0 };
-    let (mut seen, mut last_begun) = (0, 0);
+    let mut seen = 0;
+    let mut last_begun = 0;
     let mut note = |line: String| {
         let (said, number) = line.split_once(' ').unwrap_or((line.as_str(), ""));
         let number: u64 = number.parse().unwrap_or(0);
@@ -203,7 +204,9 @@ fn rounds() -> u64 {
 #[test]
 fn a_killed_process_loses_nothing_that_was_durable() {
     let mut dir = tempfile::tempdir().unwrap();
-    let (mut interrupted, mut last, mut longest) = (0, 0, 0);
+    let mut interrupted = 0;
+    let mut last = 0;
+    let mut longest = 0;
     for round in 0..rounds() {
         if round % 6 == 5 {
             // A new life now and then: the model is computed from the beginning each time.
@@ -239,7 +242,8 @@ fn a_process_killed_while_it_installs_has_the_old_state_or_the_new_one() {
     }
     state.checkpoint(&synced).unwrap();
     let base = state.build_base().unwrap().unwrap();
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for round in 0..rounds() {
         let dir = tempfile::tempdir().unwrap();
         let (state, _) = open(dir.path());

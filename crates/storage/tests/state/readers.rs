@@ -49,7 +49,8 @@ fn readers_see_whole_entries_only() {
     let options = StateOptions { checkpoint_bytes: 4_000, ..StateOptions::default() };
     let (state, _) = State::open(Arc::new(RealDisk), dir.path(), options).unwrap();
     let log = history();
-    let (done, seen) = (AtomicBool::new(false), AtomicU64::new(0));
+    let done = AtomicBool::new(false);
+    let seen = AtomicU64::new(0);
     let checkpoints = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&checkpoints);
     let checkpointer = Checkpointer::start(

@@ -258,7 +258,8 @@ impl Except {
     /// # Errors
     /// [`Violation`] of `except_family_ids`.
     pub fn check(&self) -> Checked {
-        let (count, max) = (self.families.len() + self.sessions.len(), limits::EXCEPTIONS_MAX);
+        let count = self.families.len() + self.sessions.len();
+        let max = limits::EXCEPTIONS_MAX;
         if count > max {
             let problem = format!("has {count} entries with the sessions: the limit is {max}");
             return Err(Violation::new("except_family_ids", problem));
@@ -284,7 +285,8 @@ impl Renew {
     /// # Errors
     /// The [`Violation`] of the first invalid field.
     pub fn check(&self) -> Checked {
-        let (len, max) = (self.leases.len(), limits::RENEW_LEASES_MAX);
+        let len = self.leases.len();
+        let max = limits::RENEW_LEASES_MAX;
         if len == 0 || len > max {
             return Err(Violation::new("leases", format!("has {len} entries: give 1 to {max}")));
         }
@@ -359,7 +361,8 @@ impl SetRecordKind {
 
 impl AttemptLimits {
     fn check(&self) -> Checked {
-        let (most, window_max) = (limits::ATTEMPTS_MISSES_MAX, limits::ATTEMPTS_WINDOW_MAX);
+        let most = limits::ATTEMPTS_MISSES_MAX;
+        let window_max = limits::ATTEMPTS_WINDOW_MAX;
         if self.misses_per_guesser == 0 || self.misses_per_tenant > most {
             return Err(Violation::new("misses_per_guesser", format!("give 1 to {most}")));
         }
@@ -429,7 +432,8 @@ impl Consume {
 }
 
 fn index_keys(keys: &[KeyDigest]) -> Checked {
-    let (len, max) = (keys.len(), limits::INDEX_KEYS_MAX);
+    let len = keys.len();
+    let max = limits::INDEX_KEYS_MAX;
     if len > max {
         return Err(Violation::new("index_keys", format!("has {len} keys: the limit is {max}")));
     }
@@ -445,7 +449,8 @@ fn preconditions(field: &str, all: &[Precondition]) -> Checked {
         if name.is_empty() {
             return Err(Violation::new(&format!("{field}[{at}]"), "has no name: give it one"));
         }
-        let (len, max) = (name.len(), limits::PRECONDITION_NAME_BYTES_MAX);
+        let len = name.len();
+        let max = limits::PRECONDITION_NAME_BYTES_MAX;
         if len > max {
             let problem = format!("has {len} bytes: the limit is {max}");
             return Err(Violation::new(&format!("{field}[{at}].name"), problem));
@@ -468,11 +473,13 @@ pub fn attributes(field: &str, all: &[(Arc<str>, Arc<str>)]) -> Checked {
         if name.is_empty() {
             return wrong("has an empty name: name the attribute".to_owned());
         }
-        let (len, max) = (name.len(), limits::ATTRIBUTE_NAME_BYTES_MAX);
+        let len = name.len();
+        let max = limits::ATTRIBUTE_NAME_BYTES_MAX;
         if len > max {
             return wrong(format!("its name has {len} bytes: the limit is {max}"));
         }
-        let (len, max) = (value.len(), limits::ATTRIBUTE_VALUE_BYTES_MAX);
+        let len = value.len();
+        let max = limits::ATTRIBUTE_VALUE_BYTES_MAX;
         if len > max {
             return wrong(format!("its value has {len} bytes: the limit is {max}"));
         }

@@ -25,9 +25,10 @@ impl Grace {
     /// both or neither.
     #[must_use]
     pub fn of(time: Option<DurationMs>, until_used: bool) -> Option<Self> {
-        match until_used {
-            true => Some(Self::until_used(time.unwrap_or(TIME_BESIDE))),
-            false => time.map(Self::from),
+        if until_used {
+            Some(Self::until_used(time.unwrap_or(TIME_BESIDE)))
+        } else {
+            time.map(Self::from)
         }
     }
 

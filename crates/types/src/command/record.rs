@@ -135,7 +135,9 @@ impl UpdateRecord {
     #[inline]
     #[must_use]
     pub fn touch(kind: RecordKind, key: KeyDigest) -> Self {
-        let (version, value, lifetime) = (None, None, None);
+        let version = None;
+        let value = None;
+        let lifetime = None;
         Self { kind, key, version, value, lifetime, ends_at: None, index: None, created: None }
     }
 

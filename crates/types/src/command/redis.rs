@@ -243,7 +243,8 @@ impl RedisCommandSpec {
     /// Whether a command of this many words, including its name, can be parsed.
     #[must_use]
     pub fn takes(&self, words: usize) -> bool {
-        let (words, least) = (words as u64, self.arity.unsigned_abs());
+        let words = words as u64;
+        let least = self.arity.unsigned_abs();
         if self.arity < 0 { words >= least } else { words == least }
     }
 

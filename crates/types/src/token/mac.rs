@@ -33,7 +33,8 @@ fn token_mac(
     generation: Generation,
     digest: SecretDigest,
 ) -> Mac {
-    let (tenant, generation) = (tenant.as_str().as_bytes(), generation.0.to_be_bytes());
+    let tenant = tenant.as_str().as_bytes();
+    let generation = generation.0.to_be_bytes();
     // Identifiers have at most 256 bytes, so the length fits.
     let len = (tenant.len() as u16).to_be_bytes();
     Mac(first_bytes(&finish(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))

@@ -31,12 +31,14 @@ pub fn encode(
 }
 
 pub(crate) fn decode(r: v1::AwaitRequest) -> Result<Query, Violation> {
-    let (wait, max) = (DurationMs(r.wait_ms), limits::LOCK_WAIT_MAX);
+    let wait = DurationMs(r.wait_ms);
+    let max = limits::LOCK_WAIT_MAX;
     if wait > max {
         let problem = format!("is {} ms: give 0 to {} ms", wait.0, max.0);
         return Err(Violation::new("wait_ms", problem));
     }
-    let (lock, after) = (read("lock", r.lock)?, Fence(r.after_fence));
+    let lock = read("lock", r.lock)?;
+    let after = Fence(r.after_fence);
     Ok(Query::Flight(FlightQuery { lock, after, wait }))
 }
 

@@ -35,7 +35,8 @@ message!(
 /// Builds the request.
 #[must_use]
 pub fn encode(header: Header<'_>, collect: &CollectExpired) -> v1::CollectExpiredRequest {
-    let (tenant, request) = (header.tenant(), header.request());
+    let tenant = header.tenant();
+    let request = header.request();
     v1::CollectExpiredRequest { tenant, request, ..collect.to_wire() }
 }
 

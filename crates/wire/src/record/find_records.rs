@@ -45,7 +45,8 @@ pub(crate) fn decode(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
             Violation::new("page_token", "is invalid: send the last page's next_page_token")
         })?),
     };
-    let (kind, index) = (read("kind", r.kind)?, read("index_key", r.index_key)?);
+    let kind = read("kind", r.kind)?;
+    let index = read("index_key", r.index_key)?;
     let include_suspended = r.include_suspended;
     Ok(Query::Records(RecordPageQuery { kind, index, after, records_max, include_suspended }))
 }

@@ -53,7 +53,8 @@ choice!(
 
 pub(crate) fn decode(r: v1::CheckAccessRequest) -> Result<Query, Violation> {
     if r.tokens.is_empty() || r.tokens.len() > limits::ACCESS_CHECKS_MAX {
-        let (len, max) = (r.tokens.len(), limits::ACCESS_CHECKS_MAX);
+        let len = r.tokens.len();
+        let max = limits::ACCESS_CHECKS_MAX;
         return Err(Violation::new("tokens", format!("has {len} entries: send 1 to {max}")));
     }
     let tokens = r.tokens.into_iter().enumerate().map(|(place, token)| claims_at(place, token));
@@ -81,7 +82,8 @@ fn access(access: Access) -> v1::Access {
     let verdict = match access {
         Access::Active => Verdict::Active(true),
         Access::Denied(Denied { basis, cause, position, at }) => {
-            let (cause, reason) = (cause.to_wire(), String::new());
+            let cause = cause.to_wire();
+            let reason = String::new();
             let revoked = v1::Revoked { cause, position: position.0, at_unix_ms: at.0, reason };
             Verdict::Denied(v1::AccessDenied { basis: basis.to_wire(), revoked: Some(revoked) })
         }

@@ -158,7 +158,8 @@ pub fn reply_counted(
 /// Builds the response to a dry run.
 #[must_use]
 pub fn reply_dry_run(read: v1::ReadMark, matched: MatchCount) -> v1::RevokeWhereResponse {
-    let (position, matched) = (read.position, Some(matched.to_wire()));
+    let position = read.position;
+    let matched = Some(matched.to_wire());
     v1::RevokeWhereResponse { position, matched, ..v1::RevokeWhereResponse::default() }
 }
 

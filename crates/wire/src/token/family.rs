@@ -85,7 +85,9 @@ pub fn encode(view: FamilyView) -> Result<v1::Family, Failure> {
 /// [`Violation`] if the message violates the protocol.
 pub fn decode(mut pb: v1::Family) -> Result<FamilyView, Violation> {
     let dead = pb.dead.take().map(refusal::decode).transpose()?;
-    let (ip, attributes) = (take(&mut pb.ip), take(&mut pb.attributes));
-    let (ip, attributes) = (stored(ip), stored_attributes(attributes));
+    let ip = take(&mut pb.ip);
+    let attributes = take(&mut pb.attributes);
+    let ip = stored(ip);
+    let attributes = stored_attributes(attributes);
     Ok(FamilyView { dead, ip, attributes, ..FamilyView::from_wire(pb)? })
 }

@@ -55,7 +55,8 @@ pub(crate) fn decode(r: v1::ListFamiliesRequest) -> Result<Query, Violation> {
 /// Returns the token of the page after `after`.
 #[must_use]
 pub fn token(tenant: &TenantId, query: &FamilyQuery, after: FamilyCursor) -> String {
-    let (listing, created) = (query.digest(tenant), after.created.0);
+    let listing = query.digest(tenant);
+    let created = after.created.0;
     format!("{listing:032x}{created:016x}{}", after.family)
 }
 

@@ -59,7 +59,8 @@ choice!(
 /// Builds the request.
 #[must_use]
 pub fn encode(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest {
-    let (secret_digest, seal) = (rotate.successor.to_wire(), rotate.seal.clone());
+    let secret_digest = rotate.successor.to_wire();
+    let seal = rotate.seal.clone();
     v1::RotateRequest {
         tenant: header.tenant(),
         request: header.request(),

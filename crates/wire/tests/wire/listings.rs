@@ -85,7 +85,8 @@ fn a_page_token_belongs_to_its_listing() {
     for (at, spoil) in spoils.into_iter().enumerate() {
         assert_eq!(spoilt(spoil).unwrap_err().field, "page_token", "spoil {at}");
     }
-    let (tenant, query) = (TenantId::new("acme").unwrap(), FamilyQuery::default());
+    let tenant = TenantId::new("acme").unwrap();
+    let query = FamilyQuery::default();
     let after = FamilyCursor { created: Position(0), family: FamilyId([0; 16]) };
     let tokens = [list_families::token(&tenant, &query, after), list().page_token];
     assert!(tokens.iter().all(|token| token.len() == 80 && token.is_ascii()));

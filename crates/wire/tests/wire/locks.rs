@@ -49,7 +49,8 @@ fn read(query: Query) -> CheckedRequest {
 
 /// One of each.
 pub fn all() -> Vec<CheckedRequest> {
-    let (lock, holder) = (lock_name(), holder());
+    let lock = lock_name();
+    let holder = holder();
     let acquire = Acquire { lock, holder, ttl: DurationMs(15_000), wait: DurationMs(60_000) };
     let withdraw = Withdraw { lock: lock_name(), acquire: RequestId([2; 16]), asked: None };
     let publish = Publish {
@@ -109,7 +110,8 @@ fn what_is_wrong_with_a_request_is_named() {
 
 #[test]
 fn each_bound_is_the_last_that_is_taken() {
-    let (ttl_min, ttl_max) = (limits::LEASE_TTL_MIN.0, limits::LEASE_TTL_MAX.0);
+    let ttl_min = limits::LEASE_TTL_MIN.0;
+    let ttl_max = limits::LEASE_TTL_MAX.0;
     assert!(blamed!(Acquire, |r| r.ttl_ms = ttl_min).is_ok());
     assert_eq!(blamed!(Acquire, |r| r.ttl_ms = ttl_min - 1), refused("ttl_ms"));
     assert!(blamed!(Acquire, |r| r.ttl_ms = ttl_max).is_ok());

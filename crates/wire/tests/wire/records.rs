@@ -99,7 +99,8 @@ fn write(operation: Operation) -> CheckedRequest {
 
 /// One of each operation.
 pub fn all() -> Vec<CheckedRequest> {
-    let (key, guesser) = (KeyDigest([1; 16]), KeyDigest([2; 16]));
+    let key = KeyDigest([1; 16]);
+    let guesser = KeyDigest([2; 16]);
     let read = |query| {
         let tenant = samples::tenant();
         CheckedRequest::Read(Read { tenant, query, consistency: Consistency::AtLeast(Position(9)) })
@@ -223,7 +224,9 @@ fn reads_arrive_and_pages_lead_on() {
     let seen = find_records::answer(through_bytes(&find_records::reply(read, page)));
     let page = seen.expect("well formed").outcome.expect("a page");
     assert_eq!(page.rows, [view()]);
-    let (tenant, index, fresh) = (samples::tenant(), KeyDigest([1; 16]), Consistency::Linearizable);
+    let tenant = samples::tenant();
+    let index = KeyDigest([1; 16]);
+    let fresh = Consistency::Linearizable;
     let token = page.next.expect("more follow");
     let request = find_records::encode(&tenant, &kind(), &index, 10, &token, false, fresh);
     let Ok(CheckedRequest::Read(read)) = operation::decode(Some(Request::FindRecords(request)))

@@ -345,12 +345,15 @@ pub fn get_session() -> CheckedRequest {
 }
 
 pub fn list_sessions() -> CheckedRequest {
-    let (subject, ended, after) = (subject(), true, Some(session()));
+    let subject = subject();
+    let ended = true;
+    let after = Some(session());
     about_sessions(Query::Sessions(SessionPageQuery { subject, ended, after, rows_max: 7 }))
 }
 
 pub fn list_session_clients() -> CheckedRequest {
-    let (session, after) = (session(), Some(client()));
+    let session = session();
+    let after = Some(client());
     about_sessions(Query::SessionClients(ClientPageQuery { session, after, rows_max: 1_000 }))
 }
 
@@ -450,7 +453,8 @@ jeton_wire::operations!(table);
 pub fn request(asked: &CheckedRequest) -> Request {
     match asked {
         CheckedRequest::Write(Write { command, mac, part_macs }) => {
-            let (tenant, name) = (command.tenant.as_ref().expect("one"), command.request);
+            let tenant = command.tenant.as_ref().expect("one");
+            let name = command.request;
             let header = Header::new(tenant, name.expect("one"));
             mutation(header.mac(mac.as_ref()).part_macs(part_macs), &command.operation)
         }
@@ -463,7 +467,8 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
     let shown = |token, mac: &Option<Mac>| encode::presented(token, mac.as_ref());
     match query {
         Query::Validate { token, mac, client, binding } => {
-            let (token, client) = (shown(token, mac), client.as_ref());
+            let token = shown(token, mac);
+            let client = client.as_ref();
             Request::Validate(tokens::validate::encode(tenant, token, client, binding, fresh))
         }
         Query::Family(family) => {
@@ -474,7 +479,8 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
         }
         Query::Families(FamilyPageQuery { query, after, families_max }) => {
             let after = after.map(|after| tokens::list_families::token(tenant, query, after));
-            let (max, after) = (*families_max, after.unwrap_or_default());
+            let max = *families_max;
+            let after = after.unwrap_or_default();
             let request = tokens::list_families::encode(tenant, query, max, &after, fresh);
             Request::ListFamilies(request)
         }
@@ -489,14 +495,16 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
         }
         Query::Sessions(SessionPageQuery { subject, ended, after, rows_max }) => {
             let after = after.as_ref().map(|after| sessions::token(after.as_str()));
-            let (max, after) = (*rows_max, after.unwrap_or_default());
+            let max = *rows_max;
+            let after = after.unwrap_or_default();
             let request =
                 sessions::list_sessions::encode(tenant, subject, *ended, max, &after, fresh);
             Request::ListSessions(request)
         }
         Query::SessionClients(ClientPageQuery { session, after, rows_max }) => {
             let after = after.as_ref().map(|after| sessions::token(after.as_str()));
-            let (max, after) = (*rows_max, after.unwrap_or_default());
+            let max = *rows_max;
+            let after = after.unwrap_or_default();
             let request =
                 sessions::list_session_clients::encode(tenant, session, max, &after, fresh);
             Request::ListSessionClients(request)

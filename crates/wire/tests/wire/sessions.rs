@@ -17,7 +17,8 @@ use crate::arrival::{received, through_bytes};
 use crate::samples;
 
 fn revoked() -> Refusal {
-    let (cause, position) = (RevocationCause::Session, Position(4));
+    let cause = RevocationCause::Session;
+    let position = Position(4);
     Refusal::Revoked(RevokedBy { cause, position, at: UnixMs(5), reason: None })
 }
 

@@ -35,7 +35,8 @@ fn parts() -> (Vec<Part>, Vec<Option<Mac>>) {
 }
 
 fn comparisons() -> Vec<Comparison> {
-    let (kind, key) = (RecordKind::new("code").expect("a good name"), KeyDigest([1; 16]));
+    let kind = RecordKind::new("code").expect("a good name");
+    let key = KeyDigest([1; 16]);
     vec![
         Comparison::RecordVersion { kind: kind.clone(), key, version: 7, created: None },
         Comparison::RecordExists { kind: kind.clone(), key },
@@ -133,8 +134,8 @@ fn what_is_wrong_is_named_with_its_way_there() {
 
 #[test]
 fn a_transaction_at_its_limits_is_taken_and_one_beyond_them_is_not() {
-    let (most, compared) =
-        (limits::TRANSACTION_OPERATIONS_MAX, limits::TRANSACTION_COMPARISONS_MAX);
+    let most = limits::TRANSACTION_OPERATIONS_MAX;
+    let compared = limits::TRANSACTION_COMPARISONS_MAX;
     let touch = request()
         .then
         .into_iter()

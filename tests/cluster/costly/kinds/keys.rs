@@ -59,7 +59,8 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
 /// Names with `%%` differ from request to request. Nodes limit what a transaction reads, so it can
 /// write more keys if they don't exist yet.
 fn repeated(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
-    let (dice, mut requests) = (&setup.dice, Vec::new());
+    let dice = &setup.dice;
+    let mut requests = Vec::new();
     for command in some(setup, commands) {
         let many = |count| command.named(dice.text(2)).numbered(count);
         for count in dice.ladder(command.times_max()) {
@@ -309,7 +310,8 @@ pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Large messages for subscribers that have a costly pattern, and don't read.
 pub async fn publish(setup: &Setup<'_>) -> Result<Flood> {
-    let (channel, text) = ("a".repeat(1_000), setup.dice.text(KEY_VALUE_BYTES_MAX));
+    let channel = "a".repeat(1_000);
+    let text = setup.dice.text(KEY_VALUE_BYTES_MAX);
     let subscribe = line(format!("PSUBSCRIBE a* *{}b", &channel[..500]));
     let after = Duration::from_millis(setup.dice.stock(2_000) as u64);
     let publish = Commands::of(["PUBLISH", &channel, text]).times(setup.dice.stock(100));

@@ -39,7 +39,8 @@ fn attributes(setup: &Setup<'_>) -> Map<String, Value> {
 
 /// What families and sessions have in common.
 fn login(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
-    let (device, payload) = (setup.dice.text(ID_BYTES_MAX), setup.dice.base64(payload_bytes));
+    let device = setup.dice.text(ID_BYTES_MAX);
+    let payload = setup.dice.base64(payload_bytes);
     let attributes = attributes(setup);
     json!({"subject": subject, "device": device, "attributes": attributes, "payload": payload})
 }
@@ -269,7 +270,8 @@ fn fresh_name(setup: &Setup<'_>) -> String {
 
 /// Revocations go first, so those of one tenant compete with those of the other.
 pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
-    let (name, reason) = (fresh_name(setup), setup.dice.text(REASON_BYTES_MAX));
+    let name = fresh_name(setup);
+    let reason = setup.dice.text(REASON_BYTES_MAX);
     let calls = [
         ("RevokeWhere", json!({"subject": name, "client": name, "reason": reason})),
         ("RevokeFamily", json!({"familyId": FRESH_ID, "reason": reason})),
@@ -298,7 +300,8 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Each token of a check names the last of the longest chain of the largest families.
 pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
-    let (large, mut last) = (family(setup, setup.subject(), PAYLOAD_BYTES_MAX), json!(""));
+    let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
+    let mut last = json!("");
     for _ in 0..setup.dice.stock(PARENTS_MAX) {
         let child = with(large.clone(), json!({"parentFamilyId": last}));
         last = setup.ask("CreateFamily", child).await?["created"]["familyId"].take();
@@ -311,8 +314,10 @@ pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Thousands of callers wait for one lock, and give up. Many other leases expire at once.
 pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
-    let (lock, name) = (setup.dice.text(ID_BYTES_MAX), fresh_name(setup));
-    let (ttl, wait) = (LEASE_TTL_MIN.0, setup.dice.stock(2_000));
+    let lock = setup.dice.text(ID_BYTES_MAX);
+    let name = fresh_name(setup);
+    let ttl = LEASE_TTL_MIN.0;
+    let wait = setup.dice.stock(2_000);
     let leases = vec![json!({"lock": lock, "holder": lock, "fence": 1}); RENEW_LEASES_MAX];
     let calls = [
         ("Acquire", json!({"lock": lock, "holder": name, "ttlMs": ttl, "waitMs": wait})),

@@ -16,7 +16,8 @@ fn eval(script: &str, key: &str, n: usize) -> Commands {
 
 /// Each script with each `n` up to its highest: alone, and one of them in long transactions.
 fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
-    let (dice, mut requests) = (&setup.dice, Vec::new());
+    let dice = &setup.dice;
+    let mut requests = Vec::new();
     for (script, most) in some(setup, scripts) {
         let ladder = dice.ladder(*most);
         // Scripts on one key wait for each other, so each request has a key of its own.
@@ -75,7 +76,8 @@ pub async fn patterns(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn arguments(setup: &Setup<'_>) -> Result<Flood> {
     let table =
         |bytes| format!("local s, t = ('x'):rep({bytes}), {{}} for i = 1, n do t[i] = s end");
-    let (large, name) = (table(4_000_000), table(1_000));
+    let large = table(4_000_000);
+    let name = table(1_000);
     let scripts = [
         (&*format!("{large} redis.pcall('exists', unpack(t))"), 7_990),
         (&*format!("{large} redis.log(redis.LOG_DEBUG, unpack(t))"), 7_990),

@@ -159,7 +159,8 @@ fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Resul
 /// The largest signed access tokens and client assertions.
 pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
-    let (bytes, mut requests) = (setup.dice.near(FORM_BYTES_MAX - 2_400), Vec::new());
+    let bytes = setup.dice.near(FORM_BYTES_MAX - 2_400);
+    let mut requests = Vec::new();
     for algorithm in ["EdDSA", "RS256"] {
         let token = format!("token={}", jwt(setup, algorithm, "alice", bytes)?);
         requests.push(form("introspect", &(basic() + SIGNED), token.clone()));
@@ -184,7 +185,8 @@ pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
 /// each event of each answer.
 pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
-    let (dice, streams) = (&setup.dice, setup.dice.stock(STREAMS_MAX));
+    let dice = &setup.dice;
+    let streams = setup.dice.stock(STREAMS_MAX);
     if setup.lacks("streams") {
         let calls = (0..streams).map(|at| {
             let stream = json!({"tenant": COSTLY, "id": format!("s{at}"), "poll": true,

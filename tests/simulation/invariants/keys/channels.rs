@@ -24,7 +24,8 @@ const LINES: usize = 7;
 
 /// One caller publishes at each node, and one subscribes. Returns the number of messages.
 pub(super) async fn play(callers: &Callers, round: usize) -> Result<usize> {
-    let (channel, highest) = (&format!("channel-{round}"), &Cell::new(0));
+    let channel = &format!("channel-{round}");
+    let highest = &Cell::new(0);
     let subscribe = async |node| {
         let mut connection = Connection::new(node);
         let outcome = connection.run("SUBSCRIBE K", channel, 0).await?;

@@ -112,7 +112,8 @@ impl Copier<'_> {
             let subject = self.owners.subject(&key.name, value);
             (value_hash(key, value), subject.map(|it| user_hash(&key.name, it.as_str())))
         });
-        let (clock, is_same) = (self.journal.clock, value == old.value);
+        let clock = self.journal.clock;
+        let is_same = value == old.value;
         let is_trusted = self.copies_again || old.life.is_some() && old.life == self.life(shard);
         // Two runs never measure exactly the same end.
         let ends = old.ends.map(|it| clock.instant_of(it)).map(|old| {

@@ -51,7 +51,9 @@ pub async fn log_in(at: &Tenant) -> Result<()> {
 
 /// Checks the token if `nth` is even, and the session otherwise.
 pub async fn check(at: &Tenant, nth: u32, within: Duration) -> Result<Timed> {
-    let (begun, usual, user) = (Instant::now(), Consistency::default(), Some(USER));
+    let begun = Instant::now();
+    let usual = Consistency::default();
+    let user = Some(USER);
     let (call, is_active) = if nth.is_multiple_of(2) {
         let client = Some(CLIENT);
         let claims =
@@ -70,7 +72,8 @@ pub async fn checks(
     rate: Option<u32>,
     time: Duration,
 ) -> Result<Vec<Vec<Timed>>> {
-    let (begun, count) = (Instant::now(), nodes.len() as u32);
+    let begun = Instant::now();
+    let count = nodes.len() as u32;
     let Some(rate) = rate else {
         let mut all = vec![Vec::new(); nodes.len()];
         for ((place, node), times) in (1..).zip(nodes).zip(&mut all) {
@@ -108,7 +111,9 @@ pub async fn logins(nodes: &[Tenant]) -> Result<Vec<Vec<Timed>>> {
 
 async fn log_in_and_rotate(at: &Tenant) -> Result<(Vec<String>, Vec<Timed>)> {
     let begun = Instant::now();
-    let (mut users, mut times, mut last) = (Vec::new(), Vec::new(), begun);
+    let mut users = Vec::new();
+    let mut times = Vec::new();
+    let mut last = begun;
     let mut lap = |call| times.push((call, std::mem::replace(&mut last, Instant::now()).elapsed()));
     while users.len() < LOGINS || begun.elapsed() < LOGINS_FOR {
         let user = format!("user-{}", random_seed()?);

@@ -32,7 +32,8 @@ pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
     let (_, steps) = load.measure(&cluster, &tenants, records).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let (done, stock) = ("consumptions", ("records", count));
+    let done = "consumptions";
+    let stock = ("records", count);
     LoadReport { done, steps, durability, stock, footprint: None }.print(format, plot)
 }
 

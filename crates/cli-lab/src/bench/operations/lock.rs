@@ -31,7 +31,8 @@ pub async fn run(LockArgs { load, locks }: LockArgs, format: Format) -> Result<E
     let (_, steps) = load.measure(&cluster, &tenants, all).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let (done, stock) = ("locks and unlocks", ("locks", locks));
+    let done = "locks and unlocks";
+    let stock = ("locks", locks);
     LoadReport { done, steps, durability, stock, footprint: None }.print(format, plot)
 }
 

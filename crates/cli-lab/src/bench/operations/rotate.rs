@@ -72,9 +72,11 @@ pub async fn check(
     until: Option<Instant>,
 ) -> Result<()> {
     let count = u32::try_from(families.len())?;
-    let (families, tenants) = (Arc::new(families), tenants.to_vec());
+    let families = Arc::new(families);
+    let tenants = tenants.to_vec();
     let ask = move |number: u32| {
-        let (families, number) = (Arc::clone(&families), number as usize);
+        let families = Arc::clone(&families);
+        let number = number as usize;
         let tenant = tenants[number % tenants.len()].clone();
         async move {
             let Family { token, rotations } = &families[number];

@@ -44,7 +44,8 @@ pub async fn measure(
 ) -> Result<Outages> {
     let others = (0..trips.regions()).filter(|node| *node != leader);
     let others = others.map(|node| Region::at(cluster, node)).collect::<Result<Vec<_>>>()?;
-    let (silenced, mut outages) = (silenced(trips, cluster.len(), leader), Outages::default());
+    let silenced = silenced(trips, cluster.len(), leader);
+    let mut outages = Outages::default();
     for _ in 0..times {
         lead(cluster, leader).await?;
         let mut calls: Vec<BoxFuture<'_, bool>> = Vec::new();
@@ -78,9 +79,10 @@ pub async fn measure(
 impl Outages {
     /// Adds the figures to the benchmark's result.
     pub fn add_to(&self, printout: Printout) -> Printout {
-        let (median, longest) =
-            (percentile(&self.waits, 50), self.waits.last().copied().unwrap_or_default());
-        let (failed, calls) = (self.failed, self.failed + self.waits.len());
+        let median = percentile(&self.waits, 50);
+        let longest = self.waits.last().copied().unwrap_or_default();
+        let failed = self.failed;
+        let calls = self.failed + self.waits.len();
         printout
             .json("outage_calls", calls)
             .json("outage_calls_failed", failed)

@@ -54,8 +54,10 @@ impl Region {
 
     /// Makes the [`CALLS`] for a user with this name, and returns their times.
     pub async fn visit(&self, name: &str) -> Result<Vec<Duration>> {
-        let (tenant, mut redis) = (&self.tenant, self.redis().await?);
-        let (mut times, mut last) = (Vec::new(), Instant::now());
+        let tenant = &self.tenant;
+        let mut redis = self.redis().await?;
+        let mut times = Vec::new();
+        let mut last = Instant::now();
         let mut lap = || times.push(std::mem::replace(&mut last, Instant::now()).elapsed());
 
         let first = tenant.create_family(NewFamily::new(name, CLIENT), PATIENCE).await?.token;

@@ -46,7 +46,8 @@ pub struct Stage {
 impl Stage {
     /// Begins the run.
     pub fn new() -> Self {
-        let (revocation, over) = (AtomicU64::new(0), AtomicBool::new(false));
+        let revocation = AtomicU64::new(0);
+        let over = AtomicBool::new(false);
         Self { began: Instant::now(), revocation, over }
     }
 
@@ -107,7 +108,8 @@ impl Family {
         let context = RotateContext::new(CLIENT).ip(ip);
         match tenant.rotate(&self.token, context, PATIENCE).await? {
             Rotation::Rotated(issued) => {
-                let (was, is) = (self.token.generation(), issued.generation);
+                let was = self.token.generation();
+                let is = issued.generation;
                 ensure!(is == was.next(), "generation {} was rotated into {}", was.0, is.0);
                 self.position = issued.position;
                 self.token = issued.token;

@@ -94,7 +94,8 @@ impl Window {
         let last = samples.partition_point(|sample| sample.at < to);
         let samples = &samples[first..last];
         let mut latencies = Histogram::<u64>::new(3)?;
-        let (mut gap, mut before) = (Duration::ZERO, from);
+        let mut gap = Duration::ZERO;
+        let mut before = from;
         for sample in samples {
             latencies.record(u64::try_from(sample.took.as_micros())?.max(1))?;
             gap = gap.max(sample.at - before);
@@ -142,7 +143,8 @@ pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> 
     let after = Window::of(&samples, swept, end)?;
     let during_per_before = per(during.rotations_per_s, before.rotations_per_s);
     let after_per_before = per(after.rotations_per_s, before.rotations_per_s);
-    let (revoked, families) = (result.inside.len(), result.inside.len() + result.outside.len());
+    let revoked = result.inside.len();
+    let families = result.inside.len() + result.outside.len();
     // Duration of the call itself.
     let revoke_ms = rounded((answered - asked).as_secs_f64() * 1_000.0);
     // By the cluster's clock.
@@ -188,7 +190,8 @@ mod tests {
     #[test]
     fn a_window_counts_what_was_answered_in_it_and_its_silence() {
         let sample = |at, took| {
-            let (at, took) = (Duration::from_millis(at), Duration::from_micros(took));
+            let at = Duration::from_millis(at);
+            let took = Duration::from_micros(took);
             Sample { at, took }
         };
         let samples = [sample(5, 9), sample(10, 1), sample(20, 3), sample(60, 2), sample(100, 9)];
@@ -200,7 +203,8 @@ mod tests {
              \"max_us\":3,\"longest_gap_ms\":40.0}"
         );
         // Silence at the beginning or end counts, too.
-        let (from, to) = (Duration::from_millis(61), Duration::from_millis(200));
+        let from = Duration::from_millis(61);
+        let to = Duration::from_millis(200);
         assert_eq!(Window::of(&samples, from, to).unwrap().longest_gap_ms, 100.0);
         let empty = Window::of(&[], from, to).unwrap();
         assert_eq!((empty.rotations_per_s, empty.longest_gap_ms), (0.0, 139.0));

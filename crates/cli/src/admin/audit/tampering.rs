@@ -88,9 +88,12 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = |first: &u64, last: &u64| match first == last {
-            true => format!("line {first} is"),
-            false => format!("lines {first} to {last} are"),
+        let lines = |first: &u64, last: &u64| {
+            if first == last {
+                format!("line {first} is")
+            } else {
+                format!("lines {first} to {last} are")
+            }
         };
         match self {
             Self::Changed { sequence, .. } => {
@@ -135,7 +138,9 @@ impl<'l> LineRun<'l> {
 
     /// Splits a log into parts that were joined in another order.
     fn split(lines: Vec<&'l LogLine>) -> Vec<Self> {
-        let (mut runs, mut run, mut last) = (Vec::new(), Vec::new(), 0);
+        let mut runs = Vec::new();
+        let mut run = Vec::new();
+        let mut last = 0;
         for line in lines {
             if let Some(sequence) = line.sequence.filter(|_| line.genuine) {
                 if sequence < last {
@@ -231,7 +236,8 @@ impl ChainCheck<'_> {
     }
 
     fn rewritten(&mut self, line: &LogLine) {
-        let (place, sequence) = ((line.file, line.number), line.sequence.unwrap_or_default());
+        let place = (line.file, line.number);
+        let sequence = line.sequence.unwrap_or_default();
         self.faults.push(Fault::Rewritten { place, sequence });
     }
 
@@ -240,9 +246,12 @@ impl ChainCheck<'_> {
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;
         let report = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {
-            faults.extend(gap.map(|(first, last)| match at_end {
-                true => Fault::CutOff { node, first, last },
-                false => Fault::Missing { node, first, last },
+            faults.extend(gap.map(|(first, last)| {
+                if at_end {
+                    Fault::CutOff { node, first, last }
+                } else {
+                    Fault::Missing { node, first, last }
+                }
             }));
         };
         while self.next < until && !self.odd.is_empty() {
@@ -298,7 +307,9 @@ mod tests {
     }
 
     fn faults_after_removal(log: &str, known: u64, older_are_gone: bool) -> Vec<String> {
-        let (mut lines, mut file, mut number) = (Vec::new(), 0, 0);
+        let mut lines = Vec::new();
+        let mut file = 0;
+        let mut number = 0;
         for word in log.split_whitespace() {
             if word == "|" {
                 (file, number) = (file + 1, 0);
@@ -324,7 +335,8 @@ mod tests {
         let place = |fault: &Fault| fault.place().map(|(file, line)| format!(" {file}:{line}"));
         let numbers = |fault: &Fault| fault.numbers().map(|(a, b)| format!(" {a}-{b}"));
         let shown = |fault: &Fault| {
-            let (place, numbers) = (place(fault), numbers(fault));
+            let place = place(fault);
+            let numbers = numbers(fault);
             fault.name().to_owned() + &place.unwrap_or_default() + &numbers.unwrap_or_default()
         };
         faults.iter().map(shown).collect()

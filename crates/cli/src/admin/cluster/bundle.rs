@@ -37,7 +37,8 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
 
     directory(to)?;
     write(to, "check.json", &Format::Json.text(&checked)?)?;
-    let (mut answered, mut silent) = (Vec::new(), Vec::new());
+    let mut answered = Vec::new();
+    let mut silent = Vec::new();
     for (endpoint, (status, diagnostics)) in endpoints.iter().zip(nodes) {
         let mut errors = Vec::new();
         let folder = match &status {

@@ -88,7 +88,8 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
 
 /// Returns the worst result and the problems, with a sentence for when there are none.
 fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemReport>, String) {
-    let (mut reachable, mut absent) = (Vec::new(), Vec::new());
+    let mut reachable = Vec::new();
+    let mut absent = Vec::new();
     for (endpoint, said) in answers {
         match said {
             Ok(status) => reachable.push((endpoint, status)),
@@ -105,9 +106,10 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
     let mut reachable = reachable.into_iter();
     let Some((endpoint, best)) = reachable.next() else {
         // The nodes run. How they are, this caller can't find out.
-        let check_status = match absent.iter().any(|(_, no)| no.denied) {
-            true => CheckStatus::Unknown,
-            false => CheckStatus::Critical,
+        let check_status = if absent.iter().any(|(_, no)| no.denied) {
+            CheckStatus::Unknown
+        } else {
+            CheckStatus::Critical
         };
         let silent = absent.into_iter().map(|(endpoint, no)| no_answer("CRITICAL", &endpoint, no));
         return (check_status, silent.collect(), String::new());
@@ -183,12 +185,11 @@ fn lost_majority(endpoint: &str, members: &[Member], unheard: &[String]) -> Opti
     if voters == 0 || silent.len() * 2 < voters {
         return None;
     }
-    let advice = match silent.iter().all(|it| unheard.contains(&it.client_address)) {
-        true => {
-            "start them, and check the network between the nodes; if the disks of a majority are \
+    let advice = if silent.iter().all(|it| unheard.contains(&it.client_address)) {
+        "start them, and check the network between the nodes; if the disks of a majority are \
              lost for good, use jeton recover"
-        }
-        false => "check the network to them, and ask them, too: they may work without this node",
+    } else {
+        "check the network to them, and ask them, too: they may work without this node"
     };
     let named = silent.iter().map(|it| format!("node {} at {}", it.node_id, it.client_address));
     let named = named.collect::<Vec<_>>().join(", ");
@@ -213,11 +214,10 @@ fn does_not_serve(severity: &'static str, endpoint: &str, problem: ProblemReport
 
 fn no_answer(severity: &'static str, endpoint: &str, no: NoStatus) -> ProblemReport {
     let NoStatus { why, denied } = no;
-    let (what, advice) = match denied {
-        true => ("denies its status", "call with the API key or certificate of a known identity"),
-        false => {
-            ("does not answer", "start the node, or check the network to it and your TLS settings")
-        }
+    let (what, advice) = if denied {
+        ("denies its status", "call with the API key or certificate of a known identity")
+    } else {
+        ("does not answer", "start the node, or check the network to it and your TLS settings")
     };
     ProblemReport::new(severity, "no_answer", format!("{endpoint} {what} ({why})"), advice)
 }

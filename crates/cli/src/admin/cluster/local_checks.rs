@@ -47,9 +47,10 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
         return Vec::new();
     }
     let shares: Vec<String> = status.members.iter().filter_map(share).collect();
-    let shares = match shares.is_empty() {
-        true => "Local checks are on, and nothing was checked yet".to_owned(),
-        false => format!("Checks answered locally: {}", shares.join(", ")),
+    let shares = if shares.is_empty() {
+        "Local checks are on, and nothing was checked yet".to_owned()
+    } else {
+        format!("Checks answered locally: {}", shares.join(", "))
     };
     let away = status.members.iter().filter(|member| member.silent.is_some());
     let away: Vec<String> = away.map(|member| format!("node {}", member.node_id)).collect();

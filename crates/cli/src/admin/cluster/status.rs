@@ -185,9 +185,10 @@ fn level_waits(status: &ClusterStatus) -> Option<String> {
     }
     let behind = status.members.iter().filter(|member| member.level < Some(next));
     let behind: Vec<_> = behind.map(|member| member.node_id.to_string()).collect();
-    Some(match behind.is_empty() {
-        true => format!("Level {next} comes into force in a moment"),
-        false => format!("Level {next} waits for newer releases on: {}", behind.join(", ")),
+    Some(if behind.is_empty() {
+        format!("Level {next} comes into force in a moment")
+    } else {
+        format!("Level {next} waits for newer releases on: {}", behind.join(", "))
     })
 }
 

@@ -210,7 +210,8 @@ async fn watch(holder: i32, times: &KillDelays, command: &[OsString]) -> Result<
         .kill_on_drop(true)
         .spawn()
         .context("can't start the command")?;
-    let (mut terminated, mut kill_at) = (false, None);
+    let mut terminated = false;
+    let mut kill_at = None;
     let ended = loop {
         let late = async {
             match kill_at {

@@ -6,7 +6,8 @@ use jeton_cli_base::output::{Printout, duration};
 
 pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Printout> {
     let admin = connect::client(connection).await?.admin();
-    let (mut locks, mut next) = (Vec::new(), String::new());
+    let mut locks = Vec::new();
+    let mut next = String::new();
     loop {
         let page = admin.list_locks(&flag.tenant, &next, connection.timeout).await?;
         locks.extend(page.locks.into_iter().map(|it| {

@@ -280,7 +280,8 @@ impl Operation {
                 TokenArgument::Opaque(token) => Step::touch(&token),
             },
             Self::UpdateFamily { family, version, attributes, grace } => {
-                let (grace, attributes) = (grace.map(|it| it.0), attributes.as_ref().map(pairs));
+                let grace = grace.map(|it| it.0);
+                let attributes = attributes.as_ref().map(pairs);
                 let update =
                     with!(FamilyUpdate::new(version), grace = grace, attributes = attributes);
                 Step::update_family(family.0, update)
@@ -362,9 +363,10 @@ impl Create {
         let new = if self.grace_until_used { new.grace_until_used() } else { new };
         let attributes = pairs(&self.attributes);
         let new = attributes.fold(new, |new, (name, value)| new.attribute(name, value));
-        Ok(match self.opaque {
-            true => Step::create_opaque_family(new, &mint()?),
-            false => Step::create_family(new),
+        Ok(if self.opaque {
+            Step::create_opaque_family(new, &mint()?)
+        } else {
+            Step::create_family(new)
         })
     }
 }

@@ -37,7 +37,9 @@ pub(super) async fn list(
         _ => EventKind::Revocation,
     };
     let admin = connect::client(connection).await?.admin();
-    let (mut events, mut next, limit) = (Vec::new(), String::new(), args.limit as usize);
+    let mut events = Vec::new();
+    let mut next = String::new();
+    let limit = args.limit as usize;
     let gap = loop {
         let page = admin.list_events(tenant, kind, &next, connection.timeout).await?;
         events.extend(page.events);

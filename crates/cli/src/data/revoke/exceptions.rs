@@ -7,7 +7,8 @@ use super::RevokeArgs;
 /// Returns a sentence for each doubtful exception. One that can't be read raises no doubt, because
 /// the logout must stay possible.
 pub async fn doubts(tenant: &Tenant, args: &RevokeArgs) -> Vec<String> {
-    let (newest, timeout) = (Consistency::Linearizable, args.connection.timeout);
+    let newest = Consistency::Linearizable;
+    let timeout = args.connection.timeout;
     let mut doubts = Vec::new();
     for session in &args.except_session {
         let name = format!("session {session}");

@@ -27,7 +27,8 @@ pub struct KeyArgs {
 }
 
 pub(super) async fn ask(connection: &Connection, key: KeyArgs) -> anyhow::Result<Printout> {
-    let (config, tenant) = (connect::config(connection)?, TenantId::new(&key.tenant)?);
+    let config = connect::config(connection)?;
+    let tenant = TenantId::new(&key.tenant)?;
     let commands =
         [vec!["SELECT".to_owned(), key.db.to_string()], vec!["JETON.OWNER".into(), key.name]];
     let asking = async { RedisConnection::log_in(&config, &tenant).await?.ask(&commands).await };

@@ -95,7 +95,8 @@ pub async fn list(
     let wanted = args.limit;
     let families = args.filter.families()?;
     let tenant = tenant().await?;
-    let (mut listed, mut next) = (Vec::new(), args.page.clone());
+    let mut listed = Vec::new();
+    let mut next = args.page.clone();
     loop {
         let left = wanted - u32::try_from(listed.len()).unwrap_or(wanted);
         let asked = families.clone().page_size(left);

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn minted_tokens_are_opaque_and_differ() {
-        let (one, other) = (mint().unwrap(), mint().unwrap());
+        let one = mint().unwrap();
+        let other = mint().unwrap();
         assert!(one != other && one.expose().len() == 64);
         assert!(matches!(TokenArgument::read(one.expose()), Ok(TokenArgument::Opaque(_))));
     }

@@ -59,7 +59,8 @@ pub async fn notes(
 }
 
 async fn in_force(admin: &Admin, tenant: &str, timeout: Duration) -> Result<Vec<EventSummary>> {
-    let (mut all, mut next) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut next = String::new();
     for _ in 0..PAGES_MAX {
         let page = admin.list_events(tenant, EventKind::Suspension, &next, timeout).await?;
         all.extend(page.events);
@@ -74,8 +75,9 @@ async fn in_force(admin: &Admin, tenant: &str, timeout: Duration) -> Result<Vec<
 /// A name as the value of a flag. It stays text when the command is pasted into a shell.
 fn value(name: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "@._-".contains(it);
-    match name.chars().all(is_plain) && !name.starts_with('-') {
-        true => format!(" {name}"),
-        false => format!("='{}'", name.replace('\'', r"'\''")),
+    if name.chars().all(is_plain) && !name.starts_with('-') {
+        format!(" {name}")
+    } else {
+        format!("='{}'", name.replace('\'', r"'\''"))
     }
 }

@@ -35,12 +35,11 @@ impl BackupSource {
             return Ok(Self { path: path.to_owned(), _kept: None });
         }
         let mut kept = tempfile::tempfile().context("can't store the data from standard input")?;
-        let copied = match standard {
-            true => io::copy(&mut io::stdin(), &mut kept),
-            false => {
-                let opened = std::fs::OpenOptions::new().read(true).open(path);
-                opened.and_then(|mut pipe| io::copy(&mut pipe, &mut kept))
-            }
+        let copied = if standard {
+            io::copy(&mut io::stdin(), &mut kept)
+        } else {
+            let opened = std::fs::OpenOptions::new().read(true).open(path);
+            opened.and_then(|mut pipe| io::copy(&mut pipe, &mut kept))
         };
         let within = std::env::temp_dir();
         copied.with_context(|| {

@@ -86,10 +86,8 @@ pub async fn restore(
             }
         }
     }
-    let (result, verb) = match selection.dry_run {
-        true => ("DRY_RUN", "would be"),
-        false => ("RESTORED", "are"),
-    };
+    let (result, verb) =
+        if selection.dry_run { ("DRY_RUN", "would be") } else { ("RESTORED", "are") };
     let heading = format!(
         "These records {verb} valid again, also if they were deleted on purpose, expired or were \
          erased since the backup:"

@@ -21,7 +21,8 @@ pub(super) async fn create(tenant: &Tenant) -> Result<()> {
         return Ok(());
     }
     for (nth, user) in USERS.into_iter().enumerate() {
-        let (session, ip) = (format!("sid-{user}"), format!("198.51.100.{}", 11 + nth));
+        let session = format!("sid-{user}");
+        let ip = format!("198.51.100.{}", 11 + nth);
         let browser = NewSession::new(&session, user).device("laptop").attribute("ip", &ip);
         tenant.create_session(browser, CALL_TIMEOUT).await?;
         let web = NewRecord::new("web_session", digest(&session)).subject(user).lifetime(DAY);

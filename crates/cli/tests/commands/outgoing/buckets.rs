@@ -48,7 +48,8 @@ fn whole(storage: &Mutex<Storage>, dir: &Path) -> usize {
 async fn no_sequence_of_faults_and_crashes_deletes_the_last_backup_that_opens() {
     use Fault::*;
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+    let (storage, url) = Storage::start().await;
+    let dir = tempfile::tempdir().unwrap();
     let mut node = backing_up(dir.path(), &url, 1, KEY).await;
     let mut faults = Vec::new();
     for round in 0..number("JETON_ROUNDS", 8_u32) {
@@ -73,7 +74,8 @@ async fn no_sequence_of_faults_and_crashes_deletes_the_last_backup_that_opens() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_backup_is_a_warning_and_the_loss_of_all_is_critical() {
-    let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+    let (storage, url) = Storage::start().await;
+    let dir = tempfile::tempdir().unwrap();
     let node = backing_up(dir.path(), &url, 3, KEY).await;
     storage.lock().fault = Some(Fault::HasNoBucket);
     node.reports(&["backup_failed", "backup_missing"]).await;
@@ -96,7 +98,8 @@ async fn a_failed_backup_is_a_warning_and_the_loss_of_all_is_critical() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_backup_under_the_newest_name_is_replaced() {
-    let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+    let (storage, url) = Storage::start().await;
+    let dir = tempfile::tempdir().unwrap();
     let node = backing_up(dir.path(), &url, 0, KEY).await;
     // Names have whole seconds, so the first content may be as recent as the second name claims.
     until("there are three backups", async || storage.lock().objects.len() > 2).await;
@@ -113,7 +116,8 @@ async fn an_older_backup_under_the_newest_name_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_deletions_are_a_problem_until_deleting_is_left_to_the_bucket() {
-    let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+    let (storage, url) = Storage::start().await;
+    let dir = tempfile::tempdir().unwrap();
     storage.lock().fault = Some(Fault::Refuses("DELETE"));
     let node = backing_up(dir.path(), &url, 2, KEY).await;
     node.reports(&["backup_not_deleted"]).await;
@@ -131,7 +135,8 @@ async fn failed_deletions_are_a_problem_until_deleting_is_left_to_the_bucket() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeping_fewer_backups_makes_room_also_while_no_new_one_fits() {
-    let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+    let (storage, url) = Storage::start().await;
+    let dir = tempfile::tempdir().unwrap();
     let node = backing_up(dir.path(), &url, 9, KEY).await;
     more(&storage, 2, "PUT ").await;
     storage.lock().fault = Some(Fault::Refuses("PUT"));
@@ -149,7 +154,8 @@ async fn the_credentials_of_a_role_and_of_a_file_are_renewed() {
     let profiles = "\u{feff}[default]\r\naws_access_key_id=other\r\n[jeton]\r\n\
                     aws_access_key_id = ID\r\naws_secret_access_key = s\r\n";
     for (variables, content) in [(role, "ID"), (file, profiles)] {
-        let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+        let (storage, url) = Storage::start().await;
+        let dir = tempfile::tempdir().unwrap();
         let renew = |id| std::fs::write(dir.path().join("secret"), content.replace("ID", id));
         renew("first").unwrap();
         let variables = variables.replace("=URL", &format!("={url}")) + " AWS_REGION=eu-west-3";
@@ -163,7 +169,8 @@ async fn the_credentials_of_a_role_and_of_a_file_are_renewed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
-    let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+    let (storage, url) = Storage::start().await;
+    let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), "", "").await;
     assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
     let client = Client::connect(Config::new([&*node.address])).await.unwrap();
@@ -185,7 +192,8 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_key_causes_a_backup_and_backups_without_their_key_are_a_problem() {
     let dir = tempfile::tempdir().unwrap();
-    let (at, folder) = (dir.path().display(), dir.path().join("backups"));
+    let at = dir.path().display();
+    let folder = dir.path().join("backups");
     for key in ["old", "new"] {
         std::fs::write(dir.path().join(key), key.repeat(15)).unwrap();
     }

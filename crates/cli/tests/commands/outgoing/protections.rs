@@ -28,7 +28,8 @@ async fn a_caller_learns_that_its_certificate_was_revoked() {
     let dir = certificates().await;
     let flags = "--client-tls require --client-tls-certificate node/cert.pem \
                  --client-tls-key node/key.pem --client-tls-authorities node/ca.pem";
-    let (node, at) = (Node::start(dir.path(), flags, "").await, dir.path().display());
+    let node = Node::start(dir.path(), flags, "").await;
+    let at = dir.path().display();
     let tls = format!(
         "--tls-ca {at}/stolen/ca.pem --tls-cert {at}/stolen/cert.pem --tls-key {at}/stolen/key.pem"
     );

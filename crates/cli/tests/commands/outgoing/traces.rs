@@ -41,7 +41,8 @@ async fn make_spans(node: &Node) {
 
 #[tokio::test]
 async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() {
-    let (dir, proxy) = (certificates().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let dir = certificates().await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let [certificate, key] = ["node/cert.pem", "node/key.pem"].map(|file| dir.path().join(file));
     let files = Files { certificate, key, ..Files::default() };
     let tls = Port::open(Mode::Require, Oldest::V1_2, Callers::Clients, files).unwrap();
@@ -58,7 +59,8 @@ async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() 
     let partly = r#"{"partialSuccess":{"rejectedSpans":"2","errorMessage":"hush1, hush3: old"}}"#;
     for (status, response) in [(503, ""), (200, partly)] {
         let call = Call::take(tls.accept(tunnel(&proxy, &collector).await)).await.unwrap().unwrap();
-        let (host, basic) = (format!("host: {collector}"), "authorization: basic bwu6ahvzade=");
+        let host = format!("host: {collector}");
+        let basic = "authorization: basic bwu6ahvzade=";
         for line in ["post /hush2/v1/traces ", &host, basic, "x-key: hush3"] {
             assert!(call.head.contains(line), "{line} is not in {}", call.head);
         }
@@ -76,7 +78,8 @@ async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() 
 async fn a_proxy_that_wants_credentials_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, collector) = (proxy.local_addr().unwrap(), free_address().unwrap());
+    let address = proxy.local_addr().unwrap();
+    let collector = free_address().unwrap();
     let variables = format!("HTTP_PROXY={address} OTEL_EXPORTER_OTLP_ENDPOINT=http://{collector}");
     let node = Node::start(dir.path(), "", &variables).await;
     make_spans(&node).await;

@@ -34,7 +34,8 @@ impl NewFamily {
         let mut checks = Checks::default();
         let subject = checks.required("subject", subject);
         let client = checks.required("client", client);
-        let (family, digest) = (FamilyId([0; 16]), SecretDigest([0; 16]));
+        let family = FamilyId([0; 16]);
+        let digest = SecretDigest([0; 16]);
         let create = CreateFamily::new(family, digest, subject, client);
         Self { checks, create, family: None, code: None }
     }
@@ -219,7 +220,10 @@ impl FamilyUpdate {
     /// Applies the change only if the family is still at `version`.
     #[must_use]
     pub fn new(version: u64) -> Self {
-        let (attributes, payload, grace, request) = (None, None, None, None);
+        let attributes = None;
+        let payload = None;
+        let grace = None;
+        let request = None;
         Self { version, attributes, payload, grace, grace_until_used: false, request }
     }
 

@@ -180,7 +180,8 @@ impl Step {
         successor: &OpaqueToken,
         context: RotateContext,
     ) -> Self {
-        let (token, successor) = (token.clone(), successor.clone());
+        let token = token.clone();
+        let successor = successor.clone();
         let asked = unnamed(context.request);
         Self(asked.map(|()| Kind::RotateOpaque(token, successor, Box::new(context))))
     }
@@ -241,7 +242,8 @@ impl Step {
             }
             Kind::Rotate(token, context) => {
                 let asked = tenant.native_rotation(&token, *context)?;
-                let (part, mac) = (Part::Rotate(Box::new(asked.rotate)), Some(asked.mac));
+                let part = Part::Rotate(Box::new(asked.rotate));
+                let mac = Some(asked.mac);
                 PreparedStep { part, mac, expected: AnswerContext::Rotation(asked.minted) }
             }
             Kind::RotateOpaque(token, successor, context) => {

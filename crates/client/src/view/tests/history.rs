@@ -142,10 +142,8 @@ impl History {
             let mut id = [0; 16];
             id[..8].copy_from_slice(&self.names.to_le_bytes());
             let request = RequestName { id: RequestId(id), age: DurationMs(0) };
-            let (tenant, request) = match maintenance {
-                true => (None, None),
-                false => (Some(tenant()), Some(request)),
-            };
+            let (tenant, request) =
+                if maintenance { (None, None) } else { (Some(tenant()), Some(request)) };
             Arc::new(Command { tenant, request, operation })
         });
         let commands = commands.collect();
@@ -288,7 +286,9 @@ impl History {
         let killed = |family, cause| Change::FamilyRevoked { family, cause };
         let change = match (operation, &reply.outcome) {
             (Operation::CreateSession(command), Ok(_)) => {
-                let (id, subject, device) = (command.session, command.subject, command.device);
+                let id = command.session;
+                let subject = command.subject;
+                let device = command.device;
                 self.sessions.push(Session { id, subject, device });
                 let session = self.sessions.len() - 1;
                 return self.issue_in(session, reply);
@@ -396,7 +396,8 @@ impl History {
             issued_at: Some(reply.at),
             ..claims
         };
-        let (made_at, ends_at) = (reply.position, reply.at.plus(ACCESS_TTL));
+        let made_at = reply.position;
+        let ends_at = reply.at.plus(ACCESS_TTL);
         self.tokens.push(Token { claims, made_at, ends_at });
     }
 }

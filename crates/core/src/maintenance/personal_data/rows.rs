@@ -125,8 +125,10 @@ pub(super) fn first_root(
     tables: &dyn ReadTables,
     row: Candidate<'_>,
 ) -> RowsResult<Option<NameDigest>> {
-    let (record, Candidate { id, subject, .. }) = (decode_row::<RecordRow>(row.bytes)?, row);
-    let (roots, mut family) = (&record.roots, record.owning_family());
+    let record = decode_row::<RecordRow>(row.bytes)?;
+    let Candidate { id, subject, .. } = row;
+    let roots = &record.roots;
+    let mut family = record.owning_family();
     // Earlier releases only know a record's roots.
     if family != roots.family && level::in_force(tables)? < Level::OF_SUBJECT_INDEX {
         family = None;

@@ -26,7 +26,8 @@ pub(super) fn erase(
     let from = after.map(|after| keys::behind(&after)).unwrap_or_default().max(begin.clone());
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
     let rows = if from < *to { ctx.tables.scan(&from, to, rows_max)? } else { Vec::new() };
-    let (mut found, mut found_bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut found_bytes = 0;
     let mut last = rows.last().filter(|_| rows.len() == rows_max).map(|(key, _)| key);
     for (key, bytes) in &rows {
         let row = Candidate { id, subject, key, bytes };

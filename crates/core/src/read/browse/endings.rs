@@ -105,7 +105,8 @@ fn of_change(
         Some(Refusal::Revoked(by)) if by.position == position => Some(by.clone()),
         _ => None,
     };
-    let (by, any) = (|cause| RevokedBy { cause, position, at, reason: None }, Criteria::default());
+    let by = |cause| RevokedBy { cause, position, at, reason: None };
+    let any = Criteria::default();
     Ok(match change {
         Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
         Change::FamilyRevoked { family, .. }
@@ -117,7 +118,8 @@ fn of_change(
         }
         Change::SessionEnded { session } => if_known(read::session(tables, now, id, &session))?
             .and_then(|it| {
-                let (subject, session) = (Some(it.subject), Some(session));
+                let subject = Some(it.subject);
+                let session = Some(session);
                 let matching = Criteria { subject, session, device: it.device, ..any };
                 Some(Ending::of(ended_here(&it.dead)?, matching))
             }),

@@ -48,7 +48,8 @@ impl NameSearch {
         let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
         let Some((name, _)) = name else { return Ok(None) };
         let key = |len: usize, text| [&self.index[..], &(len as u16).to_be_bytes(), text].concat();
-        let (text, beginning) = (name.as_bytes(), self.beginning.as_slice());
+        let text = name.as_bytes();
+        let beginning = self.beginning.as_slice();
         if text.starts_with(beginning) {
             self.from = Some(keys::range(key(text.len(), text)).1);
             return Ok(Some(name.to_owned()));

@@ -81,7 +81,8 @@ mod tests {
             tables.put(key, vec![1]);
         }
         let prefixes = (0..3).map(|nth| vec![0x44, nth]).collect();
-        let (mut walk, mut found) = (NewestFirst::new(prefixes, Position(1 << 50)), Vec::new());
+        let mut walk = NewestFirst::new(prefixes, Position(1 << 50));
+        let mut found = Vec::new();
         for _ in 0..250 {
             found.extend(walk.step(&tables).unwrap().into_iter().map(|row| row.0.0));
         }

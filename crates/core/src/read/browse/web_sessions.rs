@@ -91,7 +91,8 @@ fn of_key(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
     let Some(db) = keys::redis::RedisKey::of(key).map(|key| key.db) else { return Ok(None) };
     let Some(head) = redis::unexpired_head(rows, db, key)? else { return Ok(None) };
     let Some(owner) = &head.owner else { return Ok(None) };
-    let (ends_at, ended_by) = (head.end.map(|end| end.at), roots::dead_by(rows, &owner.roots())?);
+    let ends_at = head.end.map(|end| end.at);
+    let ended_by = roots::dead_by(rows, &owner.roots())?;
     let place = format!("database {db}");
     Ok(Some(WebSession { place, ends_at, ended_by, ..WebSession::default() }))
 }

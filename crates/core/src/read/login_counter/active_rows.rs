@@ -82,7 +82,8 @@ impl ActiveRows {
     fn entry(&mut self, hash: u64) -> Entry<'_, (u64, Active)> {
         self.tables.resize_with(TABLES, HashTable::new);
         // A table itself uses the lowest and the highest bits.
-        let (table, hash) = (&mut self.tables[(hash >> 32) as usize % TABLES], hash | OWN_END);
+        let table = &mut self.tables[(hash >> 32) as usize % TABLES];
+        let hash = hash | OWN_END;
         table.entry(hash, |row| row.0 | OWN_END == hash, |row| row.0 | OWN_END)
     }
 
@@ -145,7 +146,8 @@ mod tests {
                 1..40,
             ),
         ) {
-            let (mut rows, mut model) = (ActiveRows::default(), [None; 8]);
+            let mut rows = ActiveRows::default();
+            let mut model = [None; 8];
             let seconds = |quarters| quarters * PERIOD_S / 4;
             for (hash, new, now) in steps {
                 let new = new.map(|(ends, owner)| Active { ends_s: seconds(ends), owner });

@@ -119,9 +119,12 @@ impl Members<'_> {
 
     /// One step of a scan, and the next cursor. Without pages, there is only one step.
     pub fn scan(&self, cursor: u64, pattern: Option<&Bytes>) -> Result<(Vec<&Member>, u64), Stop> {
-        let (tree, reader) = (&self.of.members, &self.reader);
+        let tree = &self.of.members;
+        let reader = &self.reader;
         let from = if reader.origin.is_some() { tree.seek(reader, (cursor, b""))?.0 } else { 0 };
-        let (mut found, mut bytes, mut next) = (Vec::<&Member>::new(), 0, 0);
+        let mut found = Vec::<&Member>::new();
+        let mut bytes = 0;
+        let mut next = 0;
         tree.walk(reader, from..usize::MAX, false, &mut |_, member| {
             let is_full = found.len() >= SCAN_MEMBERS || bytes >= SCAN_BYTES;
             // No cursor can point between names with one digest.
@@ -147,7 +150,8 @@ impl Members<'_> {
         let wanted = most.min(count.unsigned_abs() as usize);
         if count < 0 && self.ended()? > len && wanted > len {
             // Most tries would hit a field that has ended.
-            let (all, indexes) = (self.all()?, SeededRandom(seed).indexes(len, true));
+            let all = self.all()?;
+            let indexes = SeededRandom(seed).indexes(len, true);
             return Ok(indexes.take(wanted).filter_map(|at| all.get(at).copied()).collect());
         }
         let mut indexes = SeededRandom(seed).indexes(self.of.members.len(), count < 0);
@@ -164,7 +168,8 @@ impl Members<'_> {
     pub fn copy(&self) -> Result<Collection, Stop> {
         let members = self.range(0..self.of.members.len())?.into_iter().cloned();
         let twins = self.ranked(0..self.of.ordered.len())?.into_iter().cloned();
-        let (ordered, field_ends) = (Tree::of(twins.collect()), self.of.field_ends);
+        let ordered = Tree::of(twins.collect());
+        let field_ends = self.of.field_ends;
         Ok(Collection { ordered, field_ends, ..Collection::of(self.of.kind, members) })
     }
 

@@ -161,7 +161,8 @@ fn holder_of(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
 
 /// The subtrees that have some of these ranks, each with the rank of its first member.
 fn overlapping(subtrees: &[Subtree], first: usize, ranks: &Range<usize>) -> Vec<(usize, usize)> {
-    let (mut found, mut next) = (Vec::new(), first);
+    let mut found = Vec::new();
+    let mut next = first;
     for (at, subtree) in subtrees.iter().enumerate() {
         if next < ranks.end && ranks.start < next + subtree.len() {
             found.push((at, next));
@@ -209,7 +210,8 @@ impl Subtree {
             return Vec::new();
         };
         self.link.members -= half.link.members;
-        let (before, behind) = (self.split(), half.split());
+        let before = self.split();
+        let behind = half.split();
         before.into_iter().chain([half]).chain(behind).collect()
     }
 
@@ -367,7 +369,8 @@ impl Tree {
         reader: &PageReader<'_>,
         key: SortKey<'_>,
     ) -> Result<(usize, Option<&Member>), Stop> {
-        let (mut subtree, mut rank) = (&self.root, 0);
+        let mut subtree = &self.root;
+        let mut rank = 0;
         loop {
             reader.pay(Work::read(key.1.len()))?;
             match subtree.page(reader)? {

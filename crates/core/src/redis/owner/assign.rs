@@ -64,7 +64,8 @@ impl Assignment<'_> {
     ) -> Result<OwnedChanges, Stop> {
         let RunKeys { owners, owner_rules, .. } = self.command;
         let named: BTreeMap<_, _> = owners.iter().map(|(name, subject)| (name, subject)).collect();
-        let (mut owned, mut dropped) = (OwnedChanges::default(), BTreeSet::new());
+        let mut owned = OwnedChanges::default();
+        let mut dropped = BTreeSet::new();
         for (name, mut key) in changes {
             let named = named.get(&name).copied();
             if let Some(key) = key.as_mut().filter(|_| named.is_some() || !owner_rules.is_empty())

@@ -64,7 +64,8 @@ async fn an_initiator_that_still_waits_has_written_nothing() {
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
     let first = Node::start(&addresses[0], &disks[0], false).await;
     let second = Node::start(&addresses[1], &disks[1], false).await;
-    let (one, two) = (first.form(flags(&addresses)), second.form(flags(&addresses)));
+    let one = first.form(flags(&addresses));
+    let two = second.form(flags(&addresses));
     // The third node's address is called, but does not answer.
     let third = TcpListener::bind(&addresses[2]).await.unwrap();
     timeout(PATIENCE, third.accept()).await.unwrap().unwrap();
@@ -91,9 +92,12 @@ async fn an_attempt_that_was_interrupted_goes_on_with_the_same_cluster() {
         let addresses = addresses(3).await;
         let cluster = marked(ClusterId([9; 16]), &addresses);
         let disks: Vec<_> = (0..3)
-            .map(|place| match place < accepted {
-                true => stamped(Identity { cluster, node: place + 1 }),
-                false => MemDisk::new(),
+            .map(|place| {
+                if place < accepted {
+                    stamped(Identity { cluster, node: place + 1 })
+                } else {
+                    MemDisk::new()
+                }
             })
             .collect();
         let mut nodes = Vec::new();
@@ -125,7 +129,8 @@ async fn an_acceptor_that_lost_its_disk_is_offered_its_place_again() {
     let cluster = marked(ClusterId([9; 16]), &addresses);
     let first = Node::start(&addresses[0], &stamped(Identity { cluster, node: 1 }), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
-    let (one, two) = (first.form(flags(&addresses)), second.form(flags(&addresses)));
+    let one = first.form(flags(&addresses));
+    let two = second.form(flags(&addresses));
     assert_eq!(formed(two).await.identity, Identity { cluster, node: 2 });
     assert_eq!(formed(one).await.identity, Identity { cluster, node: 1 });
 }
@@ -155,7 +160,9 @@ async fn two_attempts_stop_each_other_and_never_fork() {
     for (address, disk) in addresses.iter().zip(&disks) {
         nodes.push(Node::start(address, disk, false).await);
     }
-    let (a, b, c) = (nodes[0].form(all.clone()), nodes[1].form(some), nodes[2].form(all));
+    let a = nodes[0].form(all.clone());
+    let b = nodes[1].form(some);
+    let c = nodes[2].form(all);
     let outcomes = [timeout(PATIENCE, a).await, timeout(PATIENCE, b).await];
     c.abort();
     let clusters: Vec<BTreeSet<String>> = outcomes
@@ -222,7 +229,8 @@ async fn an_initiator_whose_log_is_lost_does_not_form_its_cluster_again() {
 #[tokio::test]
 async fn a_crash_at_any_call_to_the_disk_leaves_an_attempt_that_goes_on() {
     for crashing in [0, 1] {
-        let (mut interrupted, mut unharmed) = (0, 0);
+        let mut interrupted = 0;
+        let mut unharmed = 0;
         for calls in 0..12 {
             let addresses = addresses(2).await;
             let disks = [MemDisk::new(), MemDisk::new()];
@@ -231,7 +239,8 @@ async fn a_crash_at_any_call_to_the_disk_leaves_an_attempt_that_goes_on() {
             let first = Node::start(&addresses[0], &disks[0], false).await;
             let second = Node::start(&addresses[1], &disks[1], false).await;
             disks[crashing].stop_after(calls);
-            let (one, two) = (first.form(flags(&addresses)), second.form(flags(&addresses)));
+            let one = first.form(flags(&addresses));
+            let two = second.form(flags(&addresses));
             // The initiator always comes to an end: formed, refused, or unable to stamp.
             let outcome = timeout(PATIENCE, one).await.unwrap().unwrap();
             first.crash(None).await;
@@ -246,8 +255,10 @@ async fn a_crash_at_any_call_to_the_disk_leaves_an_attempt_that_goes_on() {
 
             let first = Node::start(&addresses[0], &disks[0], false).await;
             let second = Node::start(&addresses[1], &disks[1], false).await;
-            let (one, two) = (first.form(flags(&addresses)), second.form(flags(&addresses)));
-            let (one, two) = (formed(one).await, formed(two).await);
+            let one = first.form(flags(&addresses));
+            let two = second.form(flags(&addresses));
+            let one = formed(one).await;
+            let two = formed(two).await;
             assert!(one.first_members.is_some() && two.first_members.is_none());
             assert_eq!(one.identity.cluster, two.identity.cluster);
             if let Some(before) = before {

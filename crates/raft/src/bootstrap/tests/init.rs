@@ -20,7 +20,8 @@ fn order(
     members: &[String],
     patience: Duration,
 ) -> JoinHandle<Result<ClusterId, InitError>> {
-    let (progress, members) = (progress.clone(), members.to_vec());
+    let progress = progress.clone();
+    let members = members.to_vec();
     tokio::spawn(async move { progress.init(&members, Instant::now() + patience).await })
 }
 
@@ -36,7 +37,9 @@ async fn the_node_with_the_order_forms_the_cluster_and_each_has_its_place() {
     for ordered in 0..3 {
         let addresses = addresses(3).await;
         let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
-        let (mut nodes, mut lobbies, mut all) = (Vec::new(), Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut lobbies = Vec::new();
+        let mut all = Vec::new();
         for (address, disk) in addresses.iter().zip(&disks) {
             let (node, progress, forming) = waiting(address, disk).await;
             nodes.push(node);
@@ -113,7 +116,8 @@ async fn a_node_that_forms_its_cluster_by_itself_takes_no_orders() {
 /// Once it is stamped, it refuses an order with other members.
 #[tokio::test]
 async fn a_crash_at_any_call_to_the_disk_leaves_an_order_that_goes_on_or_never_was() {
-    let (mut went_on, mut ordered_again) = (0, 0);
+    let mut went_on = 0;
+    let mut ordered_again = 0;
     for calls in 0..16 {
         let addresses = addresses(2).await;
         let disks = [MemDisk::new(), MemDisk::new()];
@@ -146,7 +150,8 @@ async fn a_crash_at_any_call_to_the_disk_leaves_an_order_that_goes_on_or_never_w
                 Some(order(&progress, &addresses, PATIENCE))
             }
         };
-        let (one, two) = (formed(one).await, formed(two).await);
+        let one = formed(one).await;
+        let two = formed(two).await;
         assert!(one.first_members.is_some() && two.first_members.is_none());
         assert_eq!(one.identity.cluster, two.identity.cluster);
         assert!(before.is_none_or(|before| before == one.identity), "a stamp was taken back");
@@ -213,7 +218,8 @@ async fn a_list_with_a_wrong_node_in_it_does_not_spoil_the_right_one() {
     let addresses = addresses(3).await;
     let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
     let foreign = Node::start(&addresses[2], &stamped(other), true).await;
-    let (first_disk, second_disk) = (MemDisk::new(), MemDisk::new());
+    let first_disk = MemDisk::new();
+    let second_disk = MemDisk::new();
     let (_first, progress, forming) = waiting(&addresses[0], &first_disk).await;
     let (_second, _, joining) = waiting(&addresses[1], &second_disk).await;
     let wrong = [addresses[0].clone(), addresses[2].clone()];

@@ -19,7 +19,8 @@ async fn nodes_that_share_a_name_form_one_cluster_when_all_are_there() {
     for join in ["jeton:0", SERVICE] {
         let addresses = addresses(3).await;
         let names = Arc::new(Names::default());
-        let (mut nodes, mut forming) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut forming = Vec::new();
         for address in addresses.iter().rev() {
             assert!(forming.iter().all(|forming: &JoinHandle<_>| !forming.is_finished()));
             let node = knowing(address, &names).await;

@@ -70,8 +70,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_notice_leaves_after_a_moment_and_at_once_if_a_request_waits() {
-        let (mut held, waited, began) =
-            (HeldNotice::default(), Arc::new(FollowerWaiters::default()), Instant::now());
+        let mut held = HeldNotice::default();
+        let waited = Arc::new(FollowerWaiters::default());
+        let began = Instant::now();
         held.hold(pb::AppendRequest::default());
         sent(&mut held, &waited).await;
         assert!(began.elapsed() >= HOLD);

@@ -76,7 +76,8 @@ impl PeerCallError {
     /// Separates the peer's own refusals from failures of the transport.
     pub(crate) fn from_status(address: &str, status: &tonic::Status) -> Self {
         use tonic::Code;
-        let (address, why) = (address.to_owned(), status.message().to_owned());
+        let address = address.to_owned();
+        let why = status.message().to_owned();
         match status.code() {
             Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated => {
                 Self::Refused { address, why }

@@ -37,7 +37,8 @@ impl KnownLog {
     ) -> Self {
         let entries = (0..QUESTIONS).filter_map(|power| log.id_before_last(1 << power));
         let confirmed = entries.map(async |entry| {
-            let (prev_log_id, entries) = (Some(entry), Vec::new());
+            let prev_log_id = Some(entry);
+            let entries = Vec::new();
             let append = AppendRequest { vote, prev_log_id, entries, leader_commit: None };
             peers.heartbeat(node, address, append_to_pb(&append), wait).await.ok()?.ok()?
         });

@@ -130,10 +130,8 @@ impl PeerNetwork {
         check_size(address, &first)?;
         let _ = requests.try_send(first);
         let call = client.append(self.peers.addressed(body, self.target));
-        let wait = match self.replaced {
-            true => OPEN_TIMEOUT,
-            false => OPEN_TIMEOUT.min(answer * SILENT_ANSWERS),
-        };
+        let wait =
+            if self.replaced { OPEN_TIMEOUT } else { OPEN_TIMEOUT.min(answer * SILENT_ANSWERS) };
         let answers = within(wait, address, call).await;
         self.replaced = matches!(answers, Err(PeerCallError::Unreachable { .. }));
         if self.replaced {
@@ -166,7 +164,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let sent = end_of(&rpc);
-        let (address, request) = (&self.address(), append_to_pb(&rpc));
+        let address = &self.address();
+        let request = append_to_pb(&rpc);
         check_size(address, &request)?;
         let call = self.peers.heartbeat(self.target, address, request, option.hard_ttl());
         match self.answer(address, call).await? {

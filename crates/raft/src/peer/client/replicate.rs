@@ -62,8 +62,10 @@ impl<S> Pipeline<S> {
         waited: Arc<FollowerWaiters>,
         rests: Rests,
     ) -> Self {
-        let (input, requests) = (Some(input), Some(requests));
-        let (over, notice) = (false, HeldNotice::default());
+        let input = Some(input);
+        let requests = Some(requests);
+        let over = false;
+        let notice = HeldNotice::default();
         Self { address, input, requests, answers, over, unanswered: 1, notice, rests, waited }
     }
 }

@@ -109,7 +109,8 @@ mod tests {
 
     async fn rests_after(stream: &mut Rests, [before, last, committed]: [u64; 3]) -> bool {
         stream.note_append(Append { before, last, committed }, 100);
-        let (waited, mut cx) = (FollowerWaiters::default(), Context::from_waker(Waker::noop()));
+        let waited = FollowerWaiters::default();
+        let mut cx = Context::from_waker(Waker::noop());
         let rests = stream.now(&waited, &mut cx);
         if rests {
             sleep(HOLD).await;
@@ -121,7 +122,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stream_rests_as_long_as_the_others_commit_without_it() {
         let shared = SentByResting::default();
-        let (mut slow, mut fast) = (stream(&shared, HOLD).await, stream(&shared, HOLD).await);
+        let mut slow = stream(&shared, HOLD).await;
+        let mut fast = stream(&shared, HOLD).await;
         assert!(!rests_after(&mut slow, [1, 2, 1]).await);
         assert!(rests_after(&mut slow, [2, 2, 2]).await);
         assert!(rests_after(&mut slow, [2, 7, 6]).await);
@@ -135,7 +137,8 @@ mod tests {
         let shared = SentByResting::default();
         assert!(!rests_after(&mut stream(&shared, NEAR).await, [2, 2, 2]).await);
         assert!(!rests_after(&mut stream(&shared, HOLD).await, [1, 200, 9_000]).await);
-        let (mut stream, waited) = (stream(&shared, HOLD).await, FollowerWaiters::default());
+        let mut stream = stream(&shared, HOLD).await;
+        let waited = FollowerWaiters::default();
         stream.note_append(Append { before: 2, last: 2, committed: 2 }, 0);
         let mut cx = Context::from_waker(Waker::noop());
         assert!(stream.now(&waited, &mut cx));

@@ -76,7 +76,8 @@ pub(crate) async fn send(
     snapshot: &Snapshot,
 ) -> Result<Vote, TransferError> {
     let bytes_total = snapshot.snapshot.bytes;
-    let (disk, path) = (peers.disk.clone(), snapshot.snapshot.path.clone());
+    let disk = peers.disk.clone();
+    let path = snapshot.snapshot.path.clone();
     let opened = worker::run("base-open", move || disk.open(&path)).await;
     let file = opened.and_then(|file| file).map_err(TransferError::Read)?;
 

@@ -104,7 +104,8 @@ impl VoteStreams {
         let waiting = Arc::new(Mutex::new(VecDeque::new()));
         let line = VoteStream::Open { questions: questions.clone(), waiting: Arc::clone(&waiting) };
         lines.insert(node, line);
-        let (peers, address) = (peers.clone(), address());
+        let peers = peers.clone();
+        let address = address();
         tokio::spawn(async move {
             let ended = converse(&peers, node, &address, queue, &waiting).await;
             let older = ended.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);

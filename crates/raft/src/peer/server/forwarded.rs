@@ -77,7 +77,8 @@ impl ReplySink for Replies {
     }
 
     fn placed(&self, tag: u64, CommandPlace { entry, place }: CommandPlace) {
-        let (entry, place) = (Some(log_id_to_pb(&entry)), place as u32);
+        let entry = Some(log_id_to_pb(&entry));
+        let place = place as u32;
         let mut state = self.state.lock();
         // Without its place, a command only waits for its reply.
         if state.places.len() < REPLIES_PER_MESSAGE_MAX {
@@ -89,7 +90,8 @@ impl ReplySink for Replies {
 
 fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedReply {
     use pb::forwarded_reply::Outcome as Case;
-    let (mut disk_full_node, mut command_bytes_max) = (0, 0);
+    let mut disk_full_node = 0;
+    let mut command_bytes_max = 0;
     let outcome = match result {
         Ok(reply) => Case::Reply(codec::encode_reply(&reply)),
         Err(
@@ -137,7 +139,8 @@ impl ForwardedStream {
         requests: Streaming<pb::ForwardRequest>,
         take: impl FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send + 'static,
     ) -> Self {
-        let (take, replies) = (Box::new(take), Arc::default());
+        let take = Box::new(take);
+        let replies = Arc::default();
         Self { requests: Some(requests), fault: None, take, replies, over: false }
     }
 
@@ -189,8 +192,8 @@ impl Stream for ForwardedStream {
         this.read(cx);
         let mut state = this.replies.state.lock();
         if !state.ready.is_empty() || !state.places.is_empty() {
-            let (replies, places) =
-                (state.ready_for_one_message(), std::mem::take(&mut state.places));
+            let replies = state.ready_for_one_message();
+            let places = std::mem::take(&mut state.places);
             return Poll::Ready(Some(Ok(pb::ForwardResponse { replies, places })));
         }
         if this.fault.is_some() || (this.requests.is_none() && state.waiting.is_empty()) {

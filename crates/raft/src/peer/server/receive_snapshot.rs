@@ -141,7 +141,8 @@ async fn transfer<H: PeerHandler>(
     let (vote, meta, file_id, bytes_total) =
         snapshot_begin_from_pb(begin).map_err(|b| ReceiveError::Broken(b.into()))?;
     let mut part = PartialFile::open(handler, &file_id, bytes_total).await?;
-    let (disk, path) = (handler.disk(), part.path.clone());
+    let disk = handler.disk();
+    let path = part.path.clone();
     let received = async {
         let collected = part.collect(sender).await;
         // Also write the data that arrived before a break: a slow transfer must advance from one
@@ -196,8 +197,9 @@ impl PartialFile {
         if file_id.is_empty() || file_id.len() > 200 || !file_id.chars().all(plain) {
             return Err(broken("a base file of no valid name"));
         }
-        let (disk, dir, name) =
-            (handler.disk(), handler.incoming_dir(), format!("{file_id}{PART}"));
+        let disk = handler.disk();
+        let dir = handler.incoming_dir();
+        let name = format!("{file_id}{PART}");
         let path = dir.join(&name);
         let opened_path = path.clone();
         let opened = worker::run("base-open", move || -> io::Result<_> {
@@ -260,7 +262,9 @@ impl PartialFile {
 
     async fn write(&mut self) -> Result<(), ReceiveError> {
         let bytes: Bytes = self.buffer.split().freeze();
-        let (file, at, len) = (self.file.clone(), self.written, bytes.len() as u64);
+        let file = self.file.clone();
+        let at = self.written;
+        let len = bytes.len() as u64;
         let write = move || {
             file.write_at(&bytes, at)?;
             // One sync of gigabytes would stall everything else on this disk.

@@ -40,7 +40,9 @@ impl<H: PeerHandler> Routes<H> {
 // Not derived, since that would require the handler to be cloneable.
 impl<H> Clone for Routes<H> {
     fn clone(&self) -> Self {
-        let (raft, leader, join) = (self.raft.clone(), self.leader.clone(), self.join.clone());
+        let raft = self.raft.clone();
+        let leader = self.leader.clone();
+        let join = self.join.clone();
         Self { raft, leader, join }
     }
 }

@@ -46,7 +46,8 @@ async fn requests_are_pipelined_and_answered_in_order() {
 /// A busy leader has a commit notice ready before each probe, and before the first one, too.
 #[tokio::test]
 async fn a_new_leaders_search_and_its_commit_notices_are_answered_by_one_round_of_questions() {
-    let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("/log"));
+    let disk = Arc::new(MemDisk::new());
+    let dir = Path::new("/log");
     disk.create_dir_all(dir).unwrap();
     let (log, _) = RaftLog::open(disk, dir, LogOptions::default()).unwrap();
     let mut log = LogStore::new(log).unwrap();

@@ -104,7 +104,8 @@ async fn a_node_that_does_not_run_yet_says_so_and_answers_later() {
 #[tokio::test]
 async fn read_index_and_reports_come_back_as_they_were_answered() {
     let served = Served::running(0).await;
-    let (peers, member) = (peers(), served.member());
+    let peers = peers();
+    let member = served.member();
     let deadline = Instant::now() + PATIENCE;
     let confirmed = peers.read_index(SERVER, &member, None, deadline).await.unwrap();
     assert_eq!((confirmed.index, confirmed.term, confirmed.stamp), (77, 5, UnixMs(1234)));

@@ -115,7 +115,8 @@ async fn what_a_broken_transfer_has_written_stays() {
     sender.send(step(Step::Begin(begin))).await.unwrap();
     let chunk_bytes = 1024 * 1024;
     for (place, chunk) in content.chunks(chunk_bytes).take(4).enumerate() {
-        let (offset, data) = ((place * chunk_bytes) as u64, Bytes::copy_from_slice(chunk));
+        let offset = (place * chunk_bytes) as u64;
+        let data = Bytes::copy_from_slice(chunk);
         sender.send(step(Step::Chunk(pb::SnapshotChunk { offset, data }))).await.unwrap();
     }
     let request = peers.addressed(ReceiverStream::new(body), SERVER);
@@ -142,7 +143,8 @@ async fn what_a_broken_transfer_has_written_stays() {
 #[tokio::test]
 async fn a_file_without_room_is_refused_before_it_is_sent_and_takes_none() {
     let served = Served::running(0).await;
-    let (sender, disk) = (MemDisk::new(), &served.handler.disk);
+    let sender = MemDisk::new();
+    let disk = &served.handler.disk;
     let (snapshot, content) = base(&sender);
     // Half of the file has arrived, and the disk has one byte too few for the rest.
     disk.create_new(&part(&snapshot)).unwrap().write_at(&content[..FILE_BYTES / 2], 0).unwrap();
@@ -159,7 +161,8 @@ async fn a_file_without_room_is_refused_before_it_is_sent_and_takes_none() {
 #[tokio::test]
 async fn a_file_that_could_not_be_synced_is_sent_again_from_the_start() {
     let served = Served::running(0).await;
-    let (sender, disk) = (MemDisk::new(), &served.handler.disk);
+    let sender = MemDisk::new();
+    let disk = &served.handler.disk;
     let (snapshot, _) = base(&sender);
     disk.fail_syncs(true);
     send(&served, &sender, &snapshot).await.unwrap_err();

@@ -5,7 +5,9 @@ use super::*;
 #[tokio::test]
 async fn each_question_is_answered_with_the_vote_of_that_moment() {
     let mut served = Served::running(0).await;
-    let (peers, member, own) = (peers(), served.member(), leader_vote());
+    let peers = peers();
+    let member = served.member();
+    let own = leader_vote();
     let ask = async || timeout(PATIENCE, peers.upholds(SERVER, &member, &own)).await.unwrap();
     let upholds = async || ask().await.unwrap();
     assert_eq!(upholds().await, Some(true), "it has no vote");
@@ -27,7 +29,9 @@ async fn each_question_is_answered_with_the_vote_of_that_moment() {
 #[tokio::test]
 async fn a_question_that_was_given_up_takes_nobody_elses_answer() {
     let served = Served::starting(0).await;
-    let (peers, member, own) = (peers(), served.member(), leader_vote());
+    let peers = peers();
+    let member = served.member();
+    let own = leader_vote();
     let ask = |limit| timeout(limit, peers.upholds(SERVER, &member, &own));
     served.server.run(RunningNode::with_raft(served.handler.clone(), served.raft.clone()));
     for turn in 0..50 {

@@ -71,8 +71,9 @@ impl LocalChecks {
     /// retry doesn't wait from the start.
     pub(crate) async fn run_questions(&self) {
         let mut wanted = self.wanted.subscribe();
-        let (mut open, mut asked, mut last) =
-            (FuturesUnordered::new(), Position(0), Instant::now());
+        let mut open = FuturesUnordered::new();
+        let mut asked = Position(0);
+        let mut last = Instant::now();
         loop {
             let pause = QUESTION_PAUSE * open.len() as u32;
             let next = async {
@@ -94,8 +95,10 @@ impl LocalChecks {
 
     /// A member that joins later needs no question: it answers once it has applied its own entry.
     async fn ask_members(&self, position: Position) {
-        let (progress, begun) = (self.replica.progress(), Instant::now());
-        let (members, until) = (progress.members(), begun + wait_max());
+        let progress = self.replica.progress();
+        let begun = Instant::now();
+        let members = progress.members();
+        let until = begun + wait_max();
         let removed_at = progress.checks.borrow().removed_at;
         let others = members.nodes().filter(|(node, _)| **node != self.replica.id());
         let times = others.map(|(node, member)| async move {

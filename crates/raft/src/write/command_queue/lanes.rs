@@ -92,7 +92,8 @@ impl Lanes {
             None if is_urgent => Class::Urgent,
             None => Class::Ordinary,
         };
-        let (origin, caller) = (waiting.origin, waiting.caller);
+        let origin = waiting.origin;
+        let caller = waiting.caller;
         LaneKey { class, is_urgent, origin, caller, tenant: waiting.command.tenant.clone() }
     }
 
@@ -200,9 +201,10 @@ impl Lanes {
                 }
             }
         }
-        let shed = match self.turns[Class::Costly as usize].is_empty() {
-            true => Vec::new(),
-            false => self.add_costly(&mut batch, now, is_crowded()),
+        let shed = if self.turns[Class::Costly as usize].is_empty() {
+            Vec::new()
+        } else {
+            self.add_costly(&mut batch, now, is_crowded())
         };
         (batch.commands, shed)
     }
@@ -215,7 +217,9 @@ impl Lanes {
         now: Instant,
         is_crowded: bool,
     ) -> Vec<PendingCommand> {
-        let (mut shed, mut work, mut skipped) = (Vec::new(), Work::NONE, 0);
+        let mut shed = Vec::new();
+        let mut work = Work::NONE;
+        let mut skipped = 0;
         let turns = Class::Costly as usize;
         while let Some(next) = self.next(Class::Costly) {
             let waits = work >= Work::STEP

@@ -48,7 +48,8 @@ async fn check_audit_lines(
     let known: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
     let genuine = |line: &pb::AuditLine| {
         let chain = <[u8; 8]>::try_from(&*line.chain).ok().map(ChainId)?;
-        let (key, sha256) = (known.get(&chain)?, <[u8; 32]>::try_from(&*line.sha256).ok()?);
+        let key = known.get(&chain)?;
+        let sha256 = <[u8; 32]>::try_from(&*line.sha256).ok()?;
         let code = Mac(<[u8; 16]>::try_from(&*line.code).ok()?);
         Some(audit::code(key, &sha256) == code)
     };
@@ -98,7 +99,9 @@ fn send(
     parts: &mpsc::Sender<Result<pb::ReadAuditLogResponse, Status>>,
 ) -> io::Result<()> {
     for file in open(log)? {
-        let (mut at, mut read, mut rest) = (0, 1, Vec::new());
+        let mut at = 0;
+        let mut read = 1;
+        let mut rest = Vec::new();
         while read > 0 {
             let mut data = vec![0; PART_BYTES];
             read = file.read_at(&mut data, at)?;

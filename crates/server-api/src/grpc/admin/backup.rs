@@ -31,10 +31,12 @@ async fn create_backup(
     let at = catch_up(&call.services.node, deadline).await?;
     let backup = call.services.node.backup(call.asked.encrypt).await;
     let backup = backup.map_err(|source| failed(&source))?;
-    let (total_bytes, position) = (backup.bytes, backup.header.meta.position.0);
+    let total_bytes = backup.bytes;
+    let position = backup.header.meta.position.0;
     info!(position, bytes = total_bytes, "sending a backup");
     let pieces = ReceiverStream::new(backup.stream().map_err(|source| failed(&source))?);
-    let (metrics, mut sent_bytes) = (Arc::clone(&call.services.metrics), 0);
+    let metrics = Arc::clone(&call.services.metrics);
+    let mut sent_bytes = 0;
     let parts = pieces.map(move |piece| match piece {
         Ok(data) => {
             sent_bytes += data.len() as u64;

@@ -127,9 +127,10 @@ async fn add_member(call: Call<pb::AddMemberRequest>) -> MethodResult<pb::AddMem
     }
     let member = Member { peer_addr: call.asked.peer_address.clone(), ..Member::default() };
     let node = &call.services.node;
-    let added = match call.asked.voter {
-        true => node.add_voter(member, call.until).await,
-        false => node.add_learner(member, call.until).await,
+    let added = if call.asked.voter {
+        node.add_voter(member, call.until).await
+    } else {
+        node.add_learner(member, call.until).await
     };
     let node_id = added.map_err(of_members)?;
     if call.asked.voter {
@@ -156,7 +157,8 @@ async fn promote_when_caught_up(call: &Call<impl Asks>, node: u64) -> Result<(),
 async fn promote_member(
     call: Call<pb::PromoteMemberRequest>,
 ) -> MethodResult<pb::PromoteMemberResponse> {
-    let (node, member) = (&call.services.node, named(call.asked.node_id)?);
+    let node = &call.services.node;
+    let member = named(call.asked.node_id)?;
     node.promote(member, call.until).await.map_err(of_members)?;
     Ok(pb::PromoteMemberResponse {})
 }
@@ -164,7 +166,8 @@ async fn promote_member(
 async fn remove_member(
     call: Call<pb::RemoveMemberRequest>,
 ) -> MethodResult<pb::RemoveMemberResponse> {
-    let (node, member) = (&call.services.node, named(call.asked.node_id)?);
+    let node = &call.services.node;
+    let member = named(call.asked.node_id)?;
     node.remove(member, call.until).await.map_err(of_members)?;
     Ok(pb::RemoveMemberResponse {})
 }

@@ -54,9 +54,10 @@ pub fn report(status: &Status) -> pb::MemberChecks {
 fn kinds(asked: &pb::SetLocalChecksRequest) -> Result<Option<Vec<RecordKind>>, Violation> {
     let pb::SetLocalChecksRequest { enabled, record_kinds, except_record_kinds } = asked;
     if !check::required("enabled", *enabled)? {
-        return match record_kinds.is_empty() && except_record_kinds.is_empty() {
-            true => Ok(None),
-            false => Err(Violation::new("enabled", "is false: then name no kinds of records")),
+        return if record_kinds.is_empty() && except_record_kinds.is_empty() {
+            Ok(None)
+        } else {
+            Err(Violation::new("enabled", "is false: then name no kinds of records"))
         };
     }
     if let Some(other) =

@@ -50,10 +50,12 @@ async fn release<Q: Asks>(
 ) -> Result<Vec<ReleasedStream>, Failure> {
     let node = &call.services.node;
     catch_up(node, call.until).await?;
-    let (mut released, mut after) = (Vec::new(), None);
+    let mut released = Vec::new();
+    let mut after = None;
     loop {
         let (lost, last) = read_state(node, |rows, _| {
-            let (page, mut lost) = (stream::page(rows, after.as_ref(), LOOK_ROWS)?, Vec::new());
+            let page = stream::page(rows, after.as_ref(), LOOK_ROWS)?;
+            let mut lost = Vec::new();
             let last = page.get(LOOK_ROWS - 1).map(|(name, _)| name.clone());
             for named in page {
                 if is_lost(rows, &named)? {

@@ -111,7 +111,8 @@ async fn delete_tenant(
         return Err(Violation::new("forever", "must be true: a deletion can't be undone").into());
     }
     check_redis_apps(&call, &step.tenant).await?;
-    let (began, mut removed) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut removed = 0;
     loop {
         let step = Operation::DeleteTenant(step.clone());
         let done = call.permit.execute_operation(&call.services.node, step, call.until).await?;

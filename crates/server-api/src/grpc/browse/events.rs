@@ -22,7 +22,8 @@ pub(super) async fn list_events(
     call: Call<pb::ListEventsRequest>,
 ) -> MethodResult<pb::ListEventsResponse> {
     let reader = TenantReader::open(&call, &call.asked.tenant).await?;
-    let (id, page) = (&reader.tenant, &call.asked.page_token);
+    let id = &reader.tenant;
+    let page = &call.asked.page_token;
     let (found, next_page_token) = match call.asked.kind() {
         EventKind::Theft => return thefts(&reader, page).await,
         EventKind::Revocation => {
@@ -72,7 +73,8 @@ async fn with_owner(
     theft: EventSummary,
 ) -> Result<EventSummary, Failure> {
     let Ok(family) = FamilyId::from_slice(&event.family_id) else { return Ok(theft) };
-    let (now, id) = (reader.now, &reader.tenant);
+    let now = reader.now;
+    let id = &reader.tenant;
     Ok(match reader.look(|rows, _| if_known(read::past_family(rows, now, id, family))).await? {
         Some(login)
             if login.created.0 <= event.position && login.subject != personal_data::nobody() =>

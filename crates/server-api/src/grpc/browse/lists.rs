@@ -55,7 +55,8 @@ pub(super) async fn list_logins(
     call: Call<pb::ListLoginsRequest>,
 ) -> MethodResult<pb::ListLoginsResponse> {
     let reader = TenantReader::open(&call, &call.asked.tenant).await?;
-    let (subject, page) = (parse_subject(&call.asked.subject), &call.asked.page_token);
+    let subject = parse_subject(&call.asked.subject);
+    let page = &call.asked.page_token;
     match call.asked.kind() {
         LoginKind::Family if call.asked.subject.is_empty() => {
             let (clients, gap) = clients(&reader).await?;
@@ -105,7 +106,9 @@ async fn sessions(
     let after = (!page.is_empty()).then(|| SessionId::new(page)).transpose();
     let after = after.map_err(|_| wrong_page())?;
     let page = reader.look(|rows, _| {
-        let (now, id, most) = (reader.now, &reader.tenant, PAGE_ITEMS as u32);
+        let now = reader.now;
+        let id = &reader.tenant;
+        let most = PAGE_ITEMS as u32;
         let page = read::sessions(rows, now, id, subject, after.as_ref(), most, true)?;
         let items =
             page.rows.iter().map(|it| reader.session(rows, it)).collect::<Result<_, _>>()?;
@@ -120,8 +123,8 @@ async fn web_sessions(
     store: WebSessionStore,
     page: &str,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let (mut skipped, mut list) =
-        (parse_page(page)?.unwrap_or(0), pb::ListLoginsResponse::default());
+    let mut skipped = parse_page(page)?.unwrap_or(0);
+    let mut list = pb::ListLoginsResponse::default();
     while list.items.len() < PAGE_ITEMS {
         if skipped >= WEB_SESSIONS_MAX {
             list.gap =
@@ -129,7 +132,8 @@ async fn web_sessions(
             return Ok(list);
         }
         let more = reader.look(|rows, _| {
-            let (whose, range) = ((&reader.tenant, subject), (skipped, PAGE_ITEMS));
+            let whose = (&reader.tenant, subject);
+            let range = (skipped, PAGE_ITEMS);
             let (found, more) = browse::web_sessions(rows, reader.now, whose, store, range)?;
             for session in found {
                 list.items.push(reader.web_session(rows, subject.as_str(), session)?);
@@ -151,7 +155,8 @@ pub(super) async fn list_locks(
     let after = (!page.is_empty()).then(|| LockName::new(page)).transpose();
     let after = after.map_err(|_| wrong_page())?;
     let reader = TenantReader::open(&call, &call.asked.tenant).await?;
-    let (id, most) = (&reader.tenant, LOCKS_MAX + 1);
+    let id = &reader.tenant;
+    let most = LOCKS_MAX + 1;
     let found =
         reader.look(|rows, meta| browse::locks(rows, meta, id, after.as_ref(), most)).await?;
     let next_page_token = text(found.get(LOCKS_MAX).map(|_| &found[LOCKS_MAX - 1].0));

@@ -25,7 +25,8 @@ const PATIENCE: Duration = Duration::from_millis(800);
 pub(super) async fn get_viewer(
     call: Call<pb::GetViewerRequest>,
 ) -> MethodResult<pb::GetViewerResponse> {
-    let (node, access) = (&call.services.node, &call.services.access);
+    let node = &call.services.node;
+    let access = &call.services.access;
     let who = access.who(&call.caller)?;
     let may = |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
     // Only a role for the whole cluster needs the list of all tenants.
@@ -56,8 +57,10 @@ pub(super) async fn get_viewer(
 pub(super) async fn get_overview(
     call: Call<pb::GetOverviewRequest>,
 ) -> MethodResult<pb::GetOverviewResponse> {
-    let (services, until) = (&call.services, call.until.min(Instant::now() + PATIENCE));
-    let (now, mut all) = (services.metrics.traffic.now(), part(services));
+    let services = &call.services;
+    let until = call.until.min(Instant::now() + PATIENCE);
+    let now = services.metrics.traffic.now();
+    let mut all = part(services);
     let others = relay::ask_others(&services.node, &call.asked, until).await;
     for part in others.into_iter().filter_map(|(_, part)| part) {
         all.members.extend(part.members);
@@ -83,11 +86,13 @@ pub(super) async fn get_overview(
 
 /// This node's part of an overview.
 pub fn part(services: &Services) -> pb::GetOverviewResponse {
-    let (severity, state) = match services.status().ready() {
-        true => (pb::Severity::Unspecified, "healthy"),
-        false => (pb::Severity::Critical, "not serving"),
+    let (severity, state) = if services.status().ready() {
+        (pb::Severity::Unspecified, "healthy")
+    } else {
+        (pb::Severity::Critical, "not serving")
     };
-    let (node_id, severity) = (services.node.id(), severity.into());
+    let node_id = services.node.id();
+    let severity = severity.into();
     pb::GetOverviewResponse {
         members: vec![pb::MemberState { node_id, severity, state: state.into(), counted: true }],
         samples: services.metrics.traffic.own(),
@@ -119,7 +124,8 @@ fn member_state(
         (_, Some(problem)) => (pb::Severity::Warning, problem.kind().trim_start_matches("member_")),
         (_, None) => (pb::Severity::Unspecified, "healthy"),
     };
-    let (severity, state) = (severity.into(), state.replace('_', " "));
+    let severity = severity.into();
+    let state = state.replace('_', " ");
     pb::MemberState { node_id: member.id, severity, state, counted: own.is_some() }
 }
 

@@ -36,7 +36,8 @@ pub(super) struct TenantReader {
 
 impl TenantReader {
     pub(super) async fn open<Q: Sync>(call: &Call<Q>, tenant: &str) -> Result<Self, Failure> {
-        let (services, tenant) = (Arc::clone(&call.services), check::tenant(tenant)?);
+        let services = Arc::clone(&call.services);
+        let tenant = check::tenant(tenant)?;
         let now = catch_up(&services.node, call.until).await?;
         let known = read_state(&services.node, |rows, meta| {
             Ok(read::tenant(rows, &tenant)?.map(|_| meta.position))
@@ -51,7 +52,9 @@ impl TenantReader {
         &self,
         look: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<T, Failure> {
-        let (pacer, node, tenant) = (&self.services.read_pacer, &self.services.node, &self.tenant);
+        let pacer = &self.services.read_pacer;
+        let node = &self.services.node;
+        let tenant = &self.tenant;
         let reads = PacedReads { pacer, node, tenant, caller: self.caller, kind: "browse" };
         tokio::task::yield_now().await;
         if Instant::now() >= self.until {
@@ -72,7 +75,9 @@ impl TenantReader {
         &self,
         mut step: impl FnMut(&MeteredRows<'_, '_>) -> Result<(Vec<T>, Option<Position>), Error>,
     ) -> Result<(Vec<T>, String), Failure> {
-        let (mut items, began, mut first) = (Vec::new(), Instant::now(), None);
+        let mut items = Vec::new();
+        let began = Instant::now();
+        let mut first = None;
         loop {
             let (found, rest) = self.look(|rows, _| step(rows)).await?;
             items.extend(found);

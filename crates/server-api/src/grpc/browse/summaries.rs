@@ -106,7 +106,9 @@ impl TenantReader {
                 (LoginState::Expired, causes::expiry(idle).to_owned(), None, expiry)
             }
         };
-        let (state, cause, reason) = (state.into(), capitalized(&cause), text(reason));
+        let state = state.into();
+        let cause = capitalized(&cause);
+        let reason = text(reason);
         Ok(LoginSummary { state, cause, reason, ends_at_unix_ms: end.0, ..Default::default() })
     }
 }
@@ -132,7 +134,8 @@ pub(super) fn revocation(by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> 
 
 /// The same event, as one of this login.
 pub(super) fn of_login(event: EventSummary, login: &FamilyView) -> EventSummary {
-    let (subject, client) = (login.subject.to_string(), login.client.to_string());
+    let subject = login.subject.to_string();
+    let client = login.client.to_string();
     EventSummary { subject, client, family: login.family.to_string(), ..event }
 }
 

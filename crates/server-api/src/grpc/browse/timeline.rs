@@ -24,9 +24,11 @@ const EVENTS_MAX: usize = 50;
 pub(super) async fn get_timeline(
     call: Call<pb::GetTimelineRequest>,
 ) -> MethodResult<pb::GetTimelineResponse> {
-    let (subject, only) = (parse_subject(&call.asked.subject)?, parse_family(&call.asked.family)?);
+    let subject = parse_subject(&call.asked.subject)?;
+    let only = parse_family(&call.asked.family)?;
     let reader = TenantReader::open(&call, &call.asked.tenant).await?;
-    let (now, id) = (reader.now, &reader.tenant);
+    let now = reader.now;
+    let id = &reader.tenant;
     let history =
         login_history::of_all(&reader.services, id, Some(subject.clone()), call.until).await;
     let is_asked = |it: &&LoginEvent| only.is_none_or(|family| it.family_id == family.0[..]);
@@ -80,7 +82,8 @@ fn event(kind: EventKind, at_unix_ms: u64, what: &str) -> EventSummary {
 
 /// An event of the history.
 fn remembered(it: &LoginEvent) -> Option<EventSummary> {
-    let (family, client) = (hex::encode(&it.family_id), it.client.clone());
+    let family = hex::encode(&it.family_id);
+    let client = it.client.clone();
     let what = match it.kind.as_ref()? {
         Kind::SignedInUntilUnixMs(_) => event(EventKind::SignIn, it.at_unix_ms, "Signed in"),
         Kind::RefreshedAfterMs(_) => event(EventKind::Refresh, it.at_unix_ms, "Refreshed"),
@@ -93,7 +96,9 @@ fn remembered(it: &LoginEvent) -> Option<EventSummary> {
             return Some(EventSummary { family, client, ..revocation(&by, None) });
         }
     };
-    let (position, device, ip) = (it.position, it.device.clone(), it.ip.clone());
+    let position = it.position;
+    let device = it.device.clone();
+    let ip = it.ip.clone();
     Some(EventSummary { position, family, client, device, ip, ..what })
 }
 

@@ -62,7 +62,9 @@ pub(in super::super) fn parse(shape: &Shape, json: &[u8]) -> Result<Parsed, Stri
     let mut reader = serde_json::Deserializer::from_slice(json);
     let read = Message { shape, out: &mut bytes, all: &all }.deserialize(&mut reader);
     let there = read.and_then(|there| reader.end().map(|()| there)).map_err(|error| {
-        let (name, line, column) = (&shape.name, error.line(), error.column());
+        let name = &shape.name;
+        let line = error.line();
+        let column = error.column();
         let problem = problem(&error);
         format!("the body is not a valid {name} at line {line}, column {column}: {problem}")
     })?;
@@ -75,9 +77,10 @@ fn problem(error: &serde_json::Error) -> String {
     }
     let words = error.to_string();
     let words = words.split(" at line ").next().unwrap_or_default();
-    match words.starts_with(UNKNOWN) || [TWICE, TOO_MANY, ONE_OF].contains(&words) {
-        true => words.to_owned(),
-        false => "a value is of the wrong type or out of range".to_owned(),
+    if words.starts_with(UNKNOWN) || [TWICE, TOO_MANY, ONE_OF].contains(&words) {
+        words.to_owned()
+    } else {
+        "a value is of the wrong type or out of range".to_owned()
     }
 }
 
@@ -142,7 +145,9 @@ impl<'de> Visitor<'de> for Message<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<u128, A::Error> {
         let Self { shape, out, all } = self;
-        let (mut seen, mut there, mut oneofs) = (0_u128, 0_u128, 0_u128);
+        let mut seen = 0_u128;
+        let mut there = 0_u128;
+        let mut oneofs = 0_u128;
         while let Some(Name(name)) = members.next_key()? {
             let at = place_of(&name, shape, all)?;
             all.one_more()?;

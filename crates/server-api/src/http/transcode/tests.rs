@@ -98,7 +98,8 @@ fn both_ways_are_as_reflection_has_them() {
         }
         for _ in 0..40 {
             let message = draw.message(&descriptor, 0);
-            let (bytes, wanted) = (message.encode_to_vec(), by_reflection(&message));
+            let bytes = message.encode_to_vec();
+            let wanted = by_reflection(&message);
             let mut printed = Vec::new();
             print(shape, &bytes, &mut printed).expect("a good message");
             let of = |json: &[u8]| serde_json::from_slice::<Value>(json).expect("JSON");

@@ -99,7 +99,8 @@ impl Secrets {
 
     fn new(disk: &Arc<dyn Disk>, dir: &Path, secret: Key, earlier: Vec<EarlierKeys>) -> Self {
         let (names, values) = derive(&secret);
-        let (names, cipher) = (mac_key(&names), cipher(&values));
+        let names = mac_key(&names);
+        let cipher = cipher(&values);
         Self { disk: Arc::clone(disk), dir: dir.to_owned(), secret, names, cipher, earlier }
     }
 
@@ -217,7 +218,8 @@ fn hash(key: &hmac::Key, tenant: &TenantId, subject: Option<&SubjectId>) -> Hash
 
 fn open(cipher: &LessSafeKey, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let (sealed, nonce) = sealed.split_last_chunk::<NONCE_LEN>()?;
-    let (mut block, nonce) = (sealed.to_vec(), Nonce::assume_unique_for_key(*nonce));
+    let mut block = sealed.to_vec();
+    let nonce = Nonce::assume_unique_for_key(*nonce);
     let len = cipher.open_in_place(nonce, Aad::from(key), &mut block).ok()?.len();
     block.truncate(len);
     Some(block)

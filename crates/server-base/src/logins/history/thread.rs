@@ -52,7 +52,9 @@ impl HistoryThread {
         // Reported with the first events that can't be written.
         let _ = days.begin(self.since);
         let mut writer = Writer::new(self.since);
-        let (mut lost, mut is_failing, mut erase_at) = (0, false, UnixMs(0));
+        let mut lost = 0;
+        let mut is_failing = false;
+        let mut erase_at = UnixMs(0);
         let mut must_clear = false;
         loop {
             let job =

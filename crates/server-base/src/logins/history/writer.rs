@@ -87,7 +87,8 @@ impl Writer {
         let unsorted = std::mem::take(&mut self.unsorted);
         if must_sort || now >= self.next_sort || self.count >= UNSORTED_MAX {
             self.next_sort = now.plus(SORT_EVERY);
-            let (buckets, count) = (std::mem::take(&mut self.buckets), self.count);
+            let buckets = std::mem::take(&mut self.buckets);
+            let count = self.count;
             self.count = 0;
             let mut entries = Vec::with_capacity(buckets.len());
             for (bucket, block) in &buckets {

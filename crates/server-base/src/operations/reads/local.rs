@@ -58,7 +58,8 @@ impl Reader {
         let point =
             self.keys.node.local_checks().point(kind).filter(|_| !caller.unread.is_full())?;
         let rows = RowReader::new(self.paced(asking, caller), &point, asking.deadline);
-        let (tenant, soon) = (rows.tenant, point.now.plus(LocalChecks::NEAR_END));
+        let tenant = rows.tenant;
+        let soon = point.now.plus(LocalChecks::NEAR_END);
         match &asking.read.query {
             Query::Access(tokens) => {
                 // A cap revokes expired families without reporting that, so nothing waits for it.

@@ -160,7 +160,9 @@ pub(super) async fn families(rows: RowReader<'_>, asked: &FamilyPageQuery) -> Re
 }
 
 pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> ReadResult {
-    let (mut after, mut families, mut looked_at) = (None, 0, 0);
+    let mut after = None;
+    let mut families = 0;
+    let mut looked_at = 0;
     let count = loop {
         let look = rows.next_look(|tables| {
             read::families(tables, rows.now, rows.tenant, query, after, ROWS_A_LOOK as usize)

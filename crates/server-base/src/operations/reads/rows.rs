@@ -107,7 +107,9 @@ impl<'a> RowReader<'a> {
         bytes_of: impl Fn(&Row) -> usize,
         look: impl Fn(&MeteredRows<'_, '_>, Option<&Key>, u32) -> Result<Page<Row, Key>, Error>,
     ) -> Result<Page<Row, Key>, ReadError> {
-        let (mut rows, mut bytes, mut looked_at) = (Vec::new(), 0, 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut looked_at = 0;
         loop {
             // Reads no more rows than fit into the page, so that none is read twice.
             let most = ROWS_A_LOOK.min(rows_max - rows.len() as u32);

@@ -47,7 +47,8 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     if kept.stream.delivery != Delivery::Poll {
         return Err(Violation::new("stream", "pushes its events, and can't be polled").into());
     }
-    let (ack, errors) = (polled.ack.unwrap_or_default(), polled.set_errs.unwrap_or_default());
+    let ack = polled.ack.unwrap_or_default();
+    let errors = polled.set_errs.unwrap_or_default();
     let transmitter = Arc::clone(&receiver.transmitter);
     let services = &transmitter.services;
     let name = (receiver.tenant.clone(), id.clone(), kept.version);

@@ -64,11 +64,13 @@ impl Receiver {
         request: Request,
     ) -> Result<Self, Problem> {
         let (parts, body) = request.into_parts();
-        let (received, waits) = (Instant::now(), json::deadline(&parts.headers)?);
+        let received = Instant::now();
+        let waits = json::deadline(&parts.headers)?;
         let until = received + waits;
         let polls = parts.headers.contains_key(json::DEADLINE_HEADER).then_some(waits);
         let tenant = check::tenant(path.get("tenant").map_or("", String::as_str))?;
-        let (services, caller) = (&transmitter.services, access::caller(&parts.extensions));
+        let services = &transmitter.services;
+        let caller = access::caller(&parts.extensions);
         // Polls and verifications change no stream.
         let place = parts.uri.path();
         let reads = place.contains("/ssf/poll/") || place.ends_with("/ssf/verify");
@@ -99,7 +101,8 @@ impl Receiver {
         let now = catch_up(&services.node, until).await?;
         let kept = read_state(&services.node, |rows, _| issuer::of(rows, &tenant))?;
         let issuer = kept.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
-        let (body, polls_until) = (body.to_vec(), received + polls.unwrap_or(POLL_WAITS));
+        let body = body.to_vec();
+        let polls_until = received + polls.unwrap_or(POLL_WAITS);
         Ok(Self {
             transmitter,
             credentials,
@@ -140,7 +143,8 @@ pub(super) fn not_found(what: &str) -> Problem {
 pub(super) fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let wrong = |error: serde_json::Error| {
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         Violation::new("body", format!("is not a JSON object, at line {line}, column {column}"))
     };
     let said: Map<String, Value> = serde_json::from_slice(body).map_err(wrong)?;

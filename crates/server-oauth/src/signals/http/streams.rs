@@ -141,7 +141,8 @@ impl Receiver {
 
     /// A stream as SSF writes it (§8.1.1).
     fn shown(&self, id: &StreamId, stream: &Stream) -> Value {
-        let (supported, asked) = (events::supported(), &stream.events);
+        let supported = events::supported();
+        let asked = &stream.events;
         let is_asked =
             |event: &&String| asked.is_empty() || asked.iter().any(|it| **it == ***event);
         let delivered: Vec<_> = supported.iter().filter(is_asked).collect();

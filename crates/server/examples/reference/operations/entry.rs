@@ -100,9 +100,10 @@ pub(super) fn faults(operation: &Operation) -> Vec<String> {
     let file = format!("{FOLDER}/{service}.toml");
     let Some(entry) = &operation.entry else {
         let known = FILES.iter().any(|(known, _)| known == &service);
-        let first = match known {
-            true => String::new(),
-            false => format!(" (a new file: name it in FILES of {FOLDER}/entry.rs)"),
+        let first = if known {
+            String::new()
+        } else {
+            format!(" (a new file: name it in FILES of {FOLDER}/entry.rs)")
         };
         return vec![format!(
             "{name} has no entry: add a table [{method}] to {file}{first}, as those beside it \

@@ -21,10 +21,12 @@ fn linked(operations: &[Operation]) -> Vec<(String, String)> {
 
 /// The page of an operation.
 pub(super) fn of(operation: &Operation, answer: Option<&str>, all: &[Operation]) -> String {
-    let (method, name) = (&operation.method, &operation.name);
+    let method = &operation.method;
+    let name = &operation.name;
     let comments = Comments::of(&method.parent_file());
     let mut out = format!("{MADE}\n# {name}\n\n{}\n\n", comments.at(method.path()));
-    let (linked, mut types) = (linked(all), Types::default());
+    let linked = linked(all);
+    let mut types = Types::default();
     ways(operation, &mut out);
     let inputs = fields::table(&method.input(), &mut types, &linked, true);
     let streams = |yes| if yes { " A stream of these messages.\n\n" } else { "" };
@@ -141,7 +143,8 @@ pub(super) fn index(operations: &[Operation]) -> String {
                 comments.at(service.path())
             );
         }
-        let (method, name) = (operation.method.name(), &operation.name);
+        let method = operation.method.name();
+        let name = &operation.name;
         let words = comments.at(operation.method.path()).replace('|', "\\|");
         let _ = writeln!(out, "| [{method}]({name}.md) | {words} |");
     }

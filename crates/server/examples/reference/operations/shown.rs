@@ -87,7 +87,8 @@ pub fn misplaced(order: &str) -> Vec<String> {
             continue;
         };
         *climbed = true;
-        let (rows, mut at) = (rows(operation), 0);
+        let rows = rows(operation);
+        let mut at = 0;
         for label in answers.split(", ") {
             let holds = |row: &Row<'_>| row.names.contains(&label);
             // What only the node's own look at the fields may say as well is not looked for.

@@ -38,7 +38,8 @@ pub(super) async fn answer(
     slot: Arc<ConnectionSlot>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
-    let (probation, is_open_to_all) = (slot.probation(), !gate.access.is_on());
+    let probation = slot.probation();
+    let is_open_to_all = !gate.access.is_on();
     if !is_open_to_all {
         gate.access.recognize(&access::caller(request.extensions()));
     } else if request.body().is_end_stream() || !slot.is_within_limit() {
@@ -50,9 +51,10 @@ pub(super) async fn answer(
     let stream = (request.version() >= Version::HTTP_2).then(|| OpenStream::count(probation));
     let is_admitted = slot.allows(request.uri().path())
         || slot.wait(deadline::within(request.headers(), CONNECTION_WAIT)).await;
-    let mut response = match is_admitted {
-        true => gate.answer_within_limit(request).await?,
-        false => port::refuse(&request, failures::no_connection_left()),
+    let mut response = if is_admitted {
+        gate.answer_within_limit(request).await?
+    } else {
+        port::refuse(&request, failures::no_connection_left())
     };
     // A stream is accepted before its request has ended. gRPC refuses with a header.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);

@@ -10,7 +10,8 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
     config.sweep_every_ms = 50;
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
-    let (mut app, mut listener) = (Redis::log_in(&rig).await, Redis::log_in(&rig).await);
+    let mut app = Redis::log_in(&rig).await;
+    let mut listener = Redis::log_in(&rig).await;
     let mut stranger = Redis::connect(&rig).await;
     stranger.talk(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
     app.talk(&[("PUBLISH news early", "0"), ("CONFIG SET notify-keyspace-events Egx", "OK")]).await;

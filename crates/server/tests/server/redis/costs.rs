@@ -49,7 +49,8 @@ async fn a_transaction_that_copies_too_much_is_refused_but_a_pipeline_goes_throu
 async fn endless_patterns_are_refused_in_every_command_that_takes_one() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
-    let (member, name) = ("a".repeat(250_000), "a".repeat(1_000));
+    let member = "a".repeat(250_000);
+    let name = "a".repeat(1_000);
     let pattern = format!("*[{}]b", "a".repeat(100_000));
     assert_eq!(redis.ask(&["SADD", &name, &member]).await, "1");
     for words in [

@@ -21,7 +21,8 @@ async fn start(entries: &[&str]) -> (Rig, Redis) {
 
 /// Revokes alice, and returns the number of her keys.
 async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
-    let (tenant, subject) = (TENANT.to_owned(), "alice".to_owned());
+    let tenant = TENANT.to_owned();
+    let subject = "alice".to_owned();
     let revoke =
         v1::RevokeWhereRequest { tenant, request: name(7), subject, dry_run, ..Default::default() };
     let answer = rig.revocations().revoke_where(soon(revoke)).await.expect("an answer");
@@ -93,7 +94,8 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
     const REFUSED: &str = "-ERR a value names a user who is suspended";
     let (rig, mut redis) = start(&["id"]).await;
     let what = Some(v1::Suspendable { root: Some(v1::suspendable::Root::Subject("alice".into())) });
-    let (tenant, request) = (TENANT.to_owned(), name(7));
+    let tenant = TENANT.to_owned();
+    let request = name(7);
     let suspend = v1::SuspendRequest { tenant, request, what, ..Default::default() };
     rig.revocations().suspend(soon(suspend)).await.expect("suspended");
     let sessions = [BOB, BOB, ALICE, BOB, ALICE, BOB];

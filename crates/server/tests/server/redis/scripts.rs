@@ -15,7 +15,8 @@ const UNLOCK: &str = "return redis.call('DEL', KEYS[1])";
 
 async fn with_two_tenants() -> Rig {
     let rig = Rig::start().await;
-    let (tenant, request_id) = (OTHER.to_owned(), id(251));
+    let tenant = OTHER.to_owned();
+    let request_id = id(251);
     let request = admin::CreateTenantRequest { tenant, request_id, ..Default::default() };
     rig.tenants().create_tenant(soon(request)).await.expect("a new tenant");
     rig
@@ -126,9 +127,11 @@ async fn when_a_client_has_left_its_quick_scripts_run_and_a_slow_one_ends_its_wo
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_do_not_share_scripts() {
     let rig = with_two_tenants().await;
-    let (mut mine, mut other) = (Redis::log_in(&rig).await, log_in_as_other(&rig).await);
+    let mut mine = Redis::log_in(&rig).await;
+    let mut other = log_in_as_other(&rig).await;
     let digest = mine.ask(&["SCRIPT", "LOAD", "return 7"]).await;
-    let (exists, call) = (format!("SCRIPT EXISTS {digest}"), format!("EVALSHA {digest} 0"));
+    let exists = format!("SCRIPT EXISTS {digest}");
+    let call = format!("EVALSHA {digest} 0");
     other.talk(&[(&exists, "[0]"), (&call, "-NOSCRIPT"), ("SCRIPT FLUSH", "OK")]).await;
     mine.talk(&[(&exists, "[1]"), (&call, "7"), ("SCRIPT FLUSH", "OK"), (&call, "-NOSCRIPT")])
         .await;

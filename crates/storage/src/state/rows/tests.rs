@@ -68,7 +68,8 @@ impl Model {
 
     /// Writes some rows that lie close together, and compares others.
     fn step(&mut self, random: &mut SmallRng) {
-        let (kind, first) = ([WARM, COLD][random.random_range(0..2)], random.random_range(0..400));
+        let kind = [WARM, COLD][random.random_range(0..2)];
+        let first = random.random_range(0..400);
         let share = random.random();
         self.write((first..first + random.random_range(0..40)).map(|number| {
             let most = if random.random_ratio(1, 50) { 40_000 } else { 2_000 };
@@ -146,8 +147,8 @@ fn a_base_takes_cold_rows_and_removals_out_of_memory_and_leaves_the_others() {
 #[test]
 fn reads_are_right_with_any_memory_and_any_order_of_checkpoints_and_bases() {
     for seed in 0..12 {
-        let (mut model, mut random) =
-            (Model::new(1 << (15 + seed % 6)), SmallRng::seed_from_u64(seed));
+        let mut model = Model::new(1 << (15 + seed % 6));
+        let mut random = SmallRng::seed_from_u64(seed);
         for _ in 0..200 {
             model.step(&mut random);
             if random.random_ratio(1, 4) {
@@ -161,8 +162,10 @@ fn reads_are_right_with_any_memory_and_any_order_of_checkpoints_and_bases() {
 
 #[test]
 fn reads_are_right_while_other_threads_load_and_unload_frames_and_replace_the_base() {
-    let (mut model, mut random) = (Model::new(256 << 10), SmallRng::seed_from_u64(0));
-    let (state, is_over) = (model.state.clone(), AtomicBool::new(false));
+    let mut model = Model::new(256 << 10);
+    let mut random = SmallRng::seed_from_u64(0);
+    let state = model.state.clone();
+    let is_over = AtomicBool::new(false);
     let repeat = |work: fn(&State)| {
         while !is_over.load(Ordering::Relaxed) {
             work(&state);

@@ -108,7 +108,8 @@ fn end_time(it: &mut Args<'_>, in_seconds: bool) -> Parsed {
 }
 
 fn set_end(it: &mut Args<'_>, unit: &str) -> Parsed {
-    let (name, end) = (it.text()?, it.end(unit, i64::MIN)?);
+    let name = it.text()?;
+    let end = it.end(unit, i64::MIN)?;
     let [mut absent, mut present, mut later, mut earlier] = [false; 4];
     while let Some(option) = it.option() {
         match &*option {
@@ -143,7 +144,8 @@ fn rename(it: &mut Args<'_>, only_new: bool) -> Parsed {
 }
 
 fn copy(it: &mut Args<'_>) -> Parsed {
-    let (from, to) = (it.text()?, it.text()?);
+    let from = it.text()?;
+    let to = it.text()?;
     if from == to {
         return Err(RedisError::new("ERR source and destination objects are the same"));
     }

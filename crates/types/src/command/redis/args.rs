@@ -83,7 +83,8 @@ impl<'a> Args<'a> {
         if self.is_over() {
             return Ok(None);
         }
-        let (count, max) = (self.int()?, limits::KEY_CHOICES_MAX as i64);
+        let count = self.int()?;
+        let max = limits::KEY_CHOICES_MAX as i64;
         if count < -max {
             let words = format!("ERR value is out of range: ask for up to {max}");
             return Err(RedisError::over_limit("KEY_CHOICES_MAX", &words));
@@ -128,7 +129,8 @@ impl<'a> Args<'a> {
     pub(super) fn scan(&mut self) -> Result<MemberScan, RedisError> {
         let name = self.text()?;
         let cursor = integer(self.next()?).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
-        let (mut pattern, mut with_values) = (None, true);
+        let mut pattern = None;
+        let mut with_values = true;
         while let Some(option) = self.option() {
             match &*option {
                 "MATCH" => pattern = Some(self.text()?),
@@ -156,10 +158,7 @@ impl<'a> Args<'a> {
             RedisError::new(&format!("ERR invalid expire time in '{command}' command"))
         })?;
         let ms = u64::try_from(ms).unwrap_or_default();
-        Ok(match is_time || ms == 0 {
-            true => NewEnd::At(UnixMs(ms)),
-            false => NewEnd::After(DurationMs(ms)),
-        })
+        Ok(if is_time || ms == 0 { NewEnd::At(UnixMs(ms)) } else { NewEnd::After(DurationMs(ms)) })
     }
 }
 

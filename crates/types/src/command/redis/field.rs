@@ -42,7 +42,8 @@ commands! {
         Ok(FieldCommand::Get { name: it.text()?, fields: fields(it, 1)?, end }.into())
     };
     "hgetex" -5 writes [1 1 1] |it| {
-        let (name, end) = (it.text()?, end(it, ("PERSIST", EndChange::Remove))?);
+        let name = it.text()?;
+        let end = end(it, ("PERSIST", EndChange::Remove))?;
         let end = end.unwrap_or(EndChange::Keep);
         Ok(FieldCommand::Get { name, fields: fields(it, 1)?, end }.into())
     };
@@ -55,7 +56,8 @@ fn fields(it: &mut Args<'_>, each: usize) -> Result<Vec<Bytes>, RedisError> {
         let words = "ERR Mandatory argument FIELDS is missing or not at the right position";
         return Err(RedisError::new(words));
     }
-    let (count, words) = (it.count()?, it.all());
+    let count = it.count()?;
+    let words = it.all();
     if count == 0 || count.saturating_mul(each as u64) != words.len() as u64 {
         let words = "ERR The `numfields` parameter must match the number of arguments";
         return Err(RedisError::new(words));
@@ -77,7 +79,8 @@ fn time(it: &mut Args<'_>, is_left: bool, in_seconds: bool) -> Parsed {
 
 fn set_end(it: &mut Args<'_>, unit: &str) -> Parsed {
     use EndWhen::{Absent, Always, Earlier, Later, Present};
-    let (name, end) = (it.text()?, it.end(unit, 0)?);
+    let name = it.text()?;
+    let end = it.end(unit, 0)?;
     let when = it.one_of([("NX", Absent), ("XX", Present), ("GT", Later), ("LT", Earlier)]);
     let when = when.unwrap_or(Always);
     Ok(FieldCommand::SetEnd { name, fields: fields(it, 1)?, end, when }.into())
@@ -85,7 +88,8 @@ fn set_end(it: &mut Args<'_>, unit: &str) -> Parsed {
 
 fn set(it: &mut Args<'_>) -> Parsed {
     let conditions = [("FNX", SetWhen::Absent), ("FXX", SetWhen::Present)];
-    let (name, when) = (it.text()?, it.one_of(conditions));
+    let name = it.text()?;
+    let when = it.one_of(conditions);
     let end = end(it, ("KEEPTTL", EndChange::Keep))?.unwrap_or(EndChange::Remove);
     let when = when.or_else(|| it.one_of(conditions)).unwrap_or(SetWhen::Always);
     let pairs = fields(it, 2)?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect();

@@ -75,7 +75,8 @@ commands! {
         Ok(HashCommand::Set { name: it.text()?, pairs: it.pairs()?, counts: false }.into())
     };
     "hsetnx" 4 writes [1 1 1] |it| {
-        let (name, field) = (it.text()?, it.text()?);
+        let name = it.text()?;
+        let field = it.text()?;
         Ok(HashCommand::SetNew { name, field, value: it.text()? }.into())
     };
     "hdel" -3 writes [1 1 1] |it| {

@@ -50,11 +50,13 @@ commands! {
     "lpop" -2 writes [1 1 1] |it| pop(it, true);
     "rpop" -2 writes [1 1 1] |it| pop(it, false);
     "lmove" 5 writes [1 2 1] |it| {
-        let (from, to) = (it.text()?, it.text()?);
+        let from = it.text()?;
+        let to = it.text()?;
         Ok(ListCommand::Move { from, to, from_front: side(it)?, to_front: side(it)? }.into())
     };
     "rpoplpush" 3 writes [1 2 1] |it| {
-        let (from, to) = (it.text()?, it.text()?);
+        let from = it.text()?;
+        let to = it.text()?;
         Ok(ListCommand::Move { from, to, from_front: false, to_front: true }.into())
     };
     "lset" 4 writes [1 1 1] |it| {
@@ -81,7 +83,8 @@ fn push(it: &mut Args<'_>, front: bool, only_existing: bool) -> Parsed {
 }
 
 fn pop(it: &mut Args<'_>, front: bool) -> Parsed {
-    let (name, count) = (it.text()?, it.optional_count()?);
+    let name = it.text()?;
+    let count = it.optional_count()?;
     if !it.is_over() {
         return Err(RedisError::arity(if front { "lpop" } else { "rpop" }));
     }
@@ -97,8 +100,11 @@ fn side(it: &mut Args<'_>) -> Result<bool, RedisError> {
 }
 
 fn find(it: &mut Args<'_>) -> Parsed {
-    let (name, value) = (it.text()?, it.text()?);
-    let (mut rank, mut count, mut looks_max) = (1, None, 0);
+    let name = it.text()?;
+    let value = it.text()?;
+    let mut rank = 1;
+    let mut count = None;
+    let mut looks_max = 0;
     while let Some(option) = it.option() {
         match &*option {
             "RANK" => rank = it.int()?,

@@ -98,9 +98,6 @@ fn count_common(it: &mut Args<'_>) -> Parsed {
     let names = it.some(count);
     let names = names
         .map_err(|_| RedisError::new("ERR Number of keys can't be greater than number of args"))?;
-    let max = match it.skip("LIMIT") {
-        true => it.natural("LIMIT")?,
-        false => 0,
-    };
+    let max = if it.skip("LIMIT") { it.natural("LIMIT")? } else { 0 };
     Ok(SetCommand::CountCommon { names, max }.into())
 }

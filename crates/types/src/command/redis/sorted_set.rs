@@ -134,7 +134,9 @@ commands! {
     "zdiffstore" -4 writes [1 1 1] |it| combine(it, Combination::Difference, true);
     "zadd" -4 writes [1 1 1] add;
     "zincrby" 4 writes [1 1 1] |it| {
-        let (name, by, member) = (it.text()?, it.float()?, it.text()?);
+        let name = it.text()?;
+        let by = it.float()?;
+        let member = it.text()?;
         Ok(SortedCommand::AddTo { name, member, by, when: ScoreWhen::default() }.into())
     };
     "zrem" -3 writes [1 1 1] |it| {
@@ -154,17 +156,20 @@ commands! {
 }
 
 fn rank(it: &mut Args<'_>, reverse: bool) -> Parsed {
-    let (name, member) = (it.text()?, it.text()?);
-    Ok(match it.skip("WITHSCORE") {
-        true => SortedCommand::RankAndScore { name, member, reverse }.into(),
-        false => SortedCommand::Rank { name, member, reverse }.into(),
+    let name = it.text()?;
+    let member = it.text()?;
+    Ok(if it.skip("WITHSCORE") {
+        SortedCommand::RankAndScore { name, member, reverse }.into()
+    } else {
+        SortedCommand::Rank { name, member, reverse }.into()
     })
 }
 
 fn combine(it: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
     let into = if stores { Some(it.text()?) } else { None };
     let mut weighted = Vec::from_iter(it.counted_names()?.into_iter().map(|name| (name, 1.0)));
-    let (mut aggregate, mut with_scores) = (Aggregate::Sum, false);
+    let mut aggregate = Aggregate::Sum;
+    let mut with_scores = false;
     while let Some(option) = it.option() {
         match &*option {
             "WITHSCORES" if !stores => with_scores = true,
@@ -204,13 +209,15 @@ fn scores(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
         let bound = if excluded.is_some() { Bound::Excluded } else { Bound::Included };
         Ok::<_, RedisError>(bound(number))
     };
-    let (one, other) = (bound()?, bound()?);
+    let one = bound()?;
+    let other = bound()?;
     Ok(if reversed { SortedSpan::Scores(other, one) } else { SortedSpan::Scores(one, other) })
 }
 
 /// Two names; `reversed`: the last one comes first.
 fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
-    let (one, other) = (it.text()?, it.text()?);
+    let one = it.text()?;
+    let other = it.text()?;
     let (from, to) = if reversed { (other, one) } else { (one, other) };
     let bound = |text: &Bytes| match text.first() {
         Some(b'(') => Ok(Bound::Excluded(text.slice(1..))),
@@ -218,7 +225,8 @@ fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
         Some(b'-' | b'+') if text.len() == 1 => Ok(Bound::Unbounded),
         _ => Err(RedisError::new("ERR min or max not valid string range item")),
     };
-    let (begin, end) = (bound(&from)?, bound(&to)?);
+    let begin = bound(&from)?;
+    let end = bound(&to)?;
     // From the last name on, or up to the first one.
     let is_empty = &*from == b"+" || &*to == b"-";
     Ok(if is_empty { SortedSpan::Nothing } else { SortedSpan::Names(begin, end) })
@@ -226,10 +234,13 @@ fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
 
 /// `ZRANGE`, whose options say what its bounds are.
 fn range(it: &mut Args<'_>) -> Parsed {
-    let (name, bounds) = (it.text()?, it.some(2)?);
+    let name = it.text()?;
+    let bounds = it.some(2)?;
     let rest = it.all();
     let has = |word: &str| rest.iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
-    let (by_score, by_name, reverse) = (has("BYSCORE"), has("BYLEX"), has("REV"));
+    let by_score = has("BYSCORE");
+    let by_name = has("BYLEX");
+    let reverse = has("REV");
     if has("LIMIT") && !by_score && !by_name {
         return Err(RedisError::new(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -264,7 +275,8 @@ fn options(name: Bytes, span: SortedSpan, reverse: bool, it: &mut Args<'_>) -> P
             "LIMIT" if has_limit => {
                 // Redis shows nothing if the offset is negative, and everything for a negative
                 // number.
-                let (skip, max) = (it.int()?, it.int()?);
+                let skip = it.int()?;
+                let max = it.int()?;
                 range.skip = u64::try_from(skip).unwrap_or(u64::MAX);
                 range.max = u64::try_from(max).ok();
             }
@@ -276,7 +288,9 @@ fn options(name: Bytes, span: SortedSpan, reverse: bool, it: &mut Args<'_>) -> P
 
 fn add(it: &mut Args<'_>) -> Parsed {
     let name = it.text()?;
-    let (mut when, mut changes, mut adds) = (ScoreWhen::default(), false, false);
+    let mut when = ScoreWhen::default();
+    let mut changes = false;
+    let mut adds = false;
     loop {
         let flag = [
             ("NX", &mut when.absent),

@@ -106,7 +106,8 @@ commands! {
     "decr" 2 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: -1 }.into());
     "incrby" 3 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: it.int()? }.into());
     "decrby" 3 writes [1 1 1] |it| {
-        let (name, by) = (it.text()?, it.int()?);
+        let name = it.text()?;
+        let by = it.int()?;
         let by = by.checked_neg().ok_or(RedisError::new("ERR decrement would overflow"))?;
         Ok(TextCommand::Add { name, by }.into())
     };
@@ -124,8 +125,11 @@ fn plain(name: Bytes, value: Bytes, end: EndChange, when: SetWhen, answer: SetAn
 }
 
 fn set(it: &mut Args<'_>) -> Parsed {
-    let (name, value) = (it.text()?, it.text()?);
-    let (mut end, mut when, mut answer) = (None, SetWhen::Always, SetAnswer::Done);
+    let name = it.text()?;
+    let value = it.text()?;
+    let mut end = None;
+    let mut when = SetWhen::Always;
+    let mut answer = SetAnswer::Done;
     while let Some(option) = it.option() {
         match &*option {
             "NX" if when != SetWhen::Present => when = SetWhen::Absent,
@@ -140,7 +144,8 @@ fn set(it: &mut Args<'_>) -> Parsed {
 }
 
 fn set_with_end(it: &mut Args<'_>, unit: &str) -> Parsed {
-    let (name, end) = (it.text()?, it.end(unit, 1)?);
+    let name = it.text()?;
+    let end = it.end(unit, 1)?;
     plain(name, it.text()?, EndChange::Set(end), SetWhen::Always, SetAnswer::Done)
 }
 
@@ -155,7 +160,8 @@ fn get_set_end(it: &mut Args<'_>) -> Parsed {
 }
 
 fn overwrite(it: &mut Args<'_>) -> Parsed {
-    let (name, at) = (it.text()?, it.int()?);
+    let name = it.text()?;
+    let at = it.int()?;
     let at = u64::try_from(at).map_err(|_| RedisError::new("ERR offset is out of range"))?;
     Ok(TextCommand::Overwrite { name, at, value: it.text()? }.into())
 }

@@ -76,7 +76,8 @@ impl SetIssuer {
             return Err(Violation::new("url", "has a query: leave it out"));
         }
         check_base("endpoints", endpoints)?;
-        let (len, max) = (keys.len(), limits::SIGNING_KEYS_MAX);
+        let len = keys.len();
+        let max = limits::SIGNING_KEYS_MAX;
         if len > max {
             let problem =
                 format!("has {len} entries, and the limit is {max}: some have yet to end");

@@ -53,7 +53,8 @@ pub fn encode(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
         let parts = parts.iter().map(|it| part::encode(it, macs.next().and_then(Option::as_ref)));
         parts.collect()
     };
-    let (then, otherwise) = (branch(&transact.then), branch(&transact.otherwise));
+    let then = branch(&transact.then);
+    let otherwise = branch(&transact.otherwise);
     v1::TransactRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -75,7 +76,8 @@ pub(crate) fn decode(r: v1::TransactRequest) -> Result<Write, Violation> {
         });
         parts.collect::<Result<Vec<_>, Violation>>()
     };
-    let (then, otherwise) = (branch("then", r.then)?, branch("otherwise", r.otherwise)?);
+    let then = branch("then", r.then)?;
+    let otherwise = branch("otherwise", r.otherwise)?;
     let command = Transact { compare, then, otherwise };
     let write = Write::of(Operation::Transact(Box::new(command)), None);
     Ok(Write { part_macs, ..write })
@@ -86,7 +88,9 @@ impl Wire<v1::Comparison> for Comparison {
         use v1::comparison::Holds;
         let holds = match self {
             Self::RecordVersion { kind, key, version, created } => {
-                let (kind, key, version) = (kind.to_wire(), key.to_wire(), *version);
+                let kind = kind.to_wire();
+                let key = key.to_wire();
+                let version = *version;
                 let created_position = created.to_wire();
                 Holds::RecordVersion(v1::RecordAtVersion { kind, key, version, created_position })
             }
@@ -171,7 +175,9 @@ pub fn reply_with(
             Outcome::Stopped(v1::TransactionStopped { operation, answer })
         }
     };
-    let (position, unmet, outcome) = (position.0, done.unmet, Some(outcome));
+    let position = position.0;
+    let unmet = done.unmet;
+    let outcome = Some(outcome);
     Ok(v1::TransactResponse { position, unmet, outcome })
 }
 

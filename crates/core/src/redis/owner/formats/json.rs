@@ -53,7 +53,8 @@ fn field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
 /// Passes one value and the blanks around it, and returns the value.
 fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     input.0 = input.0.trim_ascii_start();
-    let (start, mut depth) = (*input, 0_usize);
+    let start = *input;
+    let mut depth = 0_usize;
     loop {
         match input.byte()? {
             b'"' => skip_string(input)?,

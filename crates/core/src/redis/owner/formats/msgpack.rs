@@ -24,7 +24,8 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PlaceContent> {
         let Head::Map(fields) = head(&mut input)? else { return Some(PlaceContent::Nothing) };
         let mut found = None;
         for _ in 0..fields {
-            let (key, field) = (skip(&mut input)?, skip(&mut input)?);
+            let key = skip(&mut input)?;
+            let field = skip(&mut input)?;
             if matches!(head(&mut Input(key))?, Head::Text(key) if key == name.as_bytes()) {
                 found = Some(field);
             }
@@ -45,7 +46,8 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PlaceContent> {
 
 /// Passes one value, and returns it.
 fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
-    let (start, mut left) = (*input, 1_usize);
+    let start = *input;
+    let mut left = 1_usize;
     while left > 0 {
         let elements = match head(input)? {
             Head::Map(fields) => fields.checked_mul(2)?,

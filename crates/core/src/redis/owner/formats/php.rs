@@ -42,9 +42,12 @@ pub(super) fn string(value: &[u8]) -> Option<&[u8]> {
 }
 
 pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
-    let ((name, path), mut input, mut found) = (path.split_first()?, Input(value), None);
+    let (name, path) = path.split_first()?;
+    let mut input = Input(value);
+    let mut found = None;
     while !input.0.is_empty() {
-        let (key, field) = (input.until(b'|')?, skip(&mut input)?);
+        let key = input.until(b'|')?;
+        let field = skip(&mut input)?;
         if key == name.as_bytes() {
             found = Some(field);
         }
@@ -101,7 +104,8 @@ fn field<'a>(
 
 /// Passes one value, and returns it.
 fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
-    let (start, mut depth) = (*input, 0_usize);
+    let start = *input;
+    let mut depth = 0_usize;
     loop {
         match token(input)? {
             Token::Array | Token::Object => depth += 1,

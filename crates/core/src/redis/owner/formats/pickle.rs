@@ -37,7 +37,8 @@ pub(super) fn begins(value: &[u8]) -> bool {
 }
 
 pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
-    let (mut input, mut machine) = (Input(value), Machine { path, ..Machine::default() });
+    let mut input = Input(value);
+    let mut machine = Machine { path, ..Machine::default() };
     loop {
         match input.byte()? {
             STOP => return machine.content(),
