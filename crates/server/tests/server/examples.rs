@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::reference::operations::{self, COMMAND, FOLDER, Operation};
+use crate::reference::operations::{self as reference, COMMAND, FOLDER, Operation};
 use crate::rig::Rig;
 use crate::web::call;
 
