@@ -138,8 +138,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// What a spinner calls the work. `None`: it runs until it is stopped, shows its own progress,
-    /// or may wait for input.
+    /// Returns the spinner's label. Returns `None` for commands that run until stopped, show their
+    /// own progress, or may wait for input.
     pub fn doing(&self) -> Option<&'static str> {
         match self {
             Self::Backup(_) => Some("working on the backup"),
@@ -212,7 +212,7 @@ mod tests {
                             None => false,
                         },
                     };
-                    assert!(there, "{}: `{line}` is no command: {word}?", file.display());
+                    assert!(there, "{}: `{line}` is not a command: {word}?", file.display());
                 }
                 assert!(!command.is_subcommand_required_set(), "{line} is only half a command");
                 named += 1;

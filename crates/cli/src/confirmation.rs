@@ -1,5 +1,5 @@
-//! Asks a person at a terminal before a command that ends many logins, or that can't be undone.
-//! Scripts have no terminal, and are never asked.
+//! Prompts for confirmation before a command that ends many logins or can't be undone. Without a
+//! terminal, as in scripts, there is no prompt.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -17,11 +17,11 @@ use jeton_cli_base::input::flags::{Connection, OfCluster};
 use jeton_cli_base::output::numbers::counted;
 use jeton_cli_base::output::{escape, say};
 
-/// One user, session or grant is logged out without a question, unless it has this many logins.
+/// The number of logins from which revoking a single user, session or grant needs confirmation.
 const MANY: u64 = 25;
 
-/// Commands that have nothing to count. A name in braces stands for that argument. If the argument
-/// is not given, the command doesn't ask.
+/// Warning templates for commands that need no login count. A name in braces is replaced by that
+/// argument's value. If the argument is absent, there is no prompt.
 const WARNINGS: [(&str, &str); 10] = [
     ("access delete", "This deletes the identity {name}, with its roles and keys."),
     ("access key remove", "This ends key {number} of the identity {name}."),
@@ -35,7 +35,7 @@ const WARNINGS: [(&str, &str); 10] = [
     ("tenant compromise-key", "Stolen tokens under key {kid} of {tenant} will revoke nothing."),
 ];
 
-/// Returns whether the command may run.
+/// Prompts the user if necessary, and returns whether the command may run.
 pub async fn is_granted(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
     if cli.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
@@ -83,7 +83,7 @@ fn answer(question: &str) -> Result<String> {
     Ok(line.trim().to_owned())
 }
 
-/// Counts the logins that match. The words also name the tenant and the cluster.
+/// Returns the number of matching logins, and a description that names the tenant and cluster.
 async fn count(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64, String)> {
     let of = connect::client(connection).await?.tenant(tenant)?;
     let (logins, words) = match of.count_all_matching(cut, connection.timeout).await {

@@ -23,7 +23,7 @@ mod completions;
 // The definition of the whole command line.
 mod args;
 
-// The question before what can't be undone.
+// The confirmation prompt for irreversible commands.
 mod confirmation;
 
 use std::process::ExitCode;
@@ -59,7 +59,7 @@ pub fn main() -> ExitCode {
         Some("json") => Format::Json,
         _ => Format::Table,
     };
-    // Otherwise a typing mistake would be reported as a cluster that is down.
+    // A typo in `cluster check` must exit with UNKNOWN, or monitoring reports the cluster as down.
     let mistaken = |exit: ExitCode| {
         if admin::cluster::is_check_command(std::env::args_os()) {
             Exit::Monitoring(CheckStatus::Unknown).into()
@@ -71,7 +71,7 @@ pub fn main() -> ExitCode {
     if let Err(error) = prepared.and_then(|()| environment::check(&root, &words)) {
         return mistaken(print_error(&error, format));
     }
-    // Laying out the help takes longer than most commands, so only help and errors wait for it.
+    // Laying out the help takes longer than most commands, so do it only for help and errors.
     let parse = |command| words.parser(command).try_get_matches_from(&words.words);
     let matches = parse(definition).or_else(|_| parse(args::help::command()));
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
@@ -88,8 +88,8 @@ pub fn main() -> ExitCode {
     if !matches!(cli.command, Command::Server(_) | Command::Config(_) | Command::Completions(_)) {
         warnings.iter().for_each(|warning| errors::warn(warning, format));
     }
-    // Consensus and the log have threads of their own. More threads than cores wake each other for
-    // nothing.
+    // Leave a core for the consensus and log threads. More threads than cores cause needless
+    // wake-ups.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = match runtime.worker_threads(workers).enable_all().build() {

@@ -104,7 +104,7 @@ pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Res
     let timeout = args.connection.timeout;
     let done = match args.command {
         ClusterCommand::Status => status::printout(admin().await?.status(timeout).await?),
-        // These two ask each node by itself.
+        // These two commands query each node separately.
         ClusterCommand::Check => return check::run(&args.connection, format).await,
         ClusterCommand::Bundle { to } => return bundle::run(&args.connection, &to, format).await,
         ClusterCommand::Init { members } => {

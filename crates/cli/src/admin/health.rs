@@ -11,7 +11,7 @@ use jeton_cli_base::input::flags::{Connection, default_endpoint};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout};
 
-/// The setting with the address on which this environment's node listens.
+/// The environment variable that holds the local node's listen address.
 const LISTENS: &str = "JETON_CLIENT_LISTEN";
 
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ pub struct HealthArgs {
     connection: Connection,
 }
 
-/// Asks this one node, and no other.
+/// Checks the readiness of the first endpoint only.
 pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
     let mut connection = args.connection;
     if connection.endpoints == [default_endpoint()] {
@@ -37,8 +37,8 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
     })?;
     let mut serves = client.admin().serves(connection.timeout).await?;
     let mut why_not = None;
-    // The status is up to date, while load balancers get the change a moment later, and it contains
-    // the reason. A caller without permission to read it gets the load balancers' answer.
+    // The status is more current than the load balancers' health check, and includes the reason. A
+    // caller that may not read the status gets the health check's result.
     if !serves && let Ok(status) = client.admin().status(connection.timeout).await {
         serves = status.not_ready.is_none();
         why_not = status.not_ready;
@@ -76,7 +76,7 @@ fn apply_node_tls(
     Ok(())
 }
 
-/// Returns the address at which this machine reaches a node that listens on `listens`.
+/// Returns a local address for connecting to a node that listens on `address`.
 fn reachable(mut listens: SocketAddr) -> SocketAddr {
     match listens.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => listens.set_ip(Ipv4Addr::LOCALHOST.into()),

@@ -102,7 +102,7 @@ fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> 
     let Some(file) = key else { return Ok(change) };
     let unreadable = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
     let bytes = jeton_server::text::bytes_of(&file).map_err(unreadable)?;
-    // Text around a key may be in any encoding, as the names that `openssl pkcs12` writes there.
+    // Text around the key, such as the names that `openssl pkcs12` writes, may be in any encoding.
     let pem =
         jeton_server::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
     Ok(change.private_key(&pem).key_id(&id.unwrap_or_default()))

@@ -55,14 +55,14 @@ where
         jeton_pki::write(path, &format!("{text}\n"), false, advice)?;
     }
     let taken = taken.await;
-    if let (Err(_), Some(path)) = (&taken, file) {
+    if taken.is_err() && let Some(path) = file {
         jeton_pki::remove(path);
     }
     Ok(taken?)
 }
 
-/// Adds the new key or secret, the last of `keys`, to the printout about its owner: its text, only
-/// this once, or the file that it was written to.
+/// Adds the new key or secret (the last of `keys`) to its owner's printout. Shows either its text,
+/// which is never displayed again, or the file that holds it.
 pub fn add_new_key(
     owner: Printout,
     keys: &[HeldKey],
@@ -77,7 +77,7 @@ pub fn add_new_key(
         .notes(text.map(|_| "\nIt is not shown again."))
 }
 
-/// Formats a list of keys, without the keys themselves.
+/// Formats the keys' metadata as JSON.
 pub fn list(keys: &[HeldKey]) -> Json {
     let key = |key: &HeldKey| {
         Printout::default()

@@ -104,7 +104,7 @@ pub struct ClientArgs {
     tenant: String,
 }
 
-/// Removes the white space that pasting left around a text.
+/// Trims the whitespace around a pasted argument.
 #[allow(clippy::unnecessary_wraps, reason = "a parser of clap")]
 fn trimmed(text: &str) -> Result<String, String> {
     Ok(text.trim().to_owned())
@@ -141,7 +141,8 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<
         } => {
             let mut client = find(&admin, &named, timeout).await?;
             if public {
-                (client.kind, client.revoke) = (OauthKind::Public, OauthReach::Own);
+                client.kind = OauthKind::Public;
+                client.revoke = OauthReach::Own;
                 client.introspect = OauthReach::None;
             }
             if confidential {

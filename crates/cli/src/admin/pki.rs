@@ -15,7 +15,7 @@ anyone can impersonate them.";
 
 /// File name of a certificate in its directory.
 const CERTIFICATE: &str = "cert.pem";
-/// File name of its private key.
+/// File name of a certificate's private key.
 const KEY: &str = "key.pem";
 
 /// The arguments of `jeton pki`.
@@ -137,7 +137,7 @@ fn shown(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Formats what was created, and where it is.
+/// Formats a new certificate's names, file paths and expiry.
 fn printout(
     names: Vec<String>,
     certificate: &Path,

@@ -76,7 +76,7 @@ pub struct ProfileArgs {
     api_key_file: Option<String>,
 }
 
-/// Makes a path valid in every directory. Links stay, since renewals replace their targets.
+/// Makes a file's path absolute. Doesn't resolve symlinks, since renewals replace their targets.
 fn file(path: &str) -> Result<String> {
     let whole: PathBuf = std::path::absolute(path)?;
     anyhow::ensure!(whole.is_file(), "there is no such file");

@@ -1,10 +1,10 @@
-//! Shows the streams that a command has taken away from their owner.
+//! Formats the streams that lost their owner through a command.
 
 use jeton_client::admin::ReleasedStream;
 
 use jeton_cli_base::output::Printout;
 
-/// The part of a command's output that names these streams. It is empty if there are none.
+/// Formats the released streams. Returns an empty printout if there are none.
 pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {
     if streams.is_empty() {
         return Printout::default();

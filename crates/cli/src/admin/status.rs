@@ -18,9 +18,9 @@ use jeton_cli_base::output::terminal::Screen;
 use jeton_cli_base::output::{self, Format, Printout, or_dash, time};
 
 const WATCH_EVERY: Duration = Duration::from_secs(2);
-/// The states of members that don't answer.
+/// The states of members that don't respond.
 const SILENT: [&str; 2] = ["unreachable", "not answering"];
-/// The length of a sample of the traffic.
+/// The duration of one traffic sample.
 const SAMPLE_SECONDS: u64 = 10;
 
 /// The arguments of `jeton status`.
@@ -57,7 +57,7 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
 
 async fn look(admin: &Admin, timeout: Duration) -> Result<Printout> {
     let status = admin.status(timeout).await?;
-    // A node has none while it starts, or if its release is older.
+    // A node has no overview while it is starting, or if it runs an older release.
     Ok(match admin.overview(timeout.min(WATCH_EVERY)).await {
         Ok(overview) => {
             // The overview has waited for silent members, and an election may have ended meanwhile.
@@ -107,7 +107,7 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
         )
     });
     let problems = status.problems.iter().map(|it| ProblemReport::from(it.clone()).sentence());
-    // Nodes report a silence only after some seconds.
+    // Nodes report an unresponsive member only after a few seconds.
     let unreported = overview.members.iter().filter(|it| {
         SILENT.contains(&&*it.state)
             && status.members.iter().any(|of| of.node_id == it.node_id && of.silent.is_none())

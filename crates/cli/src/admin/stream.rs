@@ -1,4 +1,4 @@
-//! `jeton stream`: receivers of a tenant's revocation events, and how far delivery is.
+//! `jeton stream`: manages the receivers of a tenant's events, and shows their delivery progress.
 
 use clap::{Args, Subcommand, ValueEnum};
 use jeton_client::StreamStatus;
@@ -153,8 +153,11 @@ pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Resul
                     return Err(Usage::error(words));
                 }
             };
-            (stream.audience, stream.events, stream.owner) = (audience, events, owner);
-            (stream.pairwise, stream.opaque_subjects) = (pairwise, opaque_subjects);
+            stream.audience = audience;
+            stream.events = events;
+            stream.owner = owner;
+            stream.pairwise = pairwise;
+            stream.opaque_subjects = opaque_subjects;
             stream.status = match status {
                 Some(DeliveryStatus::Enabled) => StreamStatus::Enabled,
                 Some(DeliveryStatus::Paused) => StreamStatus::Paused,
@@ -197,7 +200,7 @@ fn printout(stream: Stream) -> Printout {
         _ => ("poll", None),
     };
     let to = url.as_ref().map(|url| format!(" {url}")).unwrap_or_default();
-    // When the oldest event happened that the receiver has yet to acknowledge.
+    // The time of the oldest event that the receiver has not acknowledged.
     let behind_since = stream.behind_since.map(|at| at.0);
     let acknowledged = match behind_since {
         None => "all".to_owned(),

@@ -13,7 +13,7 @@ use jeton_cli_base::output::{Format, Json, Printout, duration, or_dash};
 use jeton_cli_base::with;
 
 const PAGE_ROWS: u32 = 500;
-/// Clients that people see with their logins: those with the most.
+/// The maximum number of clients in a tenant's table. Those with the most logins are listed.
 const CLIENTS_SHOWN: usize = 10;
 
 /// Works with tenants.
@@ -235,7 +235,7 @@ fn printout(view: TenantView) -> Printout {
         )])
 }
 
-/// Formats what is active in a tenant.
+/// Formats a tenant's counts of active logins and sessions.
 fn logins(logins: ActiveLogins) -> Printout {
     let clients = logins.clients.iter();
     let largest = clients.clone().take(CLIENTS_SHOWN);

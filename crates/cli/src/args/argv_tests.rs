@@ -1,4 +1,4 @@
-//! Tests how arguments are prepared for the parser, with the whole command line.
+//! Tests argument preprocessing against the full command definition.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ fn read(words: &[&str]) -> (Arguments, Result<Cli, clap::Error>) {
 
 #[test]
 fn an_id_that_begins_with_a_dash_is_taken_wherever_an_id_is() {
-    // The second one consists of letters that are flags, too.
+    // The second id contains letters that are also short flags.
     for id in ["-4f8aQ0wXyZk3LmN", "-ohV3kd9", "--fA8zQ0", "-hello", "-json"] {
         for words in [
             vec!["session", "get", id],

@@ -1,4 +1,4 @@
-//! Tests the scripts for shells against the whole command line.
+//! Tests the shell completion scripts against the full command definition.
 
 use clap::{CommandFactory as _, ValueEnum as _};
 use clap_complete::Shell;

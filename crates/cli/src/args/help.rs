@@ -1,4 +1,4 @@
-//! Lays out `--help`: commands in groups, the examples of `examples.txt`, and notes that fit.
+//! Lays out `--help`: grouped commands, examples from `examples.txt`, and wrapped notes.
 
 use clap::builder::Styles;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -10,7 +10,7 @@ use jeton_cli_base::output::terminal::{
     BAD, COLUMNS, DOUBTFUL, FAINT, GOOD, LITERAL, STRONG, wrap_hanging,
 };
 
-/// Paragraphs, each with a comment and one command.
+/// Usage examples, separated by blank lines. Each has a comment and one command.
 const EXAMPLES: &str = include_str!("examples.txt");
 
 /// The commands under each heading.
@@ -22,10 +22,10 @@ pub(super) const GROUPS: [(&str, &str); 6] = [
     ("Operate nodes", "server config cluster health backup audit inspect recover"),
     ("Test a cluster", "bench chaos"),
 ];
-/// The commands whose first examples end the first page.
+/// The commands whose first example appears at the end of the top-level help.
 const FIRST_STEPS: [&str; 4] = ["dev", "token create", "why", "revoke"];
 
-/// The whole command line, with its help.
+/// Builds the root command with its styled help.
 pub fn command() -> Command {
     let styles = Styles::plain().header(STRONG).usage(STRONG).literal(LITERAL);
     let styles = styles.error(BAD.bold()).valid(GOOD).invalid(DOUBTFUL);
@@ -41,9 +41,9 @@ pub fn command() -> Command {
     .after_help(examples)
 }
 
-/// Adds what helps to correct a mistake in the words of `command`.
+/// Adds the usage line of `command`, and a tip for common mistakes, to a parse error.
 pub fn add_advice(error: &mut clap::Error, command: &Command) {
-    // The parser's own line shows every given flag as required, also those of a profile.
+    // clap's usage line shows every given flag as required, including flags from a profile.
     if error.get(ContextKind::Usage).is_some() {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
     }
@@ -73,7 +73,7 @@ fn group(root: &Command, title: &str, names: &str) -> String {
     format!("{STRONG}{title}:{STRONG:#}\n{lines}\n")
 }
 
-/// The examples of a command and its subcommands, such as those of `token`.
+/// Returns the examples of the command at `path` (such as `token`) and of its subcommands.
 fn examples_of(path: &str) -> impl Iterator<Item = &'static str> + use<> {
     let path = path.to_owned();
     EXAMPLES.trim_end().split("\n\n").filter(move |example| {
@@ -106,7 +106,7 @@ fn with_examples(command: Command, parent: &str) -> Command {
     command.after_help(text).mut_subcommands(|sub| with_examples(sub, &format!("{path} ")))
 }
 
-/// Fills the paragraphs of a note anew. Indented and numbered lines stay apart.
+/// Rewraps the paragraphs of a note. Indented and numbered lines are not joined.
 fn reflowed(note: &str) -> String {
     let is_prose = |line: &str| line.starts_with(|it: char| it != ' ' && !it.is_ascii_digit());
     let mut lines: Vec<String> = Vec::new();

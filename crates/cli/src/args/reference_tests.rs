@@ -1,10 +1,10 @@
-//! Writes the reference of the command line from its help, and checks that the manual has it.
+//! Generates the CLI reference from the help texts, and checks that the manual is up to date.
 //!
 //! ```text
 //! JETON_GOLDEN=write cargo test --workspace --lib args::reference
 //! ```
 
-#![expect(clippy::disallowed_methods, reason = "the manual's files are no node's data")]
+#![expect(clippy::disallowed_methods, reason = "the manual's files are not node data")]
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ const GENERATED: &str =
 /// The heading of the flags that nearly all commands share.
 const CONNECTION: &str = "Connection";
 
-/// Makes a text of the help safe for Markdown. Its code is in backquotes already.
+/// Escapes a help text for Markdown, except for its code spans.
 fn prose(text: &impl ToString) -> String {
     let escape = |part: &str| {
         let special = ['\\', '<', '*', '[', '|'];
@@ -30,7 +30,7 @@ fn prose(text: &impl ToString) -> String {
     format!("{}.", parts.collect::<Vec<_>>().join("`").trim_end_matches('.'))
 }
 
-/// Returns one item of a list: how to write the argument, and what it means.
+/// Renders an argument's syntax and help as a list item.
 fn item(arg: &Arg) -> String {
     let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
     let help = arg.get_long_help().or(arg.get_help()).map(prose).unwrap_or_default();

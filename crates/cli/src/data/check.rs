@@ -92,7 +92,7 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
 }
 
-/// Formats the answer for an access token, as of a position.
+/// Formats the result of an access check as of `position`.
 fn printout(access: Access, position: Position) -> Printout {
     let printout = match access {
         Access::Denied(denied) => {
@@ -117,7 +117,7 @@ fn printout(access: Access, position: Position) -> Printout {
     printout.labelled("position", "as of position", position.to_string())
 }
 
-/// Says why a token is denied.
+/// Explains why a token is denied.
 fn in_words(basis: Basis) -> &'static str {
     match basis {
         Basis::Jti => "this token was revoked",

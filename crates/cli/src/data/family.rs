@@ -128,7 +128,7 @@ pub enum CapPolicyFlag {
 }
 
 impl CreateArgs {
-    /// The family to create.
+    /// Builds the creation request from the flags.
     pub fn family(&self) -> anyhow::Result<NewFamily> {
         let mut new = with!(
             NewFamily::new(&self.subject, &self.client),

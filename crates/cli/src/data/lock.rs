@@ -225,7 +225,7 @@ async fn run_holding(
     std::process::exit(code_of(ended))
 }
 
-/// Waits until the lease is lost, or has only `left` before its end. A renewal comes earlier.
+/// Waits until the lease is lost or within `margin` of expiry. Renewals normally happen earlier.
 async fn is_ending(lease: &Lease, left: Duration) {
     while let Some(rest) = lease.until().checked_duration_since(Instant::now() + left) {
         if rest.is_zero() || timeout(rest, lease.lost()).await.is_ok() {

@@ -368,7 +368,8 @@ fn put_printout(put: Updated) -> Printout {
     Printout::result("PUT").fact("version", put.version).fact("position", put.position.to_string())
 }
 
-/// Returns a value as it was given, or from standard input. Then no key may come from there.
+/// Returns `text` as bytes, or reads standard input for `-`. Fails if a key is also read from
+/// there.
 fn value_of(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
     if text != "-" {
         return Ok(text.as_bytes().to_vec());

@@ -41,7 +41,8 @@ pub async fn run(args: InTenant<RevocationCommand>, format: Format) -> anyhow::R
     Ok(Exit::Ok)
 }
 
-/// Only revocations by criteria have a row of their own. The others are in the list.
+/// Fetches the revocation at `position`. Only revocations by criteria have their own row, so the
+/// others are looked up in the event lists.
 async fn show(
     at: Position,
     connection: &Connection,

@@ -16,7 +16,8 @@ use jeton_cli_base::output::numbers::counted;
 use jeton_cli_base::output::{Format, Printout, duration, time};
 use jeton_cli_base::with;
 
-/// The flag accepts every unit, so an earlier expiry is no mistake, as the client would assume.
+/// The lower bound for `--expires-at`. The client would reject an earlier time as a mix-up of
+/// units, but the flag accepts both seconds and milliseconds.
 const LONG_EXPIRED: UnixMs = UnixMs(1_000_000_000_000);
 
 const NOTES: &str = "\
@@ -24,12 +25,12 @@ All criteria must match. Logins that begin afterwards stay active.
 --region, --ip, --attribute and --created-before end the logins and sessions that match at this
 moment, with everything that belongs to those sessions.";
 
-/// What `--all-users` doesn't end.
+/// The note on the data that `--all-users` leaves intact.
 pub const ALL_USERS_NOTE: &str = "Records that are no logins stay, such as registered clients. \
     Redis sessions stay active unless the setting redis_subjects has found their user: delete \
     those keys yourself.";
 
-/// What `--tenant-wide` ends beyond the logins.
+/// The warning that `--tenant-wide` destroys more than logins.
 pub const TENANT_WIDE_WARNING: &str = "--tenant-wide also destroys the records that are no logins, \
     such as registered clients, consents and lockouts. --all-users keeps them.";
 
@@ -129,12 +130,12 @@ pub struct RevokeCriteria {
 }
 
 impl RevokeCriteria {
-    /// Whether they name one user, session or grant.
+    /// Returns whether the criteria select a single user, session or grant.
     pub fn is_narrow(&self) -> bool {
         self.subject.is_some() || self.session.is_some() || self.grant.is_some()
     }
 
-    /// Says what a revocation by these criteria covers.
+    /// Describes the scope of a revocation by these criteria.
     pub fn in_words(&self) -> String {
         if self.all_users {
             return "the logins of all users".to_owned();
@@ -209,7 +210,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
         let RevokedMatching { revocation, predicate, kept: except, .. } = revoked;
         let printout = Printout::result("REVOKED")
             .fact("position", revocation.to_string())
-            // If so, a sweep will mark everything that matched.
+            // For a predicate, a sweep will mark the matching rows.
             .json("predicate", predicate)
             .and(found.map(matched).unwrap_or_default())
             .and(scope(&args))
@@ -230,7 +231,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Repeats what was asked for, since a profile or a variable may have chosen the tenant.
+/// Echoes the criteria and the tenant, since a profile or variable may have selected the tenant.
 fn scope(args: &RevokeArgs) -> Printout {
     let addresses = args.what.ip.as_ref().map(
         |_| "A login's address is that of its last accepted request. Refused requests don't count.",
@@ -243,7 +244,7 @@ fn scope(args: &RevokeArgs) -> Printout {
         .notes(args.what.tenant_wide.then_some(TENANT_WIDE_WARNING))
 }
 
-/// The revocation that the arguments describe.
+/// Builds the revocation request from the arguments.
 pub fn cut(args: &RevokeArgs) -> Cut {
     let what = &args.what;
     let widest = if what.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
@@ -272,13 +273,13 @@ pub fn cut(args: &RevokeArgs) -> Cut {
 
 const DEAD: &str = "Revoked on every node, from this position on.";
 
-/// Formats the revocation of one thing.
+/// Formats the revocation of a single family or token.
 pub fn printout(revoked: Revoked) -> Printout {
     let (printout, _, note) = outcome(revoked);
     printout.note(note)
 }
 
-/// The same, with the position and without the note.
+/// Returns the printout, position and note for the revocation of a single family or token.
 fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
     let note = match revoked.outcome {
         Revocation::Revoked => DEAD,
@@ -291,7 +292,7 @@ fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
     (result(revoked.outcome, "REVOKED").fact("position", position.to_string()), position, note)
 }
 
-/// The result of a command that ends one thing. `done` is its word for success.
+/// Formats the outcome of ending a single item, with `success_label` as the result on success.
 pub fn result(outcome: Revocation, done: &'static str) -> Printout {
     match outcome {
         Revocation::Revoked => Printout::result(done),
@@ -300,14 +301,14 @@ pub fn result(outcome: Revocation, done: &'static str) -> Printout {
     }
 }
 
-/// Whether it is certain that nothing matches.
+/// Returns whether all counts are exact and zero.
 pub fn is_nothing(count: &FullMatchCount) -> bool {
     count.exact
         && count.others_exact
         && count.families + count.sessions + count.records + count.redis_keys == 0
 }
 
-/// Says how much matches, without the kinds of which there is nothing.
+/// Describes the match counts, omitting those that are zero.
 pub fn in_words(count: &FullMatchCount) -> String {
     listed(&amounts(count).into_iter().filter(|words| !words.starts_with("0 ")).collect::<Vec<_>>())
 }
@@ -332,7 +333,7 @@ fn listed(parts: &[String]) -> String {
     }
 }
 
-/// Formats how much matches.
+/// Formats the match counts.
 fn matched(count: FullMatchCount) -> Printout {
     let FullMatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
     let counts = Printout::default()
@@ -347,7 +348,7 @@ fn matched(count: FullMatchCount) -> Printout {
     Printout::default().part("matched", counts)
 }
 
-/// The exceptions that were asked for, but that the cluster did not make.
+/// Returns the requested exceptions that the cluster did not apply.
 fn not_kept(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item = String> {
     let families = args.except_family.iter().filter(|it| !kept.families.contains(it));
     let is_kept = |id: &str| kept.sessions.iter().any(|it| it.as_str() == id);

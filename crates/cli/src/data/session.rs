@@ -200,8 +200,8 @@ fn new(args: &CreateArgs) -> NewSession {
     args.attributes.iter().fold(new, |new, (name, value)| new.attribute(name, value))
 }
 
-/// Formats the end of a session, with all clients to notify. Asks for those that the first answer
-/// had no room for.
+/// Formats an ended session with all clients to notify. Fetches further pages if the clients didn't
+/// fit in the first response.
 async fn ended(
     tenant: &Tenant,
     session: &str,

@@ -54,7 +54,7 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
     let timeout = args.connection.timeout;
     match args.command {
         SubjectCommand::OfKey(key) => {
-            // The protocol would use the tenant "default" for an unknown one.
+            // Check that the tenant exists: the Redis protocol would fall back to "default".
             admin.get_tenant(&key.tenant, timeout).await?;
             format.print(&of_key::ask(&args.connection, key).await?)?;
         }

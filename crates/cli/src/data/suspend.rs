@@ -89,7 +89,7 @@ pub struct ReauthenticateArgs {
 }
 
 impl SuspensionRoot {
-    /// Whether it covers many users.
+    /// Returns whether the root is a client or the whole tenant.
     pub fn is_wide(&self) -> bool {
         self.tenant_wide || self.client.is_some()
     }
@@ -104,7 +104,7 @@ impl SuspensionRoot {
         }
     }
 
-    /// Repeats what was asked for, since a profile or a variable may have chosen the tenant.
+    /// Echoes the root and the tenant, since a profile or variable may have selected the tenant.
     fn scope(&self, tenant: &TenantFlag) -> Printout {
         let (label, name) = match self {
             Self { subject: Some(subject), .. } => ("user", subject.clone()),

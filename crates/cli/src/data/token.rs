@@ -89,7 +89,8 @@ pub struct ValidateArgs {
     pub token: String,
 }
 
-/// Runs the command. It parses a token before it connects: that error needs no cluster.
+/// Runs the command. Parses the token before connecting, so a malformed one fails without a
+/// cluster.
 pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;

@@ -36,7 +36,7 @@ pub struct WatchArgs {
 
 /// Runs the command.
 pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
-    // The watcher never gives up, but logs why no node can be watched.
+    // The watcher retries forever, so enable the log that reports its connection errors.
     let mut config = Config::default();
     config.log_filter = "jeton_client=warn".to_owned();
     config.log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
@@ -117,7 +117,7 @@ fn line(entry: &FeedEntry, change: &Change) -> Printout {
     printout.json_if("except", (!except.is_empty()).then_some(except))
 }
 
-/// Returns the names of a root. The whole tenant has none.
+/// Returns the fields that identify a suspended root. A whole tenant has none.
 fn root(what: &Suspendable) -> Vec<(&'static str, String)> {
     match what {
         Suspendable::Subject(subject) => vec![("subject", subject.to_string())],

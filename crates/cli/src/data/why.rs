@@ -1,5 +1,5 @@
-//! `jeton why`: explains why a user was logged out, from what the cluster still knows, and from the
-//! nodes' history of logins: when and from where they were used.
+//! `jeton why`: explains why a user was logged out. Combines the cluster's state with the nodes'
+//! login history, which records when and from where each login was used.
 
 mod suspensions;
 
@@ -62,9 +62,9 @@ pub struct LoginSelector {
 }
 
 impl LoginSelector {
-    /// Decides what the argument names. A family's id or a long name looks like an opaque token, so
-    /// it counts only if there is such a login. It is first tried as a token, since a valid token
-    /// must not leave this process.
+    /// Resolves the positional argument to a token, family or subject. A family id or a long
+    /// subject looks like an opaque token, so it is accepted only if a matching login exists. The
+    /// token lookup comes first, since a valid token must not leave this process.
     async fn resolved(self, tenant: &Tenant, timeout: Duration) -> Result<Self> {
         let is_token = |word: &str| word == "-" || word.contains(jeton_core::token::PREFIX);
         let Some(word) = self.token.clone().filter(|word| !is_token(word)) else { return Ok(self) };
@@ -89,8 +89,8 @@ impl LoginSelector {
     }
 }
 
-/// `None`: there is no such thing, or the caller has to ask in another way. Support may list
-/// logins, but not read a single one. A failed read stays an error.
+/// Maps a refused or denied read to `None`, and passes other errors on. A denial is expected for
+/// support staff, who may list logins but not read a single login.
 fn unless_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Refused(_) | Error::Denied { .. }) => Ok(None),
@@ -101,7 +101,7 @@ fn unless_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
 /// The criteria of revocations, by their positions.
 type KnownCriteria = BTreeMap<Position, Option<RevocationProgress>>;
 
-/// Asks for the revocations that have ended these logins. The cluster forgets older ones.
+/// Fetches the revocations that ended `logins`. The cluster no longer has the older ones.
 async fn criteria(
     tenant: &Tenant,
     logins: &[FamilyView],
@@ -128,7 +128,7 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let selector = args.whose.resolved(&tenant, timeout).await?;
     let (known, whose) = find_logins(&tenant, selector, timeout).await?;
     let history = client.admin().login_history(tenant.id().as_str(), &whose, timeout).await;
-    // Older releases have none, and a caller may lack the permission.
+    // Older releases have no login history, and the caller may lack permission to read it.
     let trouble =
         history.as_ref().err().map(|error| format!("The history can't be read: {error}."));
     let history = history.unwrap_or_default();
@@ -155,8 +155,8 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The logins that the cluster lists, and whose history to ask for. It lists them until 24 hours
-/// after their end.
+/// Returns the selected logins and the query for their history. The cluster lists a login until 24
+/// hours after it ends.
 async fn find_logins(
     tenant: &Tenant,
     whose: LoginSelector,
@@ -191,7 +191,7 @@ async fn find_logins(
     Ok((Ok(all(tenant, families, timeout).await?), whose))
 }
 
-/// Joins what the cluster knows of logins with their history.
+/// Builds the report by joining the logins' current state with their history.
 fn explained(
     mut logins: Vec<FamilyView>,
     history: &LoginHistory,
@@ -219,7 +219,7 @@ fn explained(
             .part("dead", dead);
         explained.push((facts, describe_login(login, &events, criteria), events));
     }
-    // Only the history knows these any more.
+    // The remaining logins exist only in the history.
     for (family, events) in events {
         let facts = Printout::default()
             .json("family", family.to_string())
@@ -264,7 +264,7 @@ async fn all(tenant: &Tenant, families: Families, timeout: Duration) -> Result<V
     }
 }
 
-/// The end of a login, or its state, in words.
+/// Describes a login's state, or why it ended.
 fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCriteria) -> String {
     let device = login.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
     let whose = format!("The login of {} at {}{device}", login.subject, login.client);
@@ -306,7 +306,7 @@ fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCr
     }
 }
 
-/// The end of a login that only the history knows.
+/// Describes the end of a login that exists only in the history.
 fn describe_from_history(events: &[&LoginEvent]) -> String {
     let whose = format!("A login at {} has ended", events[0].client);
     let end = events.iter().rev().find_map(|event| match &event.kind {
@@ -321,7 +321,7 @@ fn describe_from_history(events: &[&LoginEvent]) -> String {
     format!("{whose}{}.", end.unwrap_or_default())
 }
 
-/// An event in words, for people. Revocations are in the story already.
+/// Formats an event as a line of text. Skips revocations, which the login's description covers.
 fn line(event: &LoginEvent) -> Option<String> {
     let what = match &event.kind {
         LoginEventKind::SignedIn(_) => format!("signed in{}", place(event)),
@@ -342,14 +342,14 @@ fn place(event: &LoginEvent) -> String {
     format!("{ip}{device}")
 }
 
-/// By whom a spent token was presented, and when.
+/// Describes the address, client and age of a reused token.
 fn presented(event: &LoginEvent, reuse: &Reuse) -> String {
     let after =
         reuse.age.map(|age| format!(", {} after it was exchanged", duration::show_rounded(age.0)));
     format!("{} (client {}{})", place(event), event.client, after.unwrap_or_default())
 }
 
-/// The cause of a revocation in words, and what to do about it.
+/// Returns a description of a revocation's cause, and advice for the operator.
 fn cause(
     by: &RevokedBy,
     events: &[&LoginEvent],

@@ -48,7 +48,7 @@ what stays valid. To keep the logins of a tenant, accept the risk in exactly the
   --keep acme=\\
 \"I accept that what was revoked or used after this backup may come alive\"";
 
-/// How long a node may take to create a backup.
+/// Timeout for a node to create a backup and start sending it.
 const BEGIN: Duration = Duration::from_secs(30 * 60);
 
 /// Works with backups.
@@ -140,7 +140,7 @@ pub enum BackupCommand {
     },
 }
 
-/// What people call the rows of a kind. Only JSON has the other kinds.
+/// Returns the table label for a kind of rows, or `None` if the kind appears only in JSON.
 fn label_of(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "family" => "logins, active or not",
@@ -162,8 +162,7 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                     return Ok(Exit::Ok);
                 }
                 Ok(created) => created.note(format!("The backup is in {}.", to.display())),
-                // The reader of standard output has gone: nobody needs a message, and there is no
-                // backup.
+                // Standard output was closed: the backup has failed, but needs no error message.
                 Err(error) if is_broken_pipe(&error) => return Ok(Exit::Failed),
                 Err(error) => return Err(error),
             }
@@ -241,13 +240,13 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 /// The destination of a backup that is being received.
 enum Destination {
     File(Incoming),
-    /// The backup's length is known from its first part on.
+    /// Standard output, before the first chunk has announced the backup's length.
     NotBegun(Option<Passphrase>),
     Pipe(Outgoing),
 }
 
 impl Destination {
-    /// Writes bytes of a backup with `total` bytes. Returns how many were written so far.
+    /// Writes a chunk of a backup of `total` bytes. Returns the number of bytes written so far.
     fn write(&mut self, bytes: &[u8], total: u64) -> Result<u64, OfflineError> {
         if let Self::NotBegun(passphrase) = self {
             let out = Box::new(std::io::stdout());
@@ -268,7 +267,7 @@ async fn create(
     keys: &OperatorKeys,
 ) -> anyhow::Result<Printout> {
     let passphrase = under.read()?.typed();
-    // Encrypted here, or by the node.
+    // Without a passphrase, encryption is left to the node.
     let is_encrypted_here = passphrase.is_some();
     let mut target = if to == Path::new(STANDARD) {
         Destination::NotBegun(passphrase)
@@ -325,7 +324,7 @@ fn kept(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
     keep.iter().map(one).collect()
 }
 
-/// Lists what a restore has not ended, apart from credentials.
+/// Lists the records and logins that remain valid after a restore.
 fn not_ended(backup: &Verified, keep: &BTreeSet<TenantId>) -> Printout {
     let kinds = backup.survey.lasting_kinds();
     let kinds =
@@ -347,7 +346,7 @@ fn not_ended(backup: &Verified, keep: &BTreeSet<TenantId>) -> Printout {
     )
 }
 
-/// Formats the result, and what is in the backup.
+/// Formats the result with a summary of the backup's contents.
 fn printout(result: &'static str, verified: &Verified) -> Printout {
     let Verified { header, survey, bytes, encrypted, key } = verified;
     let encryption = match key {

@@ -72,7 +72,7 @@ pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::
     }
 }
 
-/// The result for a configuration.
+/// The effective settings of a configuration, and the result of validating them.
 struct Explanation {
     settings: Printout,
     /// `GOOD` or `WRONG`.

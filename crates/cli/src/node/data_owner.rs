@@ -1,6 +1,5 @@
-//! The owner of a data directory that an operator creates as root: the user of the service, who has
-//! to open it. If the command is interrupted before, the directory is root's, and the service can't
-//! start in it.
+//! Transfers a data directory that root has created to the service's user. If the command is
+//! interrupted before the transfer, root still owns the directory and the service can't start.
 
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
@@ -9,19 +8,19 @@ use std::{fs, io};
 use anyhow::Context as _;
 use rustix::process::geteuid;
 
-/// A user and their group; `None` if the directory is missing, or this process isn't root's, and so
-/// can't give files away.
+/// The uid and gid that should own a data directory. `None` if the reference directory is missing,
+/// or if this process is not root and so can't change ownership.
 #[derive(Debug)]
 pub struct DataOwner(Option<(u32, u32)>);
 
 impl DataOwner {
-    /// The owner of an existing directory.
+    /// Reads the owner of an existing directory.
     pub fn of(dir: &Path) -> Self {
         let found = fs::metadata(dir).ok().filter(|_| geteuid().is_root());
         Self(found.map(|it| (it.uid(), it.gid())))
     }
 
-    /// Gives them a directory and everything in it.
+    /// Changes the owner of `dir` and its contents recursively.
     pub fn give(&self, dir: &Path) -> anyhow::Result<()> {
         let Some((user, group)) = self.0 else { return Ok(()) };
         let given = fs::canonicalize(dir).and_then(|dir| give(&dir, user, group));
@@ -29,7 +28,7 @@ impl DataOwner {
     }
 }
 
-/// A directory comes after its content: until then only root can change what is in it.
+/// Changes the owner of a directory last, so that only root can modify it during the traversal.
 fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         for entry in fs::read_dir(path)? {

@@ -75,7 +75,7 @@ pub struct DevArgs {
 
 /// Runs the command.
 pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
-    // Before anything exists that a signal could leave behind.
+    // Install the signal handlers before creating anything that needs cleanup.
     let stop = UnixSignals::ending_but_hang_up()?;
     for (key, _) in &args.settings {
         let flag = match key.replace('-', "_").as_str() {
@@ -119,7 +119,7 @@ struct DevSetup {
     format: Format,
     listen: String,
     secret: String,
-    /// The settings of all nodes, before those of `--set`.
+    /// The default settings of all nodes, which `--set` overrides.
     flags: Vec<(String, String)>,
 }
 
@@ -133,7 +133,7 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
     }
     let first =
         listen.parse().map_err(|_| Usage::error("--listen needs an IP address and a port"))?;
-    // Otherwise the node that has the port would pass for the first one.
+    // Check that the port is free, or a node that already uses it would be mistaken for ours.
     let free = tokio::net::TcpListener::bind(first).await.map(drop);
     free.map_err(|error| Usage::error(format!("{listen}: {error}: choose another --listen")))?;
     let flags = flags.into_iter().chain(args.settings).map(|(key, it)| (key.replace('_', "-"), it));
@@ -319,7 +319,8 @@ fn greet(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
     if let Some(authorities) = authorities {
         let file = authorities.display();
         endpoint_flag.push_str(&format!(" --tls-ca {file}"));
-        (scheme, curl_flag) = ("https", format!(" --cacert {file}"));
+        scheme = "https";
+        curl_flag = format!(" --cacert {file}");
     }
     // Most Redis libraries read the file from a setting of their own.
     let redis = match authorities {

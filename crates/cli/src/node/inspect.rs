@@ -94,7 +94,7 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if inspection.problems().is_empty() { Exit::Ok } else { Exit::Refused })
 }
 
-/// Writes lines to standard output until there are enough, or nobody reads them any more.
+/// Writes lines to standard output until the limit is reached or the pipe is closed.
 struct LineWriter {
     out: io::BufWriter<io::StdoutLock<'static>>,
     left: u64,
@@ -107,7 +107,7 @@ impl LineWriter {
         Self { out, left: limit.unwrap_or(u64::MAX), failed: None }
     }
 
-    /// Prints a line. Returns whether more are wanted.
+    /// Prints a line, and returns whether the caller should continue.
     fn print(&mut self, line: &str) -> bool {
         if self.left == 0 {
             return false;
@@ -219,7 +219,7 @@ fn entry_in_json(entry: &EntrySeen) -> String {
     line.to_string()
 }
 
-/// Formats what is in a directory.
+/// Summarizes a data directory, and returns the exit code for its integrity.
 fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
     let stamp = inspection.stamp();
     let state = inspection.state()?;

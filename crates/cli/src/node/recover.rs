@@ -81,7 +81,7 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Formats what was created, and what may be missing.
+/// Formats the recovered cluster, with warnings about writes that may be lost.
 fn printout(recovered: &Recovered, args: &RecoverArgs) -> Printout {
     let cut = args.cut;
     let backup = &recovered.made.backup;

@@ -1,4 +1,5 @@
-//! What a restore or a recovery can make valid again: the flag that ends it, and its list.
+//! Reports the credentials and records that a restore or recovery makes valid again, and defines
+//! `--end-credentials`.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub struct CredentialArgs {
 }
 
 impl CredentialArgs {
-    /// Lists the credentials that have not expired by `now`, and says what became of them.
+    /// Lists the credentials that are unexpired at `now`, and states whether they were ended.
     pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
         let valid = |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
         let all: Vec<Printout> = survey.credentials.iter().filter(valid).map(credential).collect();
@@ -71,7 +72,7 @@ fn credential(Credential { name, tenant, kind, .. }: &Credential) -> Printout {
         .note(format!("  {text} {name}{place}"))
 }
 
-/// Lists records that have returned, as tenant, kind and number, below a heading.
+/// Lists restored records under `heading`. Each item of `kinds` is a tenant, a kind and a count.
 pub fn records(heading: &str, kinds: impl IntoIterator<Item = (String, String, u64)>) -> Printout {
     let kind = |(tenant, kind, records): (String, String, u64)| {
         Printout::default()

@@ -75,7 +75,7 @@ impl ServerArgs {
     }
 }
 
-/// What a running node needs to reload its configuration.
+/// Reloads the configuration of a running node.
 struct ConfigReloader {
     args: ServerArgs,
     logging: Reload,
@@ -83,8 +83,8 @@ struct ConfigReloader {
 }
 
 impl ConfigReloader {
-    /// Applies the log filter, logs which changes need a restart, and returns the rest. A wrong
-    /// configuration changes nothing.
+    /// Reloads and returns the configuration. Applies the log filter, and logs the changes that
+    /// need a restart. Returns `None` and changes nothing if the configuration is invalid.
     fn reload(&self) -> Option<Config> {
         let read = self.args.layers().and_then(|layers| layers.load()).map_err(StartError::from);
         let filtered = read.and_then(|config| {
@@ -131,7 +131,8 @@ pub async fn serve(
         loop {
             hang_up.next().await;
             let (manager, rereading, reload) = shared.clone();
-            // On another thread, so that the node serves and can be stopped while a file hangs.
+            // Reload on another thread, so that a blocked file read can't stall requests or
+            // shutdown.
             let reloaded = aside("reloading", move || {
                 manager.reloading(|| {
                     let config = reload();
@@ -151,7 +152,7 @@ pub async fn serve(
             _ = stop.next() => return Ok(Exit::Ok),
             app = App::build(config) => app?,
         };
-        // Nothing else sets this.
+        // This is the only writer, so `set` can't fail.
         let _ = rereading.set(Box::new(app.rereading()));
         let why_not = app.why_not();
         let stopped = async {
@@ -172,15 +173,15 @@ pub async fn serve(
     }
 }
 
-/// Ends a node of a benchmark or demo when the process that started it ends, for whatever reason.
-/// Only that process holds the other end of the node's standard input.
+/// Exits when standard input closes, so that a benchmark or demo node never outlives its parent.
+/// Only the parent holds the pipe's write end.
 async fn end_with_stdin() {
     if std::env::var_os(ENDS_WITH_STDIN).is_none() {
         return;
     }
     let stdin = std::io::stdin().as_fd().try_clone_to_owned();
     let Ok(stdin) = stdin.and_then(pipe::Receiver::from_owned_fd_unchecked) else { return };
-    // Nothing is ever written there.
+    // The parent never writes to the pipe, so readable means closed.
     if stdin.readable().await.is_ok() {
         std::process::exit(i32::from(Exit::Failed.code()));
     }

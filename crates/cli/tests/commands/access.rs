@@ -1,4 +1,4 @@
-//! Access tokens from the shell.
+//! Tests the commands for access tokens and identities.
 
 use super::{cluster, code, errors, jeton, json};
 

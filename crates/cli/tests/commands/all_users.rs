@@ -1,4 +1,4 @@
-//! The commands that end the logins of a whole tenant, and the ways back for its records.
+//! Tests tenant-wide logouts, and restoring a tenant's records afterwards.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ async fn a_logout_of_all_users_keeps_the_records_that_are_no_logins() {
     }
     assert!(!can_refresh(&login, at).await && !has_record("web/session cookie", at).await);
 
-    // What a suspension hides can be found, and can be ended with the suspension.
+    // Suspended records can be queried explicitly, and `resume --log-out` ends them.
     run(save, at).await;
     run("suspend --tenant acme --tenant-wide", at).await;
     let tenant = cluster.client(0).unwrap().tenant("acme").unwrap();

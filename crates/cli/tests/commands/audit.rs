@@ -1,4 +1,4 @@
-//! Audit logs on the command line, also of a node that is gone.
+//! Tests `jeton audit`, including on the log of a node that no longer runs.
 
 #![allow(clippy::disallowed_methods)] // this test writes a file itself
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{PATIENCE, code, errors, jeton, json};
 
-/// A fault: its name, and the first and the last line that it is about.
+/// A fault's name, and the first and last affected line.
 type Fault = (String, Option<u64>, Option<u64>);
 
 fn faults(verdict: &Value) -> Vec<Fault> {
@@ -21,7 +21,7 @@ fn faults(verdict: &Value) -> Vec<Fault> {
     verdict["faults"].as_array().expect("a list").iter().map(fault).collect()
 }
 
-/// What `verify` reports about a log that was changed like this.
+/// Applies `change` to a copy of the log, and returns the faults that `audit verify` reports.
 async fn after(
     lines: &[&str],
     at: &str,
@@ -79,7 +79,7 @@ async fn a_changed_audit_log_is_detected_also_when_its_node_is_gone() {
     };
     tokio::time::timeout(PATIENCE, known).await.expect("the cluster knows of all lines");
 
-    // Its node is removed with its log, of which there is a copy.
+    // Copy the log and kill its node.
     let log = std::fs::read_to_string(cluster.audit_log(1)).expect("a log");
     cluster.kill(1).await.expect("killed");
     let lines: Vec<&str> = log.lines().collect();
@@ -98,7 +98,7 @@ async fn a_changed_audit_log_is_detected_also_when_its_node_is_gone() {
     let cut = |lines: &mut Vec<String>| drop(lines.pop());
     assert_eq!(after(&lines, &others, &dir, cut).await, one("CUT_OFF", last));
 
-    // Another node comes in its place, and finds its log there.
+    // Simulate a replacement node that finds the killed node's log in its directory.
     let found = cluster.audit_log(0).with_extension("jsonl.000001");
     std::fs::write(found, &log).expect("written");
     assert_eq!(faults(&json("audit verify", &others).await.0), []);

@@ -1,11 +1,11 @@
-//! One tenant's records, from a backup into a running cluster.
+//! Tests restoring one tenant's records from a backup into a running cluster.
 
 use serde_json::Value;
 
 use super::typed::file;
 use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
 
-/// How many records were restored, replaced, there before, and ended since the backup.
+/// Returns the numbers of restored, replaced, already existing and ended records.
 fn counts(report: &Value) -> [u64; 4] {
     ["restored", "replaced", "there_before", "ended_since"]
         .map(|name| report[name].as_u64().unwrap_or_else(|| panic!("no {name}: {report}")))
@@ -41,7 +41,7 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
     let backup = cluster.dir().join("backup").display().to_string();
     let under = format!("--passphrase-file {passphrase}");
     let created = jeton(&format!("backup create --to {backup} {under}"), &at).await;
-    // Otherwise cron would send a mail every night, even with the report in /dev/null.
+    // Standard error must be empty, or cron would send mail even with the report discarded.
     assert_eq!((code(&created), errors(&created)), (0, String::new()));
 
     for words in [
@@ -59,7 +59,7 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
     let restore = format!("backup restore-tenant {backup} acme");
     assert_eq!(code(&jeton(&restore, &at).await), 2, "it is encrypted");
     let restore = format!("{restore} {under}");
-    // An earlier attempt was interrupted behind one record.
+    // Simulate an earlier restore that was interrupted after one record.
     run("record --tenant acme put client late --value first").await;
     let look = run(&format!("{restore} --dry-run --kind client")).await;
     assert_eq!(counts(&look), [1, 0, 2, 0], "{look}");
@@ -97,7 +97,7 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
     assert_eq!(value("acme", "client app").await.as_deref(), Some("first"));
     run("revoke --tenant acme --subject carol").await;
     assert_eq!(value("acme", "client app").await, None, "it has kept its root");
-    // A revocation of everything holds for records, too.
+    // A tenant-wide revocation also covers records.
     run("revoke --tenant acme --tenant-wide").await;
     assert_eq!(counts(&run(&restore).await), [0, 0, 0, 4]);
     assert_eq!(value("acme", "client web").await, None);
@@ -115,7 +115,7 @@ async fn a_tenant_does_not_move_to_a_cluster_that_can_t_compare_its_revocations(
     for words in ["tenant create acme", "record --tenant acme put client web --value x"] {
         assert_eq!(json(words, &at).await.1, 0, "{words}");
     }
-    // Positions of the other cluster are far behind.
+    // Advance this cluster's position far beyond that of the new cluster.
     for _ in 0..20 {
         json("record --tenant acme put client web --value x", &at).await;
     }

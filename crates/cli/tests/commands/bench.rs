@@ -1,4 +1,4 @@
-//! The benchmarks, in small.
+//! Runs each benchmark at a small scale.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ async fn each_operation_has_a_benchmark_that_checks_its_answers() {
         ("read --families 100 --unary", "families"),
         ("consume", "records"),
         ("lock --locks 100", "locks"),
-        // So many operations that each caller has had its turn at every part of the mix.
+        // Run long enough for each caller to perform every operation in the mix.
         ("mixed --families 100 --seconds 2", "families"),
     ] {
         let words = format!("bench {what} --in-flight 4 --nodes 1 --warmup 0 -o json");
@@ -141,7 +141,7 @@ async fn sizes_are_compared_in_one_run_and_drawn() {
         for figure in figures {
             assert!(size[figure].as_f64() > Some(0.0), "{figure}: {size}");
         }
-        // `null` where the families fitted into memory that the nodes had before.
+        // The value is `null` if the families fit into memory that was already allocated.
         let memory = &size["memory_bytes_per_family"];
         assert!(memory.is_null() || memory.as_f64() >= Some(0.0), "{size}");
         assert_eq!(size["memory_end_bytes"].as_array().map(Vec::len), Some(3), "{size}");

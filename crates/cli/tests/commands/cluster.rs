@@ -1,4 +1,4 @@
-//! Three nodes that form a cluster by themselves, and operators' commands.
+//! Tests automatic cluster formation and the `jeton cluster` commands.
 
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 
@@ -77,10 +77,10 @@ async fn a_check_says_in_one_line_what_is_wrong_and_a_status_shows_it_on_every_n
     let follower = (leader + 2) % 3;
     let id = cluster.status(dead).await.unwrap().node_id;
     cluster.kill(dead).await.unwrap();
-    // The result is the same whether the stopped node is asked, too, or only a follower: the leader
-    // has reported it.
+    // The leader has reported the failure, so querying all nodes or only a follower gives the same
+    // result.
     for asked in [&all, &at[follower]] {
-        // Before the leader has missed it for long enough, it is only known not to answer.
+        // Until the leader detects the failure, the check reports only a missing response.
         let (warned, exit) = reported(asked, |report| {
             let problem = &report["problems"][0];
             (problem["kind"].as_str(), problem["node_id"].as_u64())
@@ -120,18 +120,18 @@ async fn a_check_says_in_one_line_what_is_wrong_and_a_status_shows_it_on_every_n
     assert_eq!(code(&jeton("cluster check --tiemout 1s", &all).await), 3, "nothing was checked");
 }
 
-/// What `jeton --version` calls this build.
+/// Returns the version that `jeton --version` prints.
 async fn release() -> String {
     let said = String::from_utf8(jeton("--version", "").await.stdout).expect("a text");
     said.strip_prefix("jeton ").expect("its name").trim_end().to_owned()
 }
 
-/// Checks until that is the result.
+/// Polls `cluster check` until it returns `result`.
 async fn checked(endpoints: &str, result: &str) -> (serde_json::Value, i32) {
     reported(endpoints, |report| report["result"] == result).await
 }
 
-/// Checks until the report holds what it should.
+/// Polls `cluster check` until its report satisfies `condition`.
 async fn reported(
     endpoints: &str,
     holds: impl Fn(&serde_json::Value) -> bool,
@@ -146,7 +146,8 @@ async fn reported(
     }
 }
 
-/// What a bundle must not contain: of a key, of a secret's hash, and of a user.
+/// Strings that must not appear in a bundle: parts of a key and of a secret's hash, and a user
+/// name.
 const PLANTED: [&str; 3] = ["cGxhbnRlZCBrZXkgb2YgdGhpcnR5", "5ec4e75ec4e7", "alice-planted"];
 
 #[tokio::test]

@@ -87,7 +87,7 @@ async fn a_node_for_development_takes_settings() {
     let mut dev = command(&words, &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
     says(&mut lines, "One node serves").await;
-    // The session of a web application ends with its user.
+    // Revoking a user deletes their web session.
     let mut redis = BufReader::new(TcpStream::connect(&listen).await.unwrap());
     let mut ask = async |command: &str| {
         redis.write_all(command.as_bytes()).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_node_for_development_takes_settings() {
         assert!(said.contains(expected), "{line}: {said}");
     }
     assert_eq!(ask("*2\r\n$3\r\nGET\r\n$1\r\ns\r\n").await, "$-1\r\n");
-    // The variable may have its new value already.
+    // The operator's Redis URL may already point to Jeton.
     let import = jeton(&format!("import redis redis://{listen} --once"), &listen).await;
     assert!(errors(&import).contains("is Jeton, not Redis"), "{}", errors(&import));
 }

@@ -1,4 +1,4 @@
-//! The demo, in small.
+//! Runs the demo at a small scale.
 
 use super::{code, errors, jeton, parsed};
 

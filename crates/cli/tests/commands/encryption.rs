@@ -1,4 +1,4 @@
-//! A cluster gets keys for its disks, replaces them and turns them off, while it runs.
+//! Tests enabling, rotating and disabling disk encryption in a running cluster.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 
@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use super::{PATIENCE, code, errors, jeton, json};
 
-/// What must not be found in any file.
+/// Strings that must not appear in any file of an encrypted node.
 const PLANTED: [&str; 3] = ["alice-4711", "payload-hunter2", "session-of-bob"];
 
 struct Nodes {
     cluster: Cluster,
     at: String,
-    /// The configuration file of all nodes, and the directory of the keys.
+    /// The directory that holds the shared configuration file and the keys.
     home: tempfile::TempDir,
 }
 
@@ -40,8 +40,7 @@ impl Nodes {
         Self { cluster, at, home }
     }
 
-    /// Restarts one node after the other with these keys, the current one first. The others serve
-    /// meanwhile.
+    /// Performs a rolling restart with `keys`, of which the first is the current key.
     async fn change_keys(&mut self, keys: &[&str]) {
         configure(self.home.path(), keys);
         for node in 0..self.cluster.len() {
@@ -70,7 +69,7 @@ impl Nodes {
         }
     }
 
-    /// The files of all nodes that contain something planted.
+    /// Returns the files of all nodes that contain a canary.
     fn leaks(&self) -> Vec<PathBuf> {
         (0..self.cluster.len()).flat_map(|node| leaks(&self.cluster.data_dir(node))).collect()
     }
@@ -123,7 +122,7 @@ async fn plant(at: &str) {
     }
 }
 
-/// A different name at each call.
+/// Returns a different number on each call.
 fn uuid() -> u64 {
     static CALLS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed)
@@ -200,7 +199,7 @@ async fn commands_without_a_node_take_its_keys() {
         }
     }
 
-    // A node without its key says what to do, and changes nothing.
+    // A node without its key exits with advice, and leaves its files unchanged.
     for (keys, words) in [(&[][..], "no key was given"), (&["second"], "no key in encryption_keys")]
     {
         configure(nodes.home.path(), keys);
@@ -228,7 +227,7 @@ async fn log_in(at: &str, device: &str) {
     assert_eq!(json(&words, at).await.1, 0);
 }
 
-/// The number of events in the history of that user.
+/// Returns the number of events in the login history of the user `ann`.
 async fn events(at: &str) -> usize {
     let shown = jeton("subject export ann --tenant acme", at).await;
     assert_eq!(code(&shown), 0, "{}", errors(&shown));
@@ -266,7 +265,7 @@ async fn the_history_survives_each_change_of_keys_and_no_earlier_key_opens_it() 
         log_in(&at, "laptop").await;
         assert_eq!(events(&at).await, logins, "{keys:?}");
         nodes.stop().await;
-        // The earlier directory, with its keys, and the days as they are now.
+        // Combine the earlier directory and its keys with the current history files.
         copy(&data, &current).await;
         std::fs::remove_dir_all(&data).unwrap();
         copy(&earlier, &data).await;
@@ -337,7 +336,7 @@ async fn files_in_clear_are_refused_by_the_node_and_by_commands() {
         let output = jeton(&format!("{words} {key}"), "").await;
         let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), errors(&output));
         assert!(code(&output) == 0 && text.contains("is not encrypted"), "{words}: {text}");
-        // Only two of them make it.
+        // Only `recover` and `backup restore` create the directory.
         let _ = std::fs::remove_dir_all(format!("{home}/made"));
     }
 }

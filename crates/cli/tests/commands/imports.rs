@@ -1,4 +1,4 @@
-//! Tokens of another store, taken over from the shell.
+//! Tests `jeton token import`.
 
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ async fn holders_go_on_with_their_tokens_and_a_second_run_changes_nothing() {
     let dead = parsed(&jeton_with(rotate, &at, &token(8)).await);
     assert_eq!(dead["reason"], "REVOKED", "{dead}");
 
-    // Lines that are wrong are named, and don't stop the others.
+    // Invalid lines are reported, and the other lines are still imported.
     lines.insert(1, "{\"refresh_token\": 5".to_owned());
     lines.push(json!({ "refresh_token": token(900), "client_id": "web" }).to_string());
     lines.push(json!({ "token": token(901), "sub": "x", "client": "web", "exp": 1e9 }).to_string());
@@ -98,7 +98,7 @@ async fn a_table_with_hashes_is_taken_as_a_spreadsheet_saves_it() {
     assert_eq!(rotated["result"], "ROTATED", "{rotated}");
 }
 
-/// Which of these tokens are active.
+/// Returns the numbers of the tokens in the range that are active.
 async fn active(numbers: std::ops::Range<u32>, at: &str) -> Vec<u32> {
     let mut active = Vec::new();
     for number in numbers {

@@ -1,4 +1,4 @@
-//! Nodes that wait, until an operator makes one of them form their cluster.
+//! Tests manual cluster formation with `jeton cluster init`.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{PATIENCE, code, errors, jeton, json};
 
-/// Nodes that form nothing by themselves; all of them wait.
+/// Starts nodes with automatic bootstrap disabled, and waits until all report `WAITING`.
 async fn waiting(nodes: usize) -> Cluster {
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), nodes);
     spec.bootstrap_expect = Some(0);
@@ -40,13 +40,13 @@ async fn one_of_three_is_ordered_and_all_serve() {
     let text = String::from_utf8(table.stdout.clone()).unwrap();
     assert_eq!(code(&table), 0);
     assert!(text.contains("WAITING") && text.contains("jeton cluster init"), "{text}");
-    // Nobody who watches takes them for a cluster.
+    // Monitoring must not report the waiting nodes as a healthy cluster.
     let (checked, exit) = json("cluster check", &at.join(",")).await;
     assert_eq!((checked["result"].as_str(), exit), (Some("CRITICAL"), 2), "{checked}");
     let (health, exit) = json("health", &at[0]).await;
     assert_eq!((health["serves"].as_bool(), exit), (Some(false), 1), "{health}");
     assert!(health["why_not"].as_str().is_some_and(|why| !why.is_empty()), "{health}");
-    // What a waiting node can't do fails, with the reason.
+    // Requests to a waiting node fail with the reason.
     let refused = jeton("tenant list --timeout 1s", &at[0]).await;
     assert_eq!(code(&refused), 3, "{}", errors(&refused));
     assert!(errors(&refused).contains("not started"), "{}", errors(&refused));
@@ -69,11 +69,11 @@ async fn one_of_three_is_ordered_and_all_serve() {
         let (health, exit) = json("health", endpoint).await;
         assert_eq!((health["serves"].as_bool(), exit), (Some(true), 0), "{health}");
     }
-    // Who knows a node that serves goes there, not to one that waits; it starts with any of them.
+    // A client prefers a ready node to a waiting one, whichever it tries first.
     let idle = cluster.grow().unwrap();
     let idle = cluster.endpoints().remove(idle);
     until_state(&idle, "WAITING").await;
-    // The others have a cluster: it must not form one of its own.
+    // A cluster already exists, so the advice must be to add the node, not to initialize it.
     let until = Instant::now() + PATIENCE;
     loop {
         let (checked, _) = json("cluster check", &idle).await;
@@ -87,11 +87,11 @@ async fn one_of_three_is_ordered_and_all_serve() {
         let listed = jeton("tenant list --timeout 10s", &format!("{idle},{}", at[0])).await;
         assert_eq!(code(&listed), 0, "{}", errors(&listed));
     }
-    // Repeated at another node, it could begin twice: that is not done to several.
+    // Several endpoints are rejected, since a retry at another node could form a second cluster.
     let several = jeton("cluster init", &at.join(",")).await;
     assert_eq!(code(&several), 2, "{}", errors(&several));
     assert!(errors(&several).contains("one endpoint"), "{}", errors(&several));
-    // The same flags serve for every restart.
+    // A node restarts with unchanged flags.
     cluster.stop(1, PATIENCE).await.unwrap();
     cluster.restart(1).unwrap();
     cluster.wait_node_ready(1, Instant::now() + PATIENCE).await.unwrap();
@@ -113,7 +113,7 @@ async fn a_member_that_is_not_there_is_named_and_the_order_is_taken_back() {
     let (made, exit) = json("cluster init --timeout 60s", &at[0]).await;
     assert_eq!((made["result"].as_str(), exit), (Some("CREATED"), 0), "{made}");
     cluster.wait_ready(PATIENCE).await.unwrap();
-    // Learners replace no voter: three members, and the cluster stops with one of them.
+    // Learners add no fault tolerance: these three members still depend on a single voter.
     for _ in 0..2 {
         let learner = cluster.grow().unwrap();
         until_state(&cluster.endpoints()[learner], "WAITING").await;

@@ -1,10 +1,10 @@
-//! Looking into the directory of a node that was killed.
+//! Tests `jeton inspect` on the data directory of a killed node.
 
 use serde_json::Value;
 
 use super::{PATIENCE, cluster, code, errors, jeton, jeton_with, json, parsed};
 
-/// The lines that a command printed, each JSON.
+/// Parses each line of standard output as JSON.
 fn lines(output: &std::process::Output) -> Vec<Value> {
     let text = String::from_utf8(output.stdout.clone()).expect("UTF-8");
     text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
@@ -41,7 +41,7 @@ async fn the_directory_of_a_killed_node_is_looked_into() {
     let table = jeton(&format!("inspect {dir}"), "").await;
     assert!(String::from_utf8_lossy(&table.stdout).contains("WHOLE"));
 
-    // Rows, of all tenants or of one; never what could be used.
+    // Rows can be filtered by tenant, and never include secrets.
     let families = jeton(&format!("inspect {dir} --replay --rows family"), "").await;
     assert_eq!(lines(&families).len(), 2);
     let of_acme = jeton(&format!("inspect {dir} --replay --rows family --tenant acme"), "").await;

@@ -1,7 +1,7 @@
-//! Whole data directories that a release has left, opened by this one.
+//! Tests that this release opens data directories written by earlier releases.
 //!
-//! `kept/data-<commit>.tar.gz` was used by a node of that commit, which was then killed: what it
-//! had acknowledged is in its log alone.
+//! `kept/data-<commit>.tar.gz` comes from a node of that commit that was killed, so its
+//! acknowledged writes exist only in the write-ahead log.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use super::{PATIENCE, code, errors, jeton, json};
 
-/// Level 9: changes that name the record that they are about, in entries whose structures can grow.
+/// Covers level 9: writes that identify their record by its creation position, in extensible log
+/// entries.
 #[tokio::test]
 async fn entries_of_9aea81b_are_read_and_judged_as_they_were() {
     let dir = tempfile::tempdir().unwrap();
@@ -30,7 +31,7 @@ async fn entries_of_9aea81b_are_read_and_judged_as_they_were() {
     while code(&jeton("health", client).await) != 0 {
         assert!(Instant::now() < deadline, "it does not serve");
     }
-    // Ann's lock had ended, and Ben had it: hers was given back late, and his stayed.
+    // Ann's lock expired and Ben acquired it. Ann's late release did not remove Ben's lock.
     let get = "record --tenant acme --timeout 60s get lock report";
     let (lock, exit) = json(get, client).await;
     let seen = (lock["value"].as_str(), lock["version"].as_u64(), exit);

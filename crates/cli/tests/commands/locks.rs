@@ -1,4 +1,4 @@
-//! Locks from the shell.
+//! Tests `jeton lock`.
 
 use std::process::Stdio;
 
@@ -42,7 +42,7 @@ async fn a_lock_is_held_by_name_on_the_command_line() {
     assert_eq!(code(&usage), 2, "{}", errors(&usage));
 }
 
-/// `jeton lock run l …`, without waiting for it. Its first line of output shows that it runs.
+/// Spawns `jeton lock run l …`, and returns the child once the script has printed its first line.
 async fn hold(at: &str, flags: &[&str], script: &str) -> (Child, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_jeton"))
         .args(["lock", "run", "l", "--tenant", "acme"])
@@ -71,7 +71,7 @@ async fn a_command_runs_while_its_lock_is_held_and_its_code_is_returned() {
     assert_eq!(code(&out), 0, "{}", errors(&out));
     let first: u64 = String::from_utf8_lossy(&out.stdout).trim().parse().expect("a fence");
 
-    // The holding process ends when its standard input does.
+    // This holder keeps the lock until its command is stopped.
     let (mut holder, fence) = hold(&at, &["--holder", "me"], "echo $JETON_FENCE; sleep 60").await;
     let fence: u64 = fence.parse().expect("a fence");
     assert!(fence > first, "fences only grow");
@@ -80,7 +80,7 @@ async fn a_command_runs_while_its_lock_is_held_and_its_code_is_returned() {
     let release = format!("lock release l --tenant acme --holder me --fence {fence}");
     let (released, _) = json(&release, &at).await;
     assert_eq!(released["result"], "RELEASED");
-    // Its lease is lost, behind its back: the next renewal finds out, and the command is stopped.
+    // The next renewal detects that the lease was released, and the holder stops the command.
     let ended = tokio::time::timeout(PATIENCE, holder.wait()).await.expect("it ends in time");
     assert_eq!(ended.expect("it was waited for").code(), Some(143), "SIGTERM");
 

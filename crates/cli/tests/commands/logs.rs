@@ -1,4 +1,4 @@
-//! What nodes write into their logs, and what not.
+//! Tests the log output of nodes.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -73,7 +73,7 @@ async fn a_security_event_is_logged_once_also_over_a_kill() {
     };
     assert_eq!(logged(&mut cluster, "event=\"reuse\""), 1);
     assert_eq!(logged(&mut cluster, "event=\"family_revoked\""), 1);
-    assert_eq!(counted(&at, "reuse"), 0, "a life counts its own");
+    assert_eq!(counted(&at, "reuse"), 0, "a restart resets the counter");
     // Events after the restart are logged.
     let token = next["token"].as_str().unwrap();
     jeton_with(rotate, &at, token).await;
@@ -82,7 +82,7 @@ async fn a_security_event_is_logged_once_also_over_a_kill() {
     assert_eq!(counted(&at, "reuse"), 1);
 }
 
-/// How many events of a kind a node has counted since it started.
+/// Returns the node's `jeton_events_total` counter for `event`.
 fn counted(endpoint: &str, event: &str) -> u64 {
     let node = TcpStream::connect(endpoint.trim_start_matches("http://"));
     let mut node = node.expect("it serves");

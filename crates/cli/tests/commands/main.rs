@@ -1,4 +1,4 @@
-//! The binary as people and scripts use it: real processes, exit codes, tables and JSON.
+//! End-to-end tests of the binary, with real processes: exit codes, tables and JSON.
 
 mod access;
 mod all_users;
@@ -40,10 +40,10 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Long enough for a busy machine; what works takes a fraction of it.
+/// Timeout for every wait in these tests. It is generous, to allow for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A cluster of nodes of this build that serves.
+/// Starts a cluster of this build, and waits until it is ready.
 async fn cluster(nodes: usize) -> Cluster {
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), nodes);
     spec.flags = vec!["--log-filter".into(), "warn".into()];
@@ -52,7 +52,7 @@ async fn cluster(nodes: usize) -> Cluster {
     cluster
 }
 
-/// Runs `jeton` with these words, and this on its standard input.
+/// Runs `jeton` with whitespace-separated `args`, and writes `input` to its standard input.
 async fn jeton_with(words: &str, endpoints: &str, input: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jeton"));
     for (name, _) in std::env::vars_os() {
@@ -72,7 +72,7 @@ async fn jeton_with(words: &str, endpoints: &str, input: &str) -> Output {
         .spawn()
         .expect("jeton starts");
     let mut stdin = child.stdin.take().expect("standard input");
-    // A command that doesn't read may be gone before all is written.
+    // A command that ignores its input may exit before the write completes.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let output = tokio::time::timeout(PATIENCE * 3, child.wait_with_output());
@@ -83,7 +83,7 @@ async fn jeton(words: &str, endpoints: &str) -> Output {
     jeton_with(words, endpoints, "").await
 }
 
-/// The one JSON object on one line that a command printed, and its exit code.
+/// Runs `jeton` with `-o json`, and returns the parsed output and the exit code.
 async fn json(words: &str, endpoints: &str) -> (Value, i32) {
     let output = jeton(&format!("{words} -o json"), endpoints).await;
     (parsed(&output), code(&output))

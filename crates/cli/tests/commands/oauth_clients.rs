@@ -1,4 +1,4 @@
-//! Clients of OAuth's endpoints from the shell.
+//! Tests `jeton oauth-client`.
 
 use super::{cluster, code, errors, jeton, json};
 

@@ -1,5 +1,5 @@
-//! A real node that calls other systems. It has an empty environment but for what a test names,
-//! and all its counterparts are mocks on loopback, those for credentials too.
+//! Tests a real node's outgoing requests. The node's environment has only the variables that a test
+//! sets, and every remote service, including credential providers, is a mock on loopback.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on should say where")]
 #![allow(clippy::disallowed_methods, reason = "a test writes and reads an operator's files")]
@@ -30,7 +30,7 @@ struct Node {
 }
 
 impl Node {
-    /// Starts it in `dir`, where it logs to the file `log`. `variables` are like `A=1 B=2`.
+    /// Starts a node in `dir` that logs to the file `log`. `variables` has the form `A=1 B=2`.
     async fn start(dir: &Path, flags: &str, variables: &str) -> Self {
         let [address, peer] = [(); 2].map(|()| free_address().unwrap().to_string());
         let words =
@@ -63,7 +63,7 @@ impl Node {
         loop {
             let (report, _) = json("cluster check", &self.address).await;
             let found = report["problems"].as_array().unwrap().iter().map(|it| &it["kind"]);
-            // A busy machine causes this one.
+            // Ignore `host_stalls`, which a busy test machine causes.
             let mut found: Vec<_> = found.filter(|kind| *kind != "host_stalls").collect();
             found.sort_by_key(|kind| kind.as_str());
             if found == kinds {
@@ -74,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Sends text to the client port, and returns all that comes back.
+    /// Sends `text` to the client port, and reads the response until the connection closes.
     async fn send(&self, text: &str) -> String {
         let mut port = TcpStream::connect(&self.address).await.unwrap();
         let mut response = String::new();

@@ -20,26 +20,26 @@ pub struct LogLine {
     /// The chain and number in the line, which may be wrong.
     pub chain: Option<ChainId>,
     pub sequence: Option<u64>,
-    /// The line's code, and the code that it names for the line before.
+    /// The MAC of this line. `previous_mac` is the MAC that this line records for its predecessor.
     pub code: Option<Mac>,
     pub after: Option<Mac>,
-    /// The last of the lines that were removed, if this line reports a removal.
+    /// The sequence number of the last removed line, if this line reports a removal.
     pub removed: Option<u64>,
     /// Whether a node wrote the line exactly like this.
     pub genuine: bool,
 }
 
-/// The place of a line: its file, and its number there.
+/// The file index and line number of a line.
 pub type Place = (usize, u64);
 
-/// A change to a log.
+/// Evidence of tampering with an audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// This line replaced the one with this number.
+    /// The line with this sequence number was modified.
     Changed { place: Place, sequence: u64 },
-    /// This line was never written there.
+    /// No node wrote the line at this location.
     Inserted { place: Place },
-    /// The line with this number appears twice, or in a wrong place.
+    /// The line with this sequence number is duplicated or out of order.
     Repeated { place: Place, sequence: u64 },
     /// A node wrote this line and another one with the same number, and the log continued after the
     /// other one: the end of the log was once cut off.
@@ -123,7 +123,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Lines of one log in one file, as long as their numbers increase.
+/// A run of lines from one log and one file, with increasing sequence numbers.
 struct LineRun<'l> {
     begin: u64,
     lines: Vec<&'l LogLine>,
@@ -136,7 +136,7 @@ impl<'l> LineRun<'l> {
         Self { begin: genuine.or(claimed).unwrap_or(u64::MAX), lines }
     }
 
-    /// Splits a log into parts that were joined in another order.
+    /// Splits lines into increasing runs, because files may have been concatenated out of order.
     fn split(lines: Vec<&'l LogLine>) -> Vec<Self> {
         let mut runs = Vec::new();
         let mut run = Vec::new();
@@ -155,7 +155,7 @@ impl<'l> LineRun<'l> {
     }
 }
 
-/// Returns the changes to the logs of these chains.
+/// Returns all evidence of tampering in the logs of `chains`.
 pub fn find_faults(lines: &[LogLine], chains: &[AuditChain], older_are_gone: bool) -> Vec<Fault> {
     let mut logs: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     let mut faults = Vec::new();
@@ -241,7 +241,8 @@ impl ChainCheck<'_> {
         self.faults.push(Fault::Rewritten { place, sequence });
     }
 
-    /// Reports the numbers before `until` as missing or changed, and surplus lines as inserted.
+    /// Reports the sequence numbers before `end` as missing or changed, and surplus lines as
+    /// inserted.
     fn report_gaps(&mut self, until: u64, at_end: bool) {
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;

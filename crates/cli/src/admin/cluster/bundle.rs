@@ -1,6 +1,6 @@
-//! `jeton cluster bundle`: collects from all nodes what helps to find the cause of a problem.
+//! `jeton cluster bundle`: collects troubleshooting data from all nodes.
 //!
-//! The nodes leave out secrets and the names of users before they answer.
+//! The nodes omit secrets and user names from their responses.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, OpenOptions};
@@ -19,7 +19,7 @@ use jeton_cli_base::output::errors::full_message;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout};
 
-/// Collects everything in a new directory.
+/// Writes the status and diagnostics of every node to the new directory `to`.
 pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {
     let (_, checked) = check::check_endpoints(connection).await;
     let mut endpoints = connection.endpoints.clone();
@@ -83,7 +83,7 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
     Ok(Exit::Ok)
 }
 
-/// The status of a node, and its diagnostics.
+/// Fetches the status and diagnostics of one node.
 async fn diagnose(
     connection: &Connection,
     endpoint: &str,

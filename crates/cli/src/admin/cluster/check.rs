@@ -1,7 +1,7 @@
 //! `jeton cluster check`: one line and an exit code, for monitoring.
 //!
-//! The nodes detect the problems. This command only asks several nodes, and decides whose answer
-//! counts: that of a node that serves, preferably the leader.
+//! The nodes detect the problems. This command only queries several nodes and selects the most
+//! authoritative response: that of a ready node, preferably the leader.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -17,7 +17,7 @@ use jeton_cli_base::output::exit::{CheckStatus, Exit};
 use jeton_cli_base::output::numbers::counted;
 use jeton_cli_base::output::{Format, Json, Printout};
 
-/// Time limit for each node: most monitoring systems give up after ten seconds.
+/// Timeout for each node's status. Most monitoring systems give up after ten seconds.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Returns whether an invalid command line was meant to be a check. It then gets another exit code,
@@ -27,18 +27,18 @@ pub fn is_check_command(args: impl IntoIterator<Item = OsString>) -> bool {
     args.any(|arg| arg == "check")
 }
 
-/// Asks all endpoints, and prints the result.
+/// Checks all endpoints and prints the result.
 pub async fn run(connection: &Connection, format: Format) -> anyhow::Result<Exit> {
     let (check_status, printout) = check_endpoints(connection).await;
     format.print(&printout)?;
     Ok(Exit::Monitoring(check_status))
 }
 
-/// Asks all endpoints.
+/// Queries all endpoints concurrently, and returns the overall status with its report.
 pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout) {
     let asked = connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint));
     let statuses = join_all(asked).await;
-    // A private network may make up for them, so they don't change the result.
+    // Missing protections don't affect the result, since a private network may compensate for them.
     let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
     let unprotected: BTreeSet<String> = known.flat_map(|it| it.unprotected.clone()).collect();
     let (check_status, problems, words) = evaluate_statuses(statuses);
@@ -58,10 +58,10 @@ pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout)
 /// An endpoint with its node's status, or the reason why there is none.
 type EndpointStatus = (String, Result<ClusterStatus, NoStatus>);
 
-/// Why a node's status is not known.
+/// A failure to fetch a node's status.
 struct NoStatus {
     why: String,
-    /// The node answered, and denies the status to this caller.
+    /// Whether the node responded, but denied this caller access.
     denied: bool,
 }
 
@@ -86,7 +86,7 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
     (endpoint.to_owned(), said)
 }
 
-/// Returns the worst result and the problems, with a sentence for when there are none.
+/// Returns the worst status, the problems, and the summary to print if there are no problems.
 fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemReport>, String) {
     let mut reachable = Vec::new();
     let mut absent = Vec::new();
@@ -96,8 +96,7 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
             Err(why) => absent.push((endpoint, why)),
         }
     }
-    // Of the nodes that serve, the leader knows most. Of the others, it is the one with the latest
-    // term.
+    // Prefer ready nodes, then the leader, then nodes that know a leader, then the latest term.
     reachable.sort_by_key(|(_, status)| {
         let leads = status.leader_id == Some(status.node_id);
         let knows = status.leader_id.is_some();
@@ -105,7 +104,7 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
     });
     let mut reachable = reachable.into_iter();
     let Some((endpoint, best)) = reachable.next() else {
-        // The nodes run. How they are, this caller can't find out.
+        // A node that denies access is running, but this caller can't determine its health.
         let check_status = if absent.iter().any(|(_, no)| no.denied) {
             CheckStatus::Unknown
         } else {
@@ -124,9 +123,9 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
         if status.cluster != best.cluster && status.cluster.is_some() {
             return (CheckStatus::Unknown, vec![two_clusters(&endpoint, &other)], String::new());
         }
-        // A node that serves knows the worst problem of the cluster. This one is worse off, or
-        // stopping.
-        if let (true, Some(why)) = (serves, status.not_ready) {
+        // A ready node already reports the cluster's worst problem. A node that is not ready has a
+        // further problem of its own, or is stopping.
+        if serves && let Some(why) = status.not_ready {
             let own = status.problems.into_iter().next().map(ProblemReport::from);
             others.push(does_not_serve("WARNING", &other, own.unwrap_or_else(|| starts(why))));
         }
@@ -141,7 +140,7 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
     let follows = |it: &ProblemReport| LEADERLESS.contains(&&*it.kind);
     let lost = own.first().filter(|it| !serves && follows(it));
     if let Some(lost) = lost.and_then(|_| lost_majority(&endpoint, &best.members, &unheard)) {
-        // The others follow from it, and their advice needs a majority.
+        // Drop the problems that the lost quorum causes: their remedies require a quorum.
         own.retain(|it| !follows(it) && it.kind != "member_silent");
         problems.push(lost);
     } else if let Some(why) = best.not_ready {
@@ -151,33 +150,35 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
         problems.push(leaderless());
     }
     problems.extend(own.into_iter().chain(others));
-    let check_status = match problems.iter().any(|problem| problem.severity == "CRITICAL") {
-        true => CheckStatus::Critical,
-        false if problems.is_empty() => CheckStatus::Ok,
-        false => CheckStatus::Warning,
+    let check_status = if problems.iter().any(|problem| problem.severity == "CRITICAL") {
+        CheckStatus::Critical
+    } else if problems.is_empty() {
+        CheckStatus::Ok
+    } else {
+        CheckStatus::Warning
     };
     (check_status, problems, fine)
 }
 
-/// The problem of a node that hasn't started yet: it waits for its cluster or recovers, and reports
-/// no problems itself.
+/// Builds the report for a node that hasn't started yet. Such a node is waiting for its cluster or
+/// recovering, and reports no problems itself.
 fn starts(why: String) -> ProblemReport {
     let advice =
         "run the command that this names; if it names none, wait until the node has started";
     ProblemReport::new("CRITICAL", "not_started", why, advice)
 }
 
-/// The problem when the leader is lost, and the node that serves still waits for the next one.
+/// Builds the report for a ready node that is waiting for a new leader to be elected.
 fn leaderless() -> ProblemReport {
     let advice = "look again in a few seconds: the nodes elect a leader by themselves";
     ProblemReport::new("WARNING", "no_leader", "no node leads at the moment".to_owned(), advice)
 }
 
-/// What a node reports of itself if it knows no leader that a majority follows.
+/// The problem kinds that a node reports if it knows no leader with a quorum.
 const LEADERLESS: [&str; 4] = ["leader_silent", "leader_alone", "no_leader", "no_majority"];
 
-/// The problem of a node that reaches no majority, with the members that are silent. It can't know
-/// whether they are down. `unheard` are the endpoints that didn't answer this command, either.
+/// Builds the report for a node that can't reach a quorum, listing the silent voters. The node
+/// can't know whether they are down. `unreachable_endpoints` didn't respond to this command either.
 fn lost_majority(endpoint: &str, members: &[Member], unheard: &[String]) -> Option<ProblemReport> {
     let voters = members.iter().filter(|member| member.voter);
     let silent: Vec<_> = voters.clone().filter(|member| member.silent.is_some()).collect();
@@ -206,7 +207,7 @@ fn two_clusters(one: &str, other: &str) -> ProblemReport {
     ProblemReport::new("WARNING", "other_cluster", what, advice)
 }
 
-/// The problem that a node reports about itself.
+/// Prefixes a node's own problem with the statement that its endpoint is not ready.
 fn does_not_serve(severity: &'static str, endpoint: &str, problem: ProblemReport) -> ProblemReport {
     let what = format!("{endpoint} is not ready: {}", problem.what);
     ProblemReport { severity, what, ..problem }

@@ -1,4 +1,4 @@
-//! `jeton cluster local-checks`, and what the status says about them.
+//! `jeton cluster local-checks`, and the notes on local checks in the cluster's status.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub async fn set(
     Ok(printout.json("record_kinds", kinds).note(note))
 }
 
-/// Says how many checks are answered locally, and which members make revocations wait.
+/// Returns notes on the share of checks served locally, and on members that delay revocations.
 pub fn notes(status: &ClusterStatus) -> Vec<String> {
     if status.local_checks.is_none() {
         return Vec::new();

@@ -1,6 +1,6 @@
 //! Finds the part of the manual that explains a problem and its remedy.
 
-/// Lists all problems. A newer node may report some that this release doesn't know.
+/// The page that lists all problems: the fallback for kinds that only a newer node knows.
 const ALL: &str = "docs/reference/health.md#problems";
 
 /// Returns the page for a kind of problem.

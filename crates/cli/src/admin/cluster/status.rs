@@ -28,12 +28,12 @@ impl From<Problem> for ProblemReport {
 }
 
 impl ProblemReport {
-    /// A problem that this command finds by itself, and that names no node.
+    /// Creates a report, without a node id, for a problem that the CLI itself detected.
     pub fn new(severity: &'static str, kind: &str, what: String, advice: &str) -> Self {
         Self { severity, kind: kind.to_owned(), what, advice: advice.to_owned(), node_id: None }
     }
 
-    /// Returns what is wrong, what to do, and where the manual explains it.
+    /// Formats the problem, its remedy and its manual page as one sentence.
     pub fn sentence(&self) -> String {
         let page = page(&self.kind);
         match self.advice.as_str() {
@@ -42,7 +42,7 @@ impl ProblemReport {
         }
     }
 
-    /// Formats the problem for programs.
+    /// Formats the problem as JSON.
     pub fn printout(self) -> Printout {
         Printout::default()
             .json("severity", self.severity)
@@ -138,7 +138,7 @@ pub fn role(member: &Member) -> &'static str {
     }
 }
 
-/// Returns the round trip between each two members in reach, if any is known.
+/// Formats the known round-trip times between reachable members.
 fn round_trips(members: &[Member]) -> Option<String> {
     let mut pairs: BTreeMap<(u64, u64), Duration> = BTreeMap::new();
     for member in members {
@@ -177,7 +177,8 @@ fn names(members: &[Member]) -> Option<String> {
     Some(format!("Certificates: {}", names.join(", ")))
 }
 
-/// Returns the members that prevent the next level. Only the leader knows the levels of all.
+/// Returns a note on the members that block the next level. Only the leader knows every member's
+/// level.
 fn level_waits(status: &ClusterStatus) -> Option<String> {
     let next = status.members.iter().filter_map(|member| member.level).max()?;
     if status.leader_id != Some(status.node_id) || next <= status.level {
@@ -192,7 +193,7 @@ fn level_waits(status: &ClusterStatus) -> Option<String> {
     })
 }
 
-/// Returns a member's state, as far as the answering node knows.
+/// Returns a member's state as the responding node sees it.
 pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
     if let Some(silent) = member.silent {
         return format!("unreachable for {}", rounded_duration(silent));
@@ -225,7 +226,7 @@ pub fn capitalized(words: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// Formats a running cluster for people: a row for each member, and everything else of interest.
+/// Formats a running cluster as a table of members, followed by notes.
 fn member_table(status: &ClusterStatus) -> Printout {
     let headings = [
         "NODE",

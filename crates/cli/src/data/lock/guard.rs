@@ -6,11 +6,11 @@
 //!     └── command       and everything that it starts
 //! ```
 //!
-//! A holder that is killed can't stop the command, and its lease ends soon. The system then sends
-//! SIGTERM to the guard. The guard has a part of the lease's time to end the command and everything
-//! that it has started. If the guard is killed, too, the system kills the command. The holder
-//! controls the guard by signals: SIGTERM is passed on to the command, and SIGUSR1 means that the
-//! command must end in time.
+//! A killed holder can't stop the command, and its lease expires soon. The kernel then sends
+//! SIGTERM to the guard, which has a fraction of the lease's TTL to stop the command and all its
+//! descendants. If the guard is killed too, the kernel kills the command. The holder controls the
+//! guard with signals: SIGTERM is forwarded to the command, and SIGUSR1 also starts the SIGKILL
+//! deadline.
 
 use std::ffi::OsString;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -29,15 +29,15 @@ use jeton_cli_base::output::errors::print_error;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
-/// The first word in the command line of a guard, and of a process that is about to become the
-/// command. No real command has these names.
+/// The first argument of a guard process. `EXEC_MARKER` likewise marks a process that is about to
+/// exec the command. Neither is the name of a real subcommand.
 const GUARD: &str = "=guard";
 const BEGIN: &str = "=begin";
-/// How long killed processes may take to disappear, and how often this is checked.
+/// Timeout for killed processes to exit.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
 const GONE_POLL: Duration = Duration::from_millis(5);
 
-/// Returns a command for this very program, even if its file was replaced.
+/// Returns a `Command` for the running executable, even if its file was replaced.
 fn this_program() -> Result<Command> {
     let mut program = if cfg!(target_os = "linux") {
         Command::new("/proc/self/exe")
@@ -48,8 +48,8 @@ fn this_program() -> Result<Command> {
     Ok(program)
 }
 
-/// How long a command has to end if its lock can't be kept. It must end before the lease does, and
-/// a part of the lease may have passed.
+/// Returns the time that a command gets to exit if its lease can't be renewed. The command must
+/// exit before the lease expires, and part of the TTL may already have passed.
 pub fn time_to_end(kill_after: Duration, ttl: Duration) -> Duration {
     kill_after.min(ttl / 3)
 }
@@ -58,8 +58,8 @@ pub fn time_to_end(kill_after: Duration, ttl: Duration) -> Duration {
 pub struct GuardedCommand(Child);
 
 impl GuardedCommand {
-    /// Starts a command. The main thread must call this: the system acts when the thread that
-    /// started the child ends, not only when the process does.
+    /// Starts a command under a guard. Must be called on the main thread: the kernel sends the
+    /// parent-death signal when the spawning thread exits, even if its process continues.
     pub fn start(
         command: &[OsString],
         variables: [(&str, String); 2],
@@ -97,7 +97,7 @@ impl GuardedCommand {
         self.signal(Signal::TERM);
     }
 
-    /// Ends the command with SIGTERM, and with SIGKILL if that doesn't help in time.
+    /// Stops the command with SIGTERM, followed by SIGKILL after the shutdown timeout.
     pub fn end(&self) {
         self.signal(Signal::USR1);
     }
@@ -115,7 +115,7 @@ pub fn code_of(ended: ExitStatus) -> i32 {
     ended.code().unwrap_or_else(|| 128 + ended.signal().unwrap_or_default())
 }
 
-/// Kills all processes below `root` until none is left.
+/// Kills the descendants of `root`, repeating until none is left or `KILL_TIMEOUT` passes.
 async fn gone_below(root: u32) {
     let until = Instant::now() + GONE_WITHIN;
     while process_tree::signal_below(root, Signal::KILL) > 0 && Instant::now() < until {
@@ -129,7 +129,7 @@ fn set_subreaper() {
     let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 }
 
-/// Asks the system to send a signal when the parent ends. Returns whether `parent` still exists.
+/// Requests `signal` on the parent's death. Returns whether `parent` is still the parent.
 fn tie_to(parent: i32, signal: Signal) -> bool {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(signal));
@@ -138,7 +138,7 @@ fn tie_to(parent: i32, signal: Signal) -> bool {
     getppid().map(Pid::as_raw_nonzero).is_some_and(|it| it.get() == parent)
 }
 
-/// Runs the guard, or becomes the command, if this process was started for that.
+/// Runs the guard or execs the command, if the first argument is one of the internal markers.
 pub fn run_if_requested() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     let role = words.next()?;
@@ -155,9 +155,8 @@ fn number<T: std::str::FromStr>(words: &[OsString], place: usize) -> Option<T> {
 
 /// Replaces this process by the command.
 fn exec_command(words: &[OsString]) -> ExitCode {
-    let (Some(guard), Some(format)) = (number(words, 0), words.get(1)) else {
-        return Exit::Usage.into();
-    };
+    let Some(guard) = number(words, 0) else { return Exit::Usage.into() };
+    let Some(format) = words.get(1) else { return Exit::Usage.into() };
     let Some((program, arguments)) = words.get(2..).and_then(|command| command.split_first())
     else {
         return Exit::Usage.into();
@@ -176,7 +175,8 @@ fn guard(words: &[OsString]) -> ExitCode {
         kill_after: Duration::from_millis(kill_after),
         without_holder: Duration::from_millis(left),
     });
-    let (Some(holder), Some(times)) = (number(words, 0), times) else { return Exit::Usage.into() };
+    let Some(holder) = number(words, 0) else { return Exit::Usage.into() };
+    let Some(times) = times else { return Exit::Usage.into() };
     // A single thread, the main one: see `GuardedCommand::start`.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let watched = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
@@ -191,7 +191,7 @@ fn guard(words: &[OsString]) -> ExitCode {
 struct KillDelays {
     /// Time between SIGTERM and SIGKILL while the holder exists.
     kill_after: Duration,
-    /// The same after the holder has gone, or if it can't keep the lock.
+    /// Time between SIGTERM and SIGKILL if the holder has exited or can't renew the lease.
     without_holder: Duration,
 }
 

@@ -1,10 +1,10 @@
-//! Finds the processes below another one in `/proc`. On systems without `/proc`, it finds none.
+//! Finds a process's descendants in `/proc`. Finds none on systems without `/proc`.
 
 use std::collections::BTreeMap;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-/// Sends a signal to all processes below `root`. Returns how many there are.
+/// Sends a signal to all descendants of `root`, and returns their number.
 pub fn signal_below(root: u32, signal: Signal) -> usize {
     let found = below(root, &parents());
     for pid in found.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
@@ -14,8 +14,7 @@ pub fn signal_below(root: u32, signal: Signal) -> usize {
     found.len()
 }
 
-/// Reaps ended orphans that are now children of this process, except `own`, for which other code
-/// waits.
+/// Reaps this process's zombie children, except `awaited_child`, which the caller waits for.
 pub fn reap_orphans(own: Option<u32>) {
     let this = std::process::id();
     let children = parents().into_iter().filter(|(pid, it)| it.parent == this && Some(*pid) != own);
@@ -28,7 +27,7 @@ pub fn reap_orphans(own: Option<u32>) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Process {
     parent: u32,
-    /// Whether the process has ended, and only waits to be reaped by its parent.
+    /// Whether the process has exited and is waiting to be reaped.
     ended: bool,
 }
 
@@ -49,7 +48,7 @@ fn process(stat: &str) -> Option<Process> {
     Some(Process { parent: fields.next()?.parse().ok()?, ended: state == "Z" || state == "X" })
 }
 
-/// Returns parents before their children: a parent that stops first starts no new child.
+/// Returns the descendants of `root`, parents first, so that a killed parent can't respawn a child.
 fn below(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
     let mut found = vec![root];
     let mut next = 0;

@@ -255,7 +255,8 @@ impl Operation {
             Self::DeleteRecords { kind, index_key } => Step::delete_records(kind, index_key.0),
             Self::Consume(it) => {
                 let new = Consumption::new(it.kind, it.key.0);
-                let new = with!(new, family = it.family.map(|it| it.0), guesser = it.guesser);
+                let family = it.family.map(|family| family.0);
+                let new = with!(new, family = family, guesser = it.guesser);
                 let new = if it.revoke_on_replay { new.revoke_on_replay() } else { new };
                 let new = if it.keep_value { new.keep_value() } else { new };
                 let shown = it.preconditions.iter();
@@ -419,7 +420,7 @@ fn printout(done: Transacted) -> anyhow::Result<Printout> {
     })
 }
 
-/// Formats the result of one operation for people.
+/// Formats the result of one operation as a table row.
 fn row(at: usize, it: &Value) -> [String; 3] {
     let text = |name: &str| it[name].as_str().map(str::to_owned);
     let result = match text("reason") {

@@ -67,14 +67,14 @@ pub(super) async fn list(
         .notes(gap))
 }
 
-/// The event at a position; `None` if none of the lists has it.
+/// Searches all event lists for the event at `position`.
 pub(super) async fn find(
     admin: &Admin,
     tenant: &str,
     at: Position,
     timeout: Duration,
 ) -> anyhow::Result<Option<Printout>> {
-    // The lists can be long, so all their pages share the time.
+    // The lists can be long, so all pages share one deadline.
     let deadline = Instant::now() + timeout;
     for kind in [EventKind::Revocation, EventKind::Suspension, EventKind::Theft] {
         let mut next = Some(String::new());

@@ -1,11 +1,11 @@
-//! Finds exceptions of a logout that would keep less than their author expects.
+//! Warns about `--except-…` flags that would spare less than the operator expects.
 
 use jeton_client::{Consistency, Error, FamilyView, Refusal, RevocationCause, SubjectId, Tenant};
 
 use super::RevokeArgs;
 
-/// Returns a sentence for each doubtful exception. One that can't be read raises no doubt, because
-/// the logout must stay possible.
+/// Returns a warning for each exception that may be ineffective. A failed read produces no warning,
+/// because it must not block the logout.
 pub async fn doubts(tenant: &Tenant, args: &RevokeArgs) -> Vec<String> {
     let newest = Consistency::Linearizable;
     let timeout = args.connection.timeout;
@@ -50,7 +50,7 @@ fn of_state(
     Some(format!("The {name} belongs to {owner}, not to {subject}."))
 }
 
-/// A family that is excepted still ends with its session or its parent.
+/// Warns if an excepted family would still end with its session or its parent.
 fn of_roots(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
     let is_kept = |id: &str| args.except_session.iter().any(|it| it == id);
     let session = view.session.as_ref().filter(|it| !is_kept(it.as_str()));

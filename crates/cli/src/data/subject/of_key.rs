@@ -1,4 +1,4 @@
-//! `jeton subject of-key`: asks a node whose a key of the Redis protocol is.
+//! `jeton subject of-key`: looks up the user who owns a Redis key.
 
 use anyhow::{Context as _, bail};
 use clap::Args;

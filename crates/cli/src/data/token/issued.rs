@@ -4,7 +4,7 @@ use jeton_client::{Generation, Issued, Position};
 
 use jeton_cli_base::output::Printout;
 
-/// Builds the printout with an issued token. Only here does a token leave as text, as requested.
+/// Formats an issued token. This deliberately prints the token in plain text.
 pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {
     let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
     let over = "The tenant keeps more families than its soft quota.";
@@ -21,7 +21,7 @@ pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Print
         .notes(issued.over_soft_quota.then_some(over))
 }
 
-/// Builds the printout for a token whose sibling, of generation `head`, is newer.
+/// Formats the response to a token that generation `head` has superseded.
 pub fn superseded(head: Generation, position: Position) -> Printout {
     Printout::result("SUPERSEDED")
         .labelled("head_generation", "head", head.0)

@@ -86,7 +86,7 @@ impl FilterArgs {
     }
 }
 
-/// Returns one page. Requests more by itself if the cluster returned a short page.
+/// Lists up to `--limit` families, fetching more pages if the cluster returns a short one.
 pub async fn list(
     args: &ListArgs,
     tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
@@ -118,7 +118,7 @@ pub async fn list(
     }
 }
 
-/// Formats a family, with the time after its last rotation at which it ends.
+/// Formats a family with its idle lifetime.
 fn printout(view: FamilyView) -> Printout {
     let idle_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
     let idle = view.dead.is_none().then(|| duration::show(idle_ms));

@@ -31,7 +31,8 @@ impl TokenArgument {
         Self::parse(&secret_args::text(argument)?)
     }
 
-    /// Parses a token, and ignores what was copied along with it. Errors don't contain the token.
+    /// Parses a token, ignoring pasted quotes, whitespace and a `Bearer` prefix. Errors never
+    /// contain the token.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let text = secret_args::bare_token(text);
         let wrong = |error: &dyn std::fmt::Display| Usage::error(format!("the token: {error}"));

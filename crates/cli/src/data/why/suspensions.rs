@@ -1,4 +1,4 @@
-//! Names the suspensions that keep a user out, and the command that lifts each.
+//! Lists the suspensions that block a user, and the command that lifts each.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use jeton_client::{FamilyView, Refusal, RevocationCause};
 
 use jeton_cli_base::output::time;
 
-/// Pages of the tenant's suspensions that are searched.
+/// The maximum number of pages of suspensions to search.
 const PAGES_MAX: usize = 100;
 
-/// A sentence for each suspension of a user, of their logins, or of the apps of those.
+/// Returns a note for each suspension that affects the user, their logins or their clients.
 pub async fn notes(
     admin: &Admin,
     tenant: &str,
@@ -72,7 +72,7 @@ async fn in_force(admin: &Admin, tenant: &str, timeout: Duration) -> Result<Vec<
     bail!("the tenant has too many suspensions to search")
 }
 
-/// A name as the value of a flag. It stays text when the command is pasted into a shell.
+/// Formats `name` as a flag's value, including the separator, and shell-quotes it if necessary.
 fn value(name: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "@._-".contains(it);
     if name.chars().all(is_plain) && !name.starts_with('-') {

@@ -1,4 +1,4 @@
-//! Reads the passphrase of a backup from a file, in any form that editors save.
+//! Reads a backup's passphrase from a file, in any encoding that editors produce.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The file of a backup that is being read. It is read more than once, so data from a pipe is kept
-//! in a temporary file without a name.
+//! Opens a backup for reading. A backup is read more than once, so data from a pipe is spooled to
+//! an anonymous temporary file.
 
 use std::fs::File;
 use std::io;
@@ -11,13 +11,13 @@ use anyhow::Context as _;
 use super::passphrase::PassphraseArgs;
 use jeton_cli_base::output::exit::Usage;
 
-/// The name that stands for standard input and output.
+/// The path that denotes standard input or output.
 pub const STANDARD: &str = "-";
 
 /// A backup that can be read more than once, even if it came from a pipe.
 pub struct BackupSource {
     path: PathBuf,
-    /// Data from a pipe. It is deleted when this is dropped.
+    /// The temporary copy of piped data, deleted on drop.
     _kept: Option<File>,
 }
 

@@ -1,7 +1,7 @@
-//! `jeton backup restore-tenant`: returns deleted records of one tenant to a running cluster.
+//! `jeton backup restore-tenant`: restores one tenant's deleted records into a running cluster.
 //!
-//! Each record is put on its own, with the position that revocations are compared with. So what an
-//! interrupted restore leaves is complete for itself, and repeating it adds the rest.
+//! Each record is written separately, with the origin that revocations are compared against. An
+//! interrupted restore therefore leaves only complete records, and a rerun adds the rest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::node::returning;
 use jeton_cli_base::output::Printout;
 use jeton_cli_base::output::exit::Usage;
 
-/// Number of records that are put at the same time.
+/// The maximum number of concurrent record writes.
 const AT_ONCE: usize = 64;
 
 const REVOKED_HINT: &str = "To return records after jeton revoke --tenant-wide or jeton tenant \
@@ -41,7 +41,7 @@ pub struct Selection {
     dry_run: bool,
 }
 
-/// What became of a record.
+/// The outcome of restoring one record.
 #[derive(Clone, Copy, PartialEq)]
 enum Outcome {
     Restored,
@@ -50,7 +50,7 @@ enum Outcome {
     Ended,
 }
 
-/// Puts the tenant's records, and returns what became of them.
+/// Writes the selected records to the tenant, and returns a summary of the outcomes.
 pub async fn restore(
     mut records: TenantRecords,
     admin: &Admin,
@@ -59,7 +59,7 @@ pub async fn restore(
     timeout: Duration,
 ) -> anyhow::Result<Printout> {
     selection.check(&records, tenant)?;
-    // The backup doesn't know the declarations that were made after it.
+    // Query the cluster, since kinds may have been declared after the backup was taken.
     let declared = admin.record_kinds_with_logins(tenant.id().as_str(), timeout).await?;
     let holds_logins = |name: &str| {
         declared.iter().any(|(kind, _, logins)| kind.as_str() == name && *logins == Some(true))
@@ -69,7 +69,8 @@ pub async fn restore(
             "--kind {named}: this kind is declared to hold logins, which never return"
         )));
     }
-    let (mut counts, mut kinds) = ([0_u64; 4], BTreeMap::<String, u64>::new());
+    let mut counts = [0_u64; 4];
+    let mut kinds = BTreeMap::<String, u64>::new();
     while let Some(mut page) = records.next_records()? {
         page.retain(|record| {
             selection.has(record.kind.as_str()) && !holds_logins(record.kind.as_str())
@@ -122,7 +123,7 @@ impl Selection {
         self.kinds.is_empty() || self.kinds.iter().any(|named| named == kind)
     }
 
-    /// Refuses a kind of which nothing can return: it is probably misspelt.
+    /// Rejects a `--kind` that has no restorable records, since it is probably misspelt.
     fn check(&self, records: &TenantRecords, tenant: &Tenant) -> anyhow::Result<()> {
         let kinds = records.backup.survey.lasting_kinds().filter(|(of, ..)| *of == tenant.id());
         let kinds: Vec<&str> = kinds.map(|(_, kind, _)| kind.as_str()).collect();
@@ -160,7 +161,7 @@ impl Selection {
         let new = index.iter().copied().fold(new.create_only(), NewRecord::index_key);
         let mut outcome = tenant.put_record(new, timeout).await.map(|_| Outcome::Restored);
         if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {
-            // An end or roots that the record has got since must stay.
+            // Update in place, to preserve any expiry or roots that were added after the backup.
             let update = RecordUpdate::new(kind, key).value(value).index_keys(index);
             outcome = tenant.update_record(update, timeout).await.map(|_| Outcome::Replaced);
         }

@@ -14,7 +14,7 @@ const APPS: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// Does nothing if an earlier start has left logins.
+/// Creates the example logins, unless the tenant already has data from an earlier run.
 pub(super) async fn create(tenant: &Tenant) -> Result<()> {
     let found = tenant.count_all_matching(&Cut::of_whole_tenant(), CALL_TIMEOUT).await?;
     if found.families + found.sessions + found.records + found.redis_keys > 0 {

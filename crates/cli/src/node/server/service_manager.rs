@@ -1,9 +1,9 @@
-//! Reports the node's state to a service manager by systemd's notify protocol (`sd_notify(3)`): why
-//! it doesn't serve yet, that it serves, that it reloads its configuration, that it stops.
+//! Reports the node's state to a service manager with systemd's notify protocol (`sd_notify(3)`):
+//! not ready (with the reason), ready, reloading or stopping.
 //!
-//! A node that waits for other nodes counts as started after [`START_TIME`]. Otherwise `systemctl
-//! restart` would never return on the first node after a full stop, and a script never come to the
-//! second one.
+//! A node that is waiting for peers is reported as started after [`STARTUP_TIMEOUT`]. Otherwise,
+//! after a full stop, `systemctl restart` would block forever on the first node, and a script would
+//! never reach the second.
 //!
 //! Without `NOTIFY_SOCKET` in the environment nothing happens. A manager that doesn't read its
 //! socket never blocks the node, and a crash leaves nothing behind.
@@ -23,22 +23,22 @@ use tracing::warn;
 
 /// The variable with the address of the manager's socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
-/// How long a start may take for the manager, and so for the command that waits for it.
+/// The time after which the node is reported as started even if it is not ready.
 const START_TIME: Duration = Duration::from_secs(30);
-/// How long a manager may take to make room for a message.
+/// Timeout for sending a notification while the manager's socket is full.
 const SEND_TIME: Duration = Duration::from_secs(1);
 
 /// The socket on which the service manager receives notifications, if there is one.
 #[derive(Debug)]
 pub struct ServiceManager {
     socket: Option<UnixDatagram>,
-    /// Whether the manager takes the node for started. Messages about a reload would imply that,
-    /// too.
+    /// Whether the node has been reported as started. Reload notifications are suppressed until
+    /// then, because they would imply readiness.
     knows: AtomicBool,
 }
 
 impl ServiceManager {
-    /// Connects to the manager that started this process, if it wants messages.
+    /// Connects to the socket in `NOTIFY_SOCKET`, if that variable is set.
     pub fn of_environment() -> Self {
         let socket = std::env::var_os(SOCKET).filter(|name| !name.is_empty()).and_then(|name| {
             let connected = connect(&name);
@@ -47,8 +47,8 @@ impl ServiceManager {
         Self { socket, knows: AtomicBool::new(false) }
     }
 
-    /// Reports why the node doesn't serve yet, and then that it serves; after [`START_TIME`] that
-    /// it has started, in any case.
+    /// Reports why the node is not ready until it becomes ready. Sends `READY=1` at that point, or
+    /// after [`STARTUP_TIMEOUT`] at the latest.
     pub async fn follow(&self, mut why_not: watch::Receiver<Option<String>>) -> Infallible {
         let started = sleep(START_TIME);
         tokio::pin!(started);
@@ -70,7 +70,7 @@ impl ServiceManager {
         pending().await
     }
 
-    /// Reloads the configuration, and reports its beginning and end.
+    /// Calls `reload`, and notifies the manager before and after.
     pub fn reloading(&self, reload: impl FnOnce()) {
         let now = clock_gettime(ClockId::Monotonic);
         let now_us = now.tv_sec * 1_000_000 + now.tv_nsec / 1_000;

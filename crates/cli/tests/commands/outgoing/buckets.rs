@@ -1,4 +1,4 @@
-//! Automatic backups: one that opens is always left, or `jeton cluster check` is critical.
+//! Tests automatic backups: either a valid backup exists, or `jeton cluster check` is critical.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::{PATIENCE, code, errors, jeton, json};
 const KEY: &str = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret";
 const TRIED: &str = "jeton_backup_trial_time_seconds ";
 
-/// A node that has made a backup, and makes another each second.
+/// Starts a node that takes a backup every second, and waits for the first one.
 async fn backing_up(dir: &Path, url: &str, keep: usize, variables: &str) -> Node {
     let node = Node::start(dir, &flags(url, keep), variables).await;
     node.shows_metric(TRIED).await;
@@ -28,13 +28,13 @@ fn flags(url: &str, keep: usize) -> String {
     )
 }
 
-/// Waits until so many more requests contain this text.
+/// Waits for `count` further requests that contain `text`.
 async fn more(storage: &Mutex<Storage>, count: usize, text: &str) {
     let before = storage.lock().count(text);
     until(text, async || storage.lock().count(text) >= before + count).await;
 }
 
-/// How many of the stored backups open.
+/// Returns the number of stored backups that pass verification.
 fn whole(storage: &Mutex<Storage>, dir: &Path) -> usize {
     let opens = |object: &&Vec<u8>| {
         std::fs::write(dir.join("copy"), object).unwrap();
@@ -43,7 +43,7 @@ fn whole(storage: &Mutex<Storage>, dir: &Path) -> usize {
     storage.lock().objects.values().filter(opens).count()
 }
 
-/// `JETON_ROUNDS` lengthens the sequence, and `JETON_SEED` draws another one.
+/// `JETON_ROUNDS` sets the number of faults, and `JETON_SEED` their random order.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_sequence_of_faults_and_crashes_deletes_the_last_backup_that_opens() {
     use Fault::*;
@@ -101,7 +101,7 @@ async fn an_older_backup_under_the_newest_name_is_replaced() {
     let (storage, url) = Storage::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = backing_up(dir.path(), &url, 0, KEY).await;
-    // Names have whole seconds, so the first content may be as recent as the second name claims.
+    // Names have a resolution of one second, so the first two backups may appear equally recent.
     until("there are three backups", async || storage.lock().objects.len() > 2).await;
     node.kill().await;
     let oldest = storage.lock().objects.values().next().unwrap().clone();
@@ -181,7 +181,7 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
         client.tenant("acme").unwrap().put_record(record, PATIENCE).await.unwrap();
     }
     node.kill().await;
-    // Nothing listens there, and the mock plays the proxy.
+    // Nothing listens at the S3 endpoint, so uploads succeed only through the mock as a proxy.
     let behind = format!("http://{}", jeton_harness::ports::free_address().unwrap());
     backing_up(dir.path(), &behind, 1, &format!("{KEY} HTTP_PROXY={url}")).await.kill().await;
     assert!(storage.lock().count(&format!("PUT {behind}/bucket/")) > 0);

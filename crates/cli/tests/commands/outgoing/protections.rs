@@ -1,4 +1,4 @@
-//! A node and its callers say which protection is missing, or has refused them.
+//! Tests the reports of missing protections and of rejected credentials.
 
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -6,7 +6,7 @@ use tokio::process::Command;
 use super::{Node, log};
 use crate::{errors, jeton};
 
-/// A directory with an authority, the certificate `node`, and the revoked certificate `stolen`.
+/// Creates a directory with a CA, the certificate `node`, and the revoked certificate `stolen`.
 pub async fn certificates() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let steps = [

@@ -1,4 +1,4 @@
-//! No cluster takes a call that is meant for another one.
+//! Tests that a cluster rejects requests that are meant for another cluster.
 
 use super::{Node, until};
 use crate::{errors, jeton, json};
@@ -49,7 +49,7 @@ async fn a_cluster_with_logins_refuses_all_calls_once_an_older_one_has_logins_to
     let real = Node::start(dirs[1].path(), &flags, "").await;
     real.reports(&["older_cluster"]).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
-    // Meanwhile it confirms nothing that a caller takes for a logout.
+    // While both clusters exist, the node must not acknowledge any write that could be a logout.
     for command in ["DEL a", "GETDEL a", "EXPIRE a 0", "FLUSHDB", "SET a out"] {
         let words: Vec<_> =
             command.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();

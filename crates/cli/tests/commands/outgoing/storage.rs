@@ -1,5 +1,5 @@
-//! A mock of S3 that gives the answers that one hopes not to get. Like a bucket with Object Lock it
-//! demands checksums, and like Google's it lists in another namespace. A page has two names.
+//! A mock S3 server with fault injection. It requires checksums, like a bucket with Object Lock,
+//! and lists objects in Google Cloud Storage's XML namespace, two per page.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Fault {
-    /// It changes a byte after it has checked the checksum.
+    /// Corrupts one byte of an upload after verifying its checksum.
     DamagesUploads,
     CutsUploads,
-    /// It acknowledges uploads, and stores nothing.
+    /// Acknowledges uploads without storing them.
     LosesUploads,
-    /// It stores an older object under the new name.
+    /// Stores an older object under the new name.
     MixesUp,
     DamagesDownloads,
     Delays,
@@ -45,7 +45,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Returns the storage and its URL. It serves credentials at `/sts`.
+    /// Starts the mock, and returns its state and URL. The mock also serves credentials at `/sts`.
     pub async fn start() -> (Arc<Mutex<Self>>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -61,7 +61,7 @@ impl Storage {
         (storage, url)
     }
 
-    /// How many requests contain this text.
+    /// Returns the number of received requests that contain `text`.
     pub fn count(&self, text: &str) -> usize {
         self.requests.iter().filter(|request| request.contains(text)).count()
     }
@@ -152,7 +152,7 @@ async fn serve(
     Ok(Response::builder().status(status).header("ETag", "1").body(body.into()).unwrap())
 }
 
-/// Credentials that are named after the token, and must be renewed at once.
+/// Returns already expired credentials whose key id is `token`, which forces a refresh.
 fn credentials(token: &str) -> Vec<u8> {
     let words = format!(
         "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{token}</AccessKeyId>\
