@@ -1,5 +1,5 @@
-//! Passes the commit that it is built from to the shipped binary. Other binaries don't get it: they
-//! would be linked again after each commit.
+//! Embeds the Git commit in release builds. Other builds omit it, to avoid relinking after every
+//! commit.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,13 +11,13 @@ fn main() {
     println!("cargo:rustc-env=JETON_COMMIT={}", commit.trim());
 }
 
-/// That of the working tree; `None` for sources that came without one.
+/// Returns the checked-out commit, or `None` outside a release build or a Git checkout.
 fn commit() -> Option<String> {
     let root = Path::new("../..");
     if std::env::var("PROFILE").as_deref() != Ok("release") || !root.join(".git").exists() {
         return None;
     }
-    // Written by every commit, pull and checkout.
+    // The reflog changes on every commit, pull and checkout.
     let log = git(root, &["rev-parse", "--git-path", "logs/HEAD"])?;
     println!("cargo:rerun-if-changed={}", root.join(log).display());
     git(root, &["rev-parse", "--short=12", "HEAD"])

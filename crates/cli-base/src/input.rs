@@ -1,5 +1,5 @@
-//! Reads what the user gives a command: arguments, flags that several commands share, environment
-//! variables and secrets. It also creates the client that these describe.
+//! Reads a command's input: arguments, shared flags, environment variables and secrets. Also
+//! creates the client from the connection flags.
 
 pub mod argv;
 pub mod connect;

@@ -1,4 +1,4 @@
-//! What all commands of the `jeton` program need: their input, their output, and long work.
+//! Shared support for all `jeton` commands: input, output and long-running work.
 //!
 //! The modules are declared from the lowest layer up. Each may import only from those before it.
 

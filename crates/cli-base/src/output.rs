@@ -34,12 +34,12 @@ pub enum Format {
 }
 
 impl Format {
-    /// Prints a result. It is no error if the reader has gone (`| head`).
+    /// Prints a result. A closed pipe (`| head`) is not an error.
     pub fn print(self, printout: &Printout) -> anyhow::Result<()> {
         self.print_next(printout).map(drop)
     }
 
-    /// Prints one of many results. Returns whether the output still has a reader.
+    /// Prints one result of a stream. Returns `false` if the reader has closed the pipe.
     pub fn print_next(self, printout: &Printout) -> anyhow::Result<bool> {
         write(&self.text_on(printout, Screen::of(io::stdout()))?)
     }
@@ -58,7 +58,7 @@ impl Format {
     }
 }
 
-/// Writes to standard output. Returns whether it still has a reader.
+/// Writes to standard output. Returns `false` if the reader has closed the pipe.
 pub fn write(text: &str) -> anyhow::Result<bool> {
     let mut out = io::stdout().lock();
     match without_progress(|| out.write_all(text.as_bytes()).and_then(|()| out.flush())) {
@@ -68,7 +68,7 @@ pub fn write(text: &str) -> anyhow::Result<bool> {
     }
 }
 
-/// Waits until the reader of a pipe on standard output has gone. Never returns without a pipe.
+/// Waits until the reader closes standard output. Never returns if the output is not a pipe.
 pub async fn reader_gone() {
     let pipe = io::stdout().as_fd().try_clone_to_owned();
     let ended = async {
@@ -81,7 +81,7 @@ pub async fn reader_gone() {
     }
 }
 
-/// Writes a line to standard error. It is no error if the terminal has gone.
+/// Writes a line to standard error. Ignores write errors, such as a closed terminal.
 pub fn say(line: &str) {
     // JSON stays on one line.
     let screen = if line.starts_with('{') { Screen::default() } else { Screen::of(io::stderr()) };

@@ -1,4 +1,4 @@
-//! Runs the long work of commands: in parallel, with progress messages, and until a signal ends it.
+//! Support for long-running commands: concurrency, progress reporting and signal handling.
 
 pub mod interrupt;
 pub mod parallel;
@@ -9,5 +9,5 @@ use std::pin::Pin;
 
 use crate::output::exit::Exit;
 
-/// A running command. It is boxed so that its own crate compiles it, and not the caller's.
+/// A running command. Boxing compiles the future in the command's crate instead of the caller's.
 pub type CommandFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<Exit>> + 'a>>;

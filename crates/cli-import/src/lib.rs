@@ -1,4 +1,4 @@
-//! The commands that move data from another store into a cluster. Both are ordinary callers.
+//! The commands that import data from another store. Both access the cluster as ordinary clients.
 
 pub mod redis;
 pub mod tokens;

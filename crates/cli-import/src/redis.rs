@@ -5,8 +5,8 @@
 //!  source: all shards ─▶ scan, keys ─▶ copy: what has changed there ─▶ write ─▶ target: any node
 //! ```
 //!
-//! A journal in the cluster remembers what was copied. So a session that ended in the cluster
-//! doesn't return, and one that ended in Redis ends in the cluster. Nothing is written to Redis.
+//! A journal in the cluster records the copied keys. It keeps a later run from reviving sessions
+//! that ended in the cluster, and lets logouts in Redis propagate. Nothing is written to Redis.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -50,12 +50,12 @@ use server::Access;
 use source::RedisSource;
 use target::ClusterTarget;
 
-/// Pause between two passes.
+/// Delay between two passes.
 const PAUSE: Duration = Duration::from_secs(1);
-/// After a signal, the current page may take this long. A later run then knows all its copies.
+/// Timeout for finishing the current page after a signal, so that its copies reach the journal.
 const LAST_PAGE_TIME: Duration = Duration::from_secs(5);
 
-/// How long a run that follows Redis waits for the cluster. A new run would know less.
+/// How long follow mode waits out a cluster outage. Restarting would lose in-memory state.
 const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
 
 const STOPPED: &str = "the import has stopped, and Jeton keeps its copies for a new run";
@@ -131,7 +131,7 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
     let config = connect::config(&connection)?;
     let timeout = connection.timeout;
     let client = jeton_client::Client::connect(config.clone()).await?;
-    // The protocol would use the tenant "default" for an unknown one.
+    // Check that the tenant exists: the Redis protocol would fall back to "default".
     client.admin().get_tenant(&tenant.tenant, timeout).await?;
     let tenant = client.tenant(&tenant.tenant)?;
     let clock = ClusterClock(client.admin().status(timeout).await?.clock, Instant::now());
@@ -160,14 +160,14 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
     } else {
         let mut journal =
             Journal::read(tenant, db, &place, target.clock().await?, outage_max).await?;
-        // A rehearsal ends with an empty database.
+        // An empty database means that the earlier runs were rehearsals.
         if journal.has_unmet_keys() && !target.has_any_key().await? {
             say("The database is empty, so what earlier runs have copied is copied again.");
             journal.clear().await?;
         }
         let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
         let copied = copy(&mut copier, &redis, &notes, format).await;
-        // An unfinished pass has copies to note, too. Its own error is the one to report.
+        // Journal the copies of a failed pass too, but report the error of the pass.
         let _ = tokio::time::timeout(timeout, copier.save()).await;
         let all = copied.context(STOPPED)?;
         all.conclude(&copier.compare().await?, notes)
@@ -176,8 +176,8 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
     Ok(if is_success { Exit::Ok } else { Exit::Refused })
 }
 
-/// Copies all keys. Without `--once`, it then copies changes until a signal comes, and once more
-/// after that. Returns the sum of all passes.
+/// Copies all keys. Without `--once`, then follows changes until a signal arrives, and runs a final
+/// pass. Returns the totals of all passes.
 async fn copy(
     copier: &mut Copier<'_>,
     args: &RedisArgs,
@@ -203,7 +203,7 @@ async fn copy(
         let mut counts = copier.pass(&AtomicBool::new(false)).await?;
         let is_repeated = counts.refused == all.refused;
         all.add(&counts);
-        // Each pass tries them again, and each reason is printed once.
+        // Every pass retries refused keys, so don't print the same refusals again.
         if is_repeated {
             counts.refused.0.clear();
         }
@@ -213,12 +213,12 @@ async fn copy(
     }
     say("Copying the last changes.");
     copy_all(copier, &mut all, &mut signals).await?;
-    // Nodes before release 0.4.0 hide the keys of users who were suspended at first.
+    // Check again: nodes before 0.4.0 hide a user's keys while the user is suspended.
     copier.find_vanished(args.delete_vanished, &mut all).await?;
     Ok(all)
 }
 
-/// Makes passes until one has seen all keys, unless a signal comes.
+/// Runs passes until one has seen all keys. Fails if a signal arrives first.
 async fn copy_all(
     copier: &mut Copier<'_>,
     all: &mut Counts,
@@ -227,8 +227,8 @@ async fn copy_all(
     let is_stopped = AtomicBool::new(false);
     let mut passes = pin!(async {
         all.add(&copier.pass(&is_stopped).await?);
-        let mut repeats = copier.has_lapsed_keys;
-        while std::mem::take(&mut repeats) || !copier.has_seen_all() {
+        let mut needs_repeat = copier.has_lapsed_keys;
+        while std::mem::take(&mut needs_repeat) || !copier.has_seen_all() {
             all.add(&copier.pass(&is_stopped).await?);
         }
         Ok(())

@@ -2,11 +2,11 @@
 //! using them.
 //!
 //! ```text
-//!  source ─▶ rows ─▶ columns ─▶ entry: active or not ─▶ repeats ─▶ transfer ─▶ report
+//!  source ─▶ rows ─▶ columns ─▶ entry: active or not ─▶ duplicates ─▶ transfer ─▶ report
 //! ```
 //!
-//! The file is read several times, and never kept in memory. Nothing is written before all of it
-//! was checked.
+//! The file is read several times, and never held in memory. Nothing is written until the whole
+//! file has been validated.
 //!
 //! Each token becomes a family of opaque tokens. The family's id is derived from the token, so a
 //! repeated import finds the existing family. After a file was imported completely, the tenant
@@ -63,7 +63,7 @@ use transfer::Transfer;
 
 /// The kind of records that store the digests of imported files.
 const TAKEN: &str = "jeton.import";
-/// The least time limit for a token, since many others are being sent.
+/// The minimum timeout per request, which allows for queueing behind many concurrent requests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const NOTES: &str = "\
@@ -188,7 +188,7 @@ async fn import(
     };
     let is_known = !args.again && report.wrong == 0 && was_imported(&tenant, key, timeout).await?;
     if args.all_or_nothing && report.wrong == 0 && !is_known {
-        // Only the cluster knows some errors, such as a suspended user.
+        // Only the cluster can detect some errors, such as a suspended user.
         let mut rehearsal = file.check(&reading, end_max)?;
         file.send(&reading, &transfer(true), Pass::Active, &mut rehearsal).await?;
         if rehearsal.wrong > 0 {
@@ -217,27 +217,27 @@ async fn import(
 async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
     match tenant.get_record(TAKEN, key, Consistency::Linearizable, timeout).await {
         Ok(_) => Ok(true),
-        // A restore ends such records.
+        // Restoring a backup revokes these records.
         Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
-/// The rows that are sent together.
+/// Selects the rows that one pass over the file sends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     Active,
     Ended,
 }
 
-/// The file, and the flags that say how to read it.
+/// The export file, and the flags that control its parsing.
 struct ExportFile<'a> {
     args: &'a ImportArgs,
     source: Source,
     repeats: Arc<Repeats>,
 }
 
-/// The number of a line, and what its row says or why it is wrong.
+/// A line number, and the row's content or error message.
 type ReadRow = (usize, Result<RowContent, String>);
 
 impl ImportArgs {
@@ -245,7 +245,7 @@ impl ImportArgs {
         Choices { columns: &self.column, ignored: &self.ignore }
     }
 
-    /// An error about the whole file.
+    /// Creates a usage error that concerns the whole file.
     fn refuse(&self, why: impl std::fmt::Display) -> anyhow::Error {
         Usage::error(format!("{}: {why}", self.file.display()))
     }
@@ -260,7 +260,7 @@ impl ExportFile<'_> {
         Ok(rows.map_err(|why| args.refuse(why))?.map(|row| row.map_err(|why| args.refuse(why))))
     }
 
-    /// Finds out what the columns mean.
+    /// Scans the file to infer the meaning of its columns.
     fn survey(&mut self) -> anyhow::Result<Reading> {
         let args = self.args;
         let mut survey = Survey::default();
@@ -308,7 +308,7 @@ impl ExportFile<'_> {
         Ok(())
     }
 
-    /// Counts the rows. No family may last beyond `end_max`.
+    /// Validates and counts the rows. `expiry_max` is the latest expiry that the tenant allows.
     fn check(&mut self, reading: &Reading, end_max: UnixMs) -> anyhow::Result<ImportReport> {
         let mut report = ImportReport::default();
         for row in self.contents(reading)? {
@@ -322,12 +322,12 @@ impl ExportFile<'_> {
         Ok(report)
     }
 
-    /// Returns the key for the file and the flags that affect how it is read.
+    /// Returns the record key for this import: a digest of the file and its parsing flags.
     fn key(&mut self) -> anyhow::Result<KeyDigest> {
         let ImportArgs { client, lifetime, utc, column, ignore, issued_at, date_order, .. } =
             self.args;
         let mut hash = Sha256::new_with_prefix(format!("{client:?} {lifetime:?} {utc} "));
-        // Without these flags, the key is that of earlier releases.
+        // Without these flags, the key must match the key that earlier releases computed.
         if !column.is_empty() || !ignore.is_empty() || issued_at.is_some() || date_order.is_some() {
             hash.update(format!("{column:?} {ignore:?} {issued_at:?} {date_order:?} "));
         }
@@ -340,7 +340,7 @@ impl ExportFile<'_> {
         Ok(KeyDigest(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes")))
     }
 
-    /// Sends some of the rows to the cluster, many at a time.
+    /// Sends the rows that `pass` selects to the cluster, concurrently.
     async fn send(
         &mut self,
         reading: &Reading,

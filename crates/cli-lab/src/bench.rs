@@ -1,5 +1,4 @@
-//! `jeton bench`: measures a cluster of real processes, and its client, on this machine, or a
-//! running cluster.
+//! `jeton bench`: benchmarks local node processes and their client, or an existing cluster.
 
 mod check;
 mod clock;

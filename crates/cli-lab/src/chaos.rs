@@ -1,8 +1,8 @@
-//! `jeton chaos`: attacks a cluster of real processes, and checks that every promise is kept.
+//! `jeton chaos`: injects faults into a cluster of real processes, and verifies its guarantees.
 //!
-//! As root, it first gets a network and mounts of its own (`unshare`), and keeps its process id. So
-//! networks and disks of the nodes can't touch the machine's, and the kernel removes them with the
-//! last process, also after SIGKILL.
+//! As root, the command first re-executes itself in new network and mount namespaces (`unshare`),
+//! keeping its process id. This isolates the nodes' networks and disks from the host's, and the
+//! kernel removes them when the last process exits, even after SIGKILL.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -25,9 +25,9 @@ use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use jeton_cli_base::runtime::progress::timed;
 
-/// Names the network of this process.
+/// The symlink that identifies this process's network namespace.
 const NETWORK: &str = "/proc/self/ns/net";
-/// How many violations are described.
+/// The maximum number of violations to print.
 const PRINTED_MAX: usize = 20;
 
 const HELP: &str = "\
@@ -95,7 +95,7 @@ pub struct ChaosArgs {
     /// node, put its number first: `2:state_engine=sled`.
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     pub settings: Vec<(String, String)>,
-    /// The network that this process had before it got one, and mounts, of its own.
+    /// The network namespace that this process had before `unshare`.
     #[arg(long, hide = true)]
     pub isolated: Option<PathBuf>,
 }
@@ -145,7 +145,7 @@ async fn test(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if report.ok() { Exit::Ok } else { Exit::Refused })
 }
 
-/// Starts this program again in namespaces of its own. Returns only if this machine allows none.
+/// Re-executes this program in new namespaces. Returns `Ok` only if namespaces are unavailable.
 fn isolate() -> anyhow::Result<()> {
     const NAMESPACES: [&str; 3] = ["--net", "--mount", "--"];
     let unshare = || {

@@ -26,11 +26,11 @@ use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use report::{is_ok, printout};
 use view::{NodeLine, View};
 
-/// How long three nodes may take to form a cluster.
+/// Timeout for the three nodes to form a cluster.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// How much longer a busy machine may take until every event has happened once.
+/// The extra time that a slow machine gets for every kind of event to happen once.
 const SLOW_MACHINE: Duration = Duration::from_secs(60);
-/// How many violations are described.
+/// The maximum number of violations to print.
 const PRINTED_MAX: usize = 20;
 
 const HELP: &str = "\
@@ -150,7 +150,7 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
     Ok(drill)
 }
 
-/// Updates the view until the work ends.
+/// Updates the view until the task is aborted.
 async fn watch(
     view: Arc<Mutex<View>>,
     recorder: Recorder,
@@ -197,8 +197,8 @@ fn describe(event: &Moment) -> String {
     }
 }
 
-/// A new seed.
+/// Returns a random seed.
 pub(crate) fn random_seed() -> anyhow::Result<u64> {
-    // Short enough to type.
+    // Use only 32 bits, so that the seed is short enough to type.
     Ok(u64::from(getrandom::u32().map_err(|error| anyhow::anyhow!("no randomness: {error}"))?))
 }

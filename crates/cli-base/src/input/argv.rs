@@ -1,14 +1,13 @@
 //! Prepares the command line for the parser, so that identifiers may begin with a dash.
 //!
-//! One in 64 base64url identifiers begins with a dash, and the parser treats it as a flag. Here a
-//! word that begins with a dash and is no flag of its command counts as a value where one is
-//! expected. After a flag, it is joined to the flag (`--session=-4f8a`). Alone, it stays a
-//! positional argument, and the parser is configured to accept it. What looks like a misspelled
-//! flag stays a flag. So does a flag after another one that lacks its value: `--subject $UNSET
-//! --dry-run` is a mistake, not a subject.
+//! One in 64 base64url identifiers begins with a dash, which clap parses as a flag. This module
+//! treats such a word as a value, unless it is a flag of the command. After a flag, the value is
+//! joined to the flag (`--session=-4f8a`). Otherwise it stays a positional argument, and clap is
+//! configured to accept it. Misspelled flags are never treated as values, and neither are known
+//! flags: `--subject $UNSET --dry-run` is an error, not a subject.
 //!
-//! Two habits work with every command. The flags of a profile may come before the command, and a
-//! user may be named by `--subject` where the command takes the user as an argument.
+//! Every command also accepts two alternative forms: profile flags may precede the subcommand, and
+//! `--subject` may replace a positional subject.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -24,13 +23,13 @@ pub struct Arguments {
     pub words: Vec<OsString>,
     /// Whether a positional argument begins with a dash.
     dashed: bool,
-    /// The output format for errors, as far as the command line names it.
+    /// The value of `--output`, if any. Selects the format of parse errors.
     pub format: Option<String>,
     /// The names of the command and its subcommand.
     pub path: Vec<String>,
     /// The flags on the command line, each with its value.
     given: Vec<(String, String)>,
-    /// The flags whose variables don't count.
+    /// The flags whose environment variables are ignored.
     ignored: Vec<&'static str>,
 }
 
@@ -45,7 +44,7 @@ enum DashedWord<'c> {
 }
 
 impl Arguments {
-    /// Reads the words for the command `root`, which must be built.
+    /// Preprocesses `words` for the command `root`, which must already be built.
     pub fn read(root: &Command, words: impl IntoIterator<Item = OsString>) -> Self {
         let mut read = Self::default();
         let mut words = with_command_first(root, words).into_iter().peekable();
@@ -106,7 +105,7 @@ impl Arguments {
                         Some(value) => read.words.push(format!("--{name}={value}").into()),
                         None => {
                             read.words.push(word);
-                            // The flag's value is no subcommand, whatever its text is.
+                            // Consume the flag's value, so that it isn't mistaken for a subcommand.
                             let plain = |next: &OsString| {
                                 next == "-" || !next.to_string_lossy().starts_with('-')
                             };
@@ -119,7 +118,7 @@ impl Arguments {
         read
     }
 
-    /// Returns the command with the configuration that these words need.
+    /// Configures `command` to parse these arguments.
     pub fn parser(&self, command: Command) -> Command {
         let command = without_variables(command, &self.ignored);
         if self.dashed { with_dashes(command) } else { command }
@@ -133,7 +132,7 @@ impl Arguments {
         arguments.filter(move |it| it.get_long().is_none_or(is_read)).filter_map(variable)
     }
 
-    /// Returns the subcommand that the words name.
+    /// Returns the selected subcommand.
     pub fn command<'c>(&self, root: &'c Command) -> &'c Command {
         self.path.iter().fold(root, |at, name| at.find_subcommand(name).unwrap_or(at))
     }
@@ -143,7 +142,7 @@ impl Arguments {
         self.value(flag).is_some()
     }
 
-    /// The values of a flag, with commas between them.
+    /// Returns the values of a flag, joined by commas.
     pub fn value(&self, flag: &str) -> Option<String> {
         let values = self.given.iter().filter(|it| it.0 == flag).map(|it| it.1.clone());
         values.reduce(|all, next| format!("{all},{next}"))
@@ -159,7 +158,7 @@ impl Arguments {
     }
 }
 
-/// Moves flags such as `--tenant acme` from before the command to the end of its words.
+/// Moves flags such as `--tenant acme` from before the subcommand to after its arguments.
 fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
     let mut all = Vec::from_iter(words.next());

@@ -11,10 +11,10 @@ use crate::input::flags::{Connection, TenantFlag};
 use crate::output::exit::Usage;
 use crate::with;
 
-/// The variable with an API key. An argument would be visible in the list of processes.
+/// The environment variable for the API key. An argument would be visible in the process list.
 pub const API_KEY: &str = "JETON_API_KEY";
 
-/// A command may connect twice, but can read its input only once.
+/// Caches the key: a command may connect twice, but can read standard input only once.
 static KEY_FROM_STDIN: LazyLock<io::Result<String>> =
     LazyLock::new(|| io::read_to_string(io::stdin()));
 
@@ -28,12 +28,12 @@ pub async fn status(connection: &Connection) -> anyhow::Result<ClusterStatus> {
     Ok(client(connection).await?.admin().status(connection.timeout).await?)
 }
 
-/// Connects, and returns the operations of the tenant.
+/// Connects, and returns a handle to the tenant.
 pub async fn tenant(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Tenant> {
     Ok(client(connection).await?.tenant(&flag.tenant)?)
 }
 
-/// Returns the configuration of a client with these flags.
+/// Builds the client configuration from the connection flags.
 pub fn config(connection: &Connection) -> anyhow::Result<Config> {
     let endpoints = connection.endpoints.iter().map(|endpoint| endpoint.trim());
     let mut config = Config::new(endpoints).connect_timeout(connection.timeout);

@@ -1,5 +1,5 @@
-//! Checks the environment variables of the command line. Reports remains of an env file in a value,
-//! and names that are almost one of ours.
+//! Validates environment variables. Reports leftover env-file syntax in values, and misspelled
+//! variable names.
 
 use jeton_harness::process::ENDS_WITH_STDIN;
 use jeton_server::config::environment::{damage, misspelled};
@@ -9,9 +9,9 @@ use crate::input::connect::API_KEY;
 use crate::input::profiles::PROFILE;
 use crate::output::exit::Usage;
 
-/// The variable with the lock's fence, for the command of `jeton lock run`.
+/// The environment variable in which `jeton lock run` passes the fence to its child process.
 pub const FENCE: &str = "JETON_FENCE";
-/// The variable with the lock's name, for the same command.
+/// The environment variable in which `jeton lock run` passes the lock name to its child process.
 pub const LOCK: &str = "JETON_LOCK";
 
 /// Checks the values of the variables that a command reads.

@@ -54,7 +54,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Returns the same flags with this one endpoint.
+    /// Returns a copy of these flags with `endpoint` as the only endpoint.
     pub fn only(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
@@ -71,7 +71,7 @@ pub struct OfCluster<C: Subcommand> {
     pub command: C,
 }
 
-/// The same for subcommands that work in a tenant.
+/// A command with subcommands that need a connection and a tenant.
 #[derive(Debug, Args)]
 pub struct InTenant<C: Subcommand> {
     /// How to reach the cluster.

@@ -1,6 +1,6 @@
 //! Applies optional flags to the builders of the client.
 
-/// Calls each method on `$new` whose value is present.
+/// Calls each listed method on the builder `$new`, unless the method's value is `None`.
 #[macro_export]
 macro_rules! with {
     ($new:expr, $($method:ident = $value:expr),* $(,)?) => {{

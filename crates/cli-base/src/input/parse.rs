@@ -1,14 +1,14 @@
-//! Parses the values of flags that several commands have.
+//! Value parsers for flags that several commands share.
 
 use jeton_client::FamilyId;
 use jeton_core::text::hex;
 
-/// Parses an address for others to use. Rejects one that they can't use.
+/// Parses an advertised `HOST:PORT`. Rejects addresses that other hosts can't connect to.
 pub fn host_port(text: &str) -> Result<String, String> {
     jeton_server::config::address_problem(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-/// Parses a setting of a node, with its name in the configuration.
+/// Parses a node setting as `KEY=VALUE`, where `KEY` is a configuration key.
 pub fn setting(text: &str) -> Result<(String, String), String> {
     let (key, value) =
         text.split_once('=').ok_or("write KEY=VALUE; `jeton config default` prints all keys")?;

@@ -1,7 +1,7 @@
-//! Takes each setting of the connection from a flag, else a variable, else a profile.
+//! Resolves connection settings: flags override environment variables, which override the profile.
 //!
-//! A profile that a flag names wins over the variables. The caller's identity comes from one source
-//! alone: otherwise a certificate in the environment would win against `--api-key-file`.
+//! A profile selected by `--profile` overrides the environment. The caller's credentials come from
+//! a single source: otherwise a certificate in the environment would override `--api-key-file`.
 
 use anyhow::Result;
 use clap::{Arg, Command};
@@ -18,7 +18,7 @@ fn variable(name: impl AsRef<std::ffi::OsStr>) -> Option<String> {
     std::env::var_os(name).map(|it| it.to_string_lossy().into_owned()).filter(|it| !it.is_empty())
 }
 
-/// Adds the flags of the profile to the command line, and hides the variables that lose.
+/// Adds the profile's flags to the command line, and disables overridden environment variables.
 pub fn apply(root: &Command, words: &mut Arguments) -> Result<()> {
     let command = words.command(root);
     let flag = |name: &str| command.get_arguments().find(|it| it.get_long() == Some(name));
@@ -48,19 +48,20 @@ pub fn apply(root: &Command, words: &mut Arguments) -> Result<()> {
     } else if words.has(KEY) && !CERTIFICATE.iter().any(|it| words.has(it)) {
         words.ignore_variables_of(CERTIFICATE);
     }
-    // A certificate that has lost still means that the key must not travel in clear.
+    // Even an overridden certificate implies TLS: the API key must not be sent in plaintext.
     if has_certificate && !words.has("tls") {
         profile.insert("tls".to_owned(), "true".to_owned());
     }
-    // A flag without a variable means something else, such as `--tenant` of `access grant`.
+    // Skip flags without an environment variable: they only share a name with a profile flag, such
+    // as `--tenant` of `access grant`.
     for (name, value) in profile.iter().filter(|it| flag(it.0).and_then(Arg::get_env).is_some()) {
         words.add_flag(name, value);
     }
     Ok(())
 }
 
-/// The profile of the variable, or the default one. Its keys and its tenant are not meant for
-/// another cluster.
+/// Returns the profile in `JETON_PROFILE`, or else the default profile. Never applies a profile's
+/// keys or tenant to another cluster's endpoints.
 fn unnamed_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result<Profile> {
     let all = Profiles::load()?;
     let chosen = variable(PROFILE);
@@ -72,11 +73,12 @@ fn unnamed_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result<
     match endpoints.as_ref().and_then(|it| it.split(',').find(is_foreign)) {
         None => Ok(profile.clone()),
         Some(other) if chosen.is_some() => Err(Usage::error(format!(
-            "{other} is no endpoint of the profile {name}: add --profile {name}, or unset {PROFILE}"
+            "{other} is not an endpoint of the profile {name}: add --profile {name}, or unset \
+             {PROFILE}"
         ))),
         Some(other) if needs_tenant && profile.contains_key("tenant") => {
             Err(Usage::error(format!(
-                "{other} is no endpoint of the default profile {name}, so its tenant doesn't \
+                "{other} is not an endpoint of the default profile {name}, so its tenant doesn't \
                  apply: add --tenant, or --profile {name}"
             )))
         }

@@ -1,6 +1,7 @@
-//! Profiles: named sets of the flags that say how to reach a cluster.
+//! Profiles: named sets of connection flags.
 //!
-//! They are in one JSON file, which is replaced whole. It names files with keys, but has no key.
+//! All profiles are stored in one JSON file, which is replaced atomically. It contains the paths of
+//! key files, but no keys.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::output::exit::Usage;
 
-/// The variable that names a profile.
+/// The environment variable that selects a profile.
 pub const PROFILE: &str = "JETON_PROFILE";
 /// The flags that a profile can have.
 pub const FLAGS: [&str; 9] = [
@@ -26,14 +27,14 @@ pub const FLAGS: [&str; 9] = [
     "api-key-file",
 ];
 
-/// The values of some [`FLAGS`].
+/// Maps a subset of [`PROFILE_FLAGS`] to their values.
 pub type Profile = BTreeMap<String, String>;
 
-/// The content of the file.
+/// The contents of `profiles.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profiles {
-    /// The profile of commands that name neither a profile nor an endpoint.
+    /// The profile to use if a command specifies neither a profile nor an endpoint.
     pub default: Option<String>,
     pub profiles: BTreeMap<String, Profile>,
 }
@@ -47,7 +48,7 @@ impl Profiles {
     const FILE: &str = "profiles.json";
 
     pub fn load() -> Result<Self> {
-        // After `sudo -u`, the home may be another user's, and closed.
+        // After `sudo -u`, `HOME` may be another user's inaccessible directory.
         let Some(folder) = folder().filter(|it| it.exists()) else { return Ok(Self::default()) };
         if !folder.is_dir() {
             let problem = "is a file, but profiles need a directory there: move it away";
@@ -74,8 +75,8 @@ impl Profiles {
         self.profiles.get(name).ok_or_else(|| Usage::error(missing()))
     }
 
-    /// Returns the file's path.
-    #[allow(clippy::disallowed_methods, reason = "profiles are no node's data")]
+    /// Replaces the profiles file atomically, and returns its path.
+    #[allow(clippy::disallowed_methods, reason = "profiles are not node data")]
     pub fn save(&self) -> Result<PathBuf> {
         let folder = folder().ok_or_else(|| Usage::error("set HOME or XDG_CONFIG_HOME first"))?;
         let path = folder.join(Self::FILE);

@@ -1,5 +1,5 @@
-//! Reads secrets and keys from the command line, or with `-` from standard input. Removes what
-//! copying or saving has left around them.
+//! Reads secrets and keys from arguments, or from standard input for `-`. Strips copy-and-paste
+//! artifacts such as quotes and line endings.
 
 use std::io::Read as _;
 
@@ -8,10 +8,10 @@ use jeton_core::text::hex;
 
 use crate::output::exit::Usage;
 
-/// More bytes than any token or key has.
+/// The most bytes to read from standard input. Exceeds the size of any token or key.
 const BYTES_MAX: u64 = 64 * 1024;
 
-/// Returns an argument, or with `-` the text on standard input.
+/// Returns `argument`, or reads standard input if `argument` is `-`.
 pub fn text(argument: &str) -> anyhow::Result<String> {
     if argument != "-" {
         return Ok(argument.to_owned());
@@ -26,7 +26,7 @@ pub fn text(argument: &str) -> anyhow::Result<String> {
     Ok(text.into_owned())
 }
 
-/// Returns the text of a file, or with `-` of standard input, in any usual encoding.
+/// Reads a text file in any common encoding. The name `-` means standard input.
 pub fn file(name: &str) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let unread = |error| Usage::error(format!("{name} can't be read: {error}"));
@@ -42,8 +42,8 @@ pub fn file(name: &str) -> anyhow::Result<String> {
     Ok(text.into_owned())
 }
 
-/// Returns a token without what was copied along with it: line ends, quotes, a byte-order mark, the
-/// `Bearer` of a header.
+/// Strips copy-and-paste artifacts from a token: line endings, quotes, a byte-order mark and a
+/// `Bearer` prefix.
 pub fn bare_token(text: &str) -> &str {
     let mut bare = text;
     loop {
@@ -80,7 +80,7 @@ impl KeyArg {
         if text == "-" {
             return Ok(Self::Piped);
         }
-        // The line end after the key is not a part of it.
+        // A trailing line ending is not part of the key.
         let text = text.trim_end_matches(['\r', '\n']);
         if text.is_empty() {
             return Err("a key has at least one character".to_owned());

@@ -15,16 +15,16 @@ use crate::output::refusal::reason;
 use crate::output::terminal::Screen;
 use crate::output::{Format, escape, progress, say};
 
-/// The parts of an error.
+/// The JSON form of an error.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct ErrorReport {
     /// The exit code's name.
     code: &'static str,
-    /// The reason for programs. If the error comes from the API, it is the API's name.
+    /// The machine-readable reason. API errors keep the reason that the API returned.
     reason: String,
-    /// The message, with what to do.
+    /// The error message, including the remedy.
     message: String,
-    /// The wrong fields of the request.
+    /// The invalid fields of the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fields: Vec<String>,
 }
@@ -39,7 +39,7 @@ impl std::fmt::Display for ReplacementMessage {
     }
 }
 
-/// Returns an error and its causes, without those that an earlier sentence already contains.
+/// Formats an error and its causes, skipping causes that the message already contains.
 pub fn full_message(error: &anyhow::Error) -> String {
     if let Some(ReplacementMessage(words)) = error.downcast_ref() {
         return words.to_string();
@@ -53,8 +53,8 @@ pub fn full_message(error: &anyhow::Error) -> String {
     message
 }
 
-/// If the tenant or something in it doesn't exist, names it: the command may have used the default
-/// tenant.
+/// Adds the tenant's name to "unknown tenant" and "not found" errors, because the command may have
+/// used the default tenant by accident.
 pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
     let mut verb = "";
     let mut command = matches;
@@ -118,7 +118,7 @@ impl ErrorReport {
         report
     }
 
-    /// Fills in the parts of a client's error. The message leaves out what has a field of its own.
+    /// Fills in the report from a client error. The message doesn't repeat the other fields.
     fn fill_from_client_error(&mut self, error: &Error) {
         let (reason, message) = match error {
             Error::Refused(refusal) => (reason(refusal), jeton_wire::refusal::message(refusal)),
@@ -148,7 +148,8 @@ impl ErrorReport {
     }
 }
 
-/// Replaces the client's advice after a deadline, which only a program can follow.
+/// Formats an error for a terminal. Rewords timeouts, because the client library's retry advice
+/// only applies to programs.
 fn plain_message(error: &anyhow::Error) -> String {
     let message = full_message(error);
     let Some(late @ Error::DeadlineExceeded { outcome_unknown, last, .. }) = error.downcast_ref()
@@ -169,7 +170,7 @@ fn plain_message(error: &anyhow::Error) -> String {
 pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
     match format {
         Format::Json => say(&ErrorReport::of(error).json()),
-        // The cluster's message may contain text that others chose. It must not begin a new line.
+        // The cluster's message may contain untrusted text, which must not start a new line.
         Format::Table if error.downcast_ref::<Error>().is_some() => {
             let is_terminal = Screen::of(std::io::stderr()).columns.is_some();
             let message = if is_terminal { plain_message(error) } else { full_message(error) };
@@ -189,13 +190,13 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
     server_exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
 }
 
-/// Prints an error in the command line, or the help that it asked for.
+/// Prints a command-line parse error, or the requested help text.
 pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     if !error.use_stderr() {
         let help = error.render();
         let screen = Screen::of(std::io::stdout());
         let help = if screen.has_colour { help.ansi().to_string() } else { help.to_string() };
-        // The reader may have gone.
+        // The reader may have closed the pipe.
         let _ = crate::output::write(&help);
         return Exit::Ok.into();
     }
@@ -207,7 +208,7 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     match format {
         Format::Table => say(text.trim_end()),
         Format::Json => {
-            // The usage is for people.
+            // Omit the usage section from JSON.
             let message = text.split("\n\nUsage:").next().unwrap_or_default();
             let message = message.trim().trim_start_matches("error: ").to_owned();
             let code = Exit::Usage.name();

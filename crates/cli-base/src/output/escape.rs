@@ -1,6 +1,5 @@
-//! Makes text from others safe to print on a terminal. Escapes characters that control the terminal
-//! or change how the rest looks. So an attribute can't colour a table, begin a new line, or reverse
-//! the text beside it.
+//! Makes untrusted text safe to print on a terminal by escaping control and formatting characters.
+//! This keeps an attribute from colouring a table, starting a new line, or reversing adjacent text.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -17,12 +16,12 @@ fn is_unsafe(character: char) -> bool {
     }
 }
 
-/// Escapes a text for one line.
+/// Escapes unsafe characters, including newlines.
 pub fn line(text: &str) -> Cow<'_, str> {
     escape_where(text, is_unsafe)
 }
 
-/// Escapes a text, but keeps its line ends.
+/// Escapes unsafe characters, except newlines.
 pub fn lines(text: &str) -> Cow<'_, str> {
     escape_where(text, |character| character != '\n' && is_unsafe(character))
 }
@@ -42,7 +41,7 @@ fn escape_where(text: &str, wrong: impl Fn(char) -> bool) -> Cow<'_, str> {
     escaped.into()
 }
 
-/// Escapes JSON on one line. Its meaning as JSON stays the same.
+/// Escapes unsafe characters in single-line JSON without changing its value.
 pub fn json(text: &str) -> Cow<'_, str> {
     if !text.contains(is_unsafe) {
         return text.into();
@@ -53,7 +52,7 @@ pub fn json(text: &str) -> Cow<'_, str> {
             escaped.push(character);
             continue;
         }
-        // Only strings can contain such characters: serde_json writes none between them.
+        // In serde_json's output, unsafe characters occur only inside strings.
         for unit in character.encode_utf16(&mut [0; 2]) {
             // Writing to a String can't fail.
             let _ = write!(escaped, "\\u{unit:04x}");

@@ -1,4 +1,4 @@
-//! Exit codes, and which error gets which. Scripts rely on them, so their meaning never changes.
+//! Maps errors to exit codes. Scripts rely on the codes, so their meanings never change.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -21,18 +21,18 @@ pub enum Exit {
     Failed,
     /// It is unknown whether the command took effect. Read the state before you repeat it.
     Unknown,
-    /// A server would not start with this configuration. It would end with the same code.
+    /// A server would reject this configuration, and exit with the same code.
     Configuration,
-    /// The result for monitoring, which has its own codes.
+    /// The result of a monitoring check, which has its own exit codes.
     Monitoring(CheckStatus),
 }
 
-/// The result for monitoring. The codes are those of Nagios plugins, which other systems use, too.
+/// The result of a monitoring check. Uses the widely supported exit codes of Nagios plugins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckStatus {
     /// There is no problem.
     Ok = 0,
-    /// Everything works, but the next fault may end that.
+    /// The cluster works, but one more fault may cause an outage.
     Warning = 1,
     /// The nodes don't serve, or the cluster rejects writes.
     Critical = 2,
@@ -126,7 +126,7 @@ impl Exit {
     }
 }
 
-/// Returns why a server did not start, if the error is of that type.
+/// Returns the server's [`StartError`], if `error` contains one.
 pub fn start_error(error: &anyhow::Error) -> Option<&StartError> {
     let run = || match error.downcast_ref::<RunError>() {
         Some(RunError::Start(start)) => Some(start),

@@ -13,7 +13,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// Formats a number of things, such as "1 login" or "1,200 logins".
+/// Formats a count with its noun, such as "1 login" or "1,200 logins".
 pub fn counted(number: u64, thing: &str) -> String {
     format!("{} {thing}{}", grouped(number), if number == 1 { "" } else { "s" })
 }

@@ -1,4 +1,4 @@
-//! The result of a command, in one form for both programs and people.
+//! The result of a command, which renders as either JSON or a table.
 
 use std::borrow::Cow;
 
@@ -9,9 +9,8 @@ use serde_json::Value;
 use crate::output::terminal::Screen;
 use crate::output::{duration, escape, table, time};
 
-/// The result of a command. Each fact is a member of a JSON object for programs, and a labelled row
-/// for people. It may contain a requested token, so it has no `Debug` that could print one by
-/// accident.
+/// The result of a command. Each field is both a JSON member and a labelled table row. It has no
+/// `Debug`, because it may contain a token that must not be printed by accident.
 #[derive(Clone, Default)]
 pub struct Printout {
     members: Vec<(&'static str, Json)>,
@@ -21,7 +20,7 @@ pub struct Printout {
     /// Headings or labels, and what they mean.
     legend: &'static [(&'static str, &'static str)],
     notes: Vec<String>,
-    /// Labels, and what a terminal shows in their rows.
+    /// Row labels with the text that replaces the row's value at a terminal.
     plainer: Vec<(&'static str, String)>,
 }
 
@@ -52,7 +51,7 @@ impl FromIterator<Printout> for Json {
     }
 }
 
-/// Formats a value for a cell: a dash if there is none.
+/// Formats a value for a cell. Null and empty arrays become a dash.
 fn cell_text(value: &Value) -> String {
     match value {
         Value::Null => "–".to_owned(),
@@ -64,24 +63,24 @@ fn cell_text(value: &Value) -> String {
 }
 
 impl Printout {
-    /// Starts with the result in one word.
+    /// Creates a printout with a one-word `result` field.
     pub fn result(result: &'static str) -> Self {
         Self::default().fact("result", result)
     }
 
-    /// Gives a row a plainer text at a terminal, or adds it there. Scripts see no change.
+    /// Replaces or adds a row when the output is a terminal. Piped output is unchanged.
     pub fn at_terminal(mut self, label: &'static str, text: &str) -> Self {
         self.plainer.push((label, escape::line(text).into_owned()));
         self
     }
 
-    /// Starts a table for people with these column headings.
+    /// Creates an empty table with these column headings.
     pub fn under<const N: usize>(headings: [&'static str; N]) -> Self {
         Self { headings: headings.to_vec(), ..Self::default() }
     }
 
-    /// Creates a list with one line for each item. A column shows the fact whose label begins like
-    /// its heading.
+    /// Creates a table with one row per item. Each column shows the field whose label starts with
+    /// the column's heading.
     pub fn listing<const N: usize>(
         name: &'static str,
         headings: [&'static str; N],
@@ -99,18 +98,18 @@ impl Printout {
         listing.json(name, Json::Array(items))
     }
 
-    /// Adds a fact with the same name for people and programs, apart from underscores.
+    /// Adds a field whose table label is its JSON name, with spaces for underscores.
     pub fn fact(self, name: &'static str, value: impl Into<Value>) -> Self {
         self.labelled(name, &name.replace('_', " "), value)
     }
 
-    /// Adds a fact with a separate label for people.
+    /// Adds a field with a custom table label.
     pub fn labelled(self, name: &'static str, label: &str, value: impl Into<Value>) -> Self {
         let value = value.into();
         self.row(label, cell_text(&value)).json(name, value)
     }
 
-    /// Adds a fact, if there is a value.
+    /// Adds a field if `value` is `Some`.
     pub fn fact_if(self, name: &'static str, value: Option<impl Into<Value>>) -> Self {
         match value {
             Some(value) => self.fact(name, value),
@@ -118,49 +117,48 @@ impl Printout {
         }
     }
 
-    /// Adds a time: Unix milliseconds for programs, a date and time for people.
+    /// Adds a timestamp: Unix milliseconds in JSON, a date and time in the table.
     pub fn time(self, name: &'static str, label: &str, at: impl Into<Option<u64>>) -> Self {
         let at = at.into();
         self.json(name, at).row(label, or_dash(at.map(time::show)))
     }
 
-    /// Adds a duration: milliseconds for programs, the largest fitting unit for people.
+    /// Adds a duration: milliseconds in JSON, the largest exact unit in the table.
     pub fn duration(self, name: &'static str, label: &str, ms: impl Into<Option<u64>>) -> Self {
         let ms = ms.into();
         self.json(name, ms).row(label, or_dash(ms.map(duration::show)))
     }
 
-    /// Adds a member for programs only.
+    /// Adds a JSON-only member.
     pub fn json(mut self, name: &'static str, value: impl Into<Json>) -> Self {
         self.members.push((name, value.into()));
         self
     }
 
-    /// Adds a member for programs only, if there is a value.
+    /// Adds a JSON-only member if `value` is `Some`.
     pub fn json_if(mut self, name: &'static str, value: Option<impl Into<Json>>) -> Self {
         self.members.extend(value.map(|value| (name, value.into())));
         self
     }
 
-    /// Adds a row for people only.
+    /// Adds a table-only row.
     pub fn row(self, label: &str, text: impl Into<String>) -> Self {
         self.rows([(label, text.into())])
     }
 
-    /// Adds any number of rows for people.
+    /// Adds several table-only rows.
     pub fn rows<T: Into<String>>(self, rows: impl IntoIterator<Item = (T, String)>) -> Self {
         rows.into_iter().fold(self, |printout, (label, text)| printout.cells([label.into(), text]))
     }
 
-    /// Adds a row with any number of cells, for people.
+    /// Adds a table-only row with any number of cells.
     pub fn cells(mut self, cells: impl IntoIterator<Item = String>) -> Self {
         let escaped = |cell: String| escape::line(&cell).into_owned();
         self.rows.push(cells.into_iter().map(escaped).collect());
         self
     }
 
-    /// Adds a line for people below everything else. If it begins with a line end, a blank line
-    /// comes first.
+    /// Adds a note below the table. A leading newline inserts a blank line above the note.
     pub fn note(mut self, note: impl Into<String>) -> Self {
         let note = note.into();
         let (above, note) = match note.strip_prefix('\n') {
@@ -171,13 +169,13 @@ impl Printout {
         self
     }
 
-    /// Explains headings or labels below the table. Only a terminal shows that, and only for the
-    /// ones that it has room for.
+    /// Sets the legend below the table. It appears only at a terminal, and explains only the
+    /// visible headings and labels.
     pub fn legend(self, legend: &'static [(&'static str, &'static str)]) -> Self {
         Self { legend, ..self }
     }
 
-    /// Adds any number of such lines.
+    /// Adds several notes below the table.
     pub fn notes<T: Into<String>>(self, notes: impl IntoIterator<Item = T>) -> Self {
         notes.into_iter().fold(self, Self::note)
     }
@@ -189,13 +187,13 @@ impl Printout {
             .json("position", position.to_string())
     }
 
-    /// Adds an object for programs. People see its facts among the others.
+    /// Adds a nested JSON object, and appends its rows to the table.
     pub fn part(mut self, name: &'static str, part: impl Into<Option<Self>>) -> Self {
         let part = part.into().map(|part| Json::Object(self.take_rows(part)));
         self.json(name, part.unwrap_or(Json::Value(Value::Null)))
     }
 
-    /// Adds an array of such objects.
+    /// Adds a JSON array of objects, and appends their rows to the table.
     pub fn parts(mut self, name: &'static str, parts: impl IntoIterator<Item = Self>) -> Self {
         let parts = parts.into_iter().map(|part| self.take_rows(part)).collect();
         self.json(name, Json::Array(parts))
@@ -218,12 +216,12 @@ impl Printout {
         self
     }
 
-    /// Removes everything for people.
+    /// Keeps only the JSON members.
     pub fn for_programs(self) -> Self {
         Self { members: self.members, ..Self::default() }
     }
 
-    /// Puts these rows first for people, in this order. The order for programs stays as it is.
+    /// Moves the rows with these labels to the top, in this order. JSON order is unchanged.
     pub fn ordered<const N: usize>(mut self, labels: [&str; N]) -> Self {
         let place = |row: &Vec<String>| labels.iter().position(|label| *label == row[0]);
         self.rows.sort_by_key(|row| place(row).unwrap_or(N));

@@ -7,7 +7,7 @@ use jeton_wire::refusal::{encode, message};
 
 use crate::output::{Printout, time};
 
-/// Formats the state of a family or a session. Programs find the cause in the member `dead`.
+/// Formats the state of a family or a session. In JSON, the cause is in the member `dead`.
 pub fn state(dead: Option<&Refusal>) -> Printout {
     let in_words = match dead {
         None => "ACTIVE",
@@ -18,7 +18,7 @@ pub fn state(dead: Option<&Refusal>) -> Printout {
     Printout::default().json("state", dead.map_or("ACTIVE", |_| "DEAD")).row("state", in_words)
 }
 
-/// Says when and why a family or a session stopped being active.
+/// Describes when and why a family or a session stopped being active.
 pub fn ending(dead: &Refusal) -> String {
     let (Refusal::Revoked(by) | Refusal::Suspended(by)) = dead else {
         return format!("It is not active: {}.", message(dead));
@@ -26,7 +26,7 @@ pub fn ending(dead: &Refusal) -> String {
     format!("It {}", stopped(by, &causes::revocation(by, None)))
 }
 
-/// The same for a revocation or a suspension, without the subject of the sentence.
+/// Describes a revocation or suspension as a sentence fragment, such as "ended at …, because …".
 pub fn stopped(by: &RevokedBy, why: &str) -> String {
     let at = time::show(by.at.0);
     let reason = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
@@ -36,7 +36,7 @@ pub fn stopped(by: &RevokedBy, why: &str) -> String {
     }
 }
 
-/// Formats a refusal: the rule that refused, with its name in the API, and what to do.
+/// Formats a refusal with its API reason, and a message that includes the remedy.
 pub fn refused(refusal: Refusal) -> Printout {
     let reason = reason(&refusal);
     let message = message(&refusal);
@@ -66,7 +66,7 @@ pub fn refused(refusal: Refusal) -> Printout {
 /// Returns a refusal's name in the API.
 pub fn reason(refusal: &Refusal) -> &'static str {
     match refusal {
-        // In the API, these are failures.
+        // The API reports these variants as failures, so they have no refusal code.
         Refusal::RateLimited { .. } => "RATE_LIMITED",
         Refusal::SweepsPending { .. } => "SWEEPS_PENDING",
         Refusal::Invalid { .. } => "INVALID",

@@ -1,5 +1,5 @@
-//! Lays out a table. A pipe gets every column, and one line for each row. At a terminal that is too
-//! narrow, the last column wraps, or the last columns give way.
+//! Lays out a table. Piped output has every column, and one line per row. At a narrow terminal, the
+//! last column wraps, or trailing columns are hidden.
 
 use clap::builder::styling::Style;
 use unicode_width::UnicodeWidthStr as _;
@@ -7,12 +7,12 @@ use unicode_width::UnicodeWidthStr as _;
 use super::terminal::{BAD, DOUBTFUL, FAINT, GOOD, STRONG, Screen, wrap};
 
 const GAP: usize = 2;
-/// A column of words may be wrapped down to this width.
+/// The minimum width of a wrapped column.
 const WRAPPED_MIN: usize = 24;
-/// Columns that never give way.
+/// Columns that are never hidden.
 const KEPT: [&str; 2] = ["STATE", "WHAT"];
 
-/// Without headings, the first cell of each row is its label.
+/// Renders a table. Without headings, the first cell of each row is its label.
 pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) -> String {
     let head: Vec<String> = headings.iter().map(|it| (*it).to_owned()).collect();
     let lines: Vec<_> = std::iter::once(&head).filter(|it| !it.is_empty()).chain(rows).collect();
@@ -45,7 +45,7 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     text
 }
 
-/// The numbers and widths of the columns that have room.
+/// Returns the index and width of each column that fits into `max_width`.
 fn columns(headings: &[&str], lines: &[&Vec<String>], room: usize) -> Vec<(usize, usize)> {
     let cells = |column: usize| lines.iter().filter_map(move |line| line.get(column));
     let all = 0..lines.iter().map(|line| line.len()).max().unwrap_or(0);
@@ -58,14 +58,17 @@ fn columns(headings: &[&str], lines: &[&Vec<String>], room: usize) -> Vec<(usize
             *width = left.min(*width);
             break;
         }
-        let may_go = |it: &(usize, _)| headings.get(it.0).is_some_and(|it| !KEPT.contains(it));
+        let may_go = |(column, _): &(usize, _)| {
+            headings.get(*column).is_some_and(|heading| !KEPT.contains(heading))
+        };
         let Some(next) = shown.iter().rposition(may_go).filter(|nth| *nth > 0) else { break };
         shown.remove(next);
     }
     shown
 }
 
-/// Colours states and results. Other cells may have the same words by chance.
+/// Returns a cell's style. Only states and results are styled, because other cells may contain the
+/// same words by chance.
 fn style_of(label: &str, cell: &str) -> Style {
     match (label, cell.to_ascii_lowercase().as_str()) {
         ("result", _) => STRONG,

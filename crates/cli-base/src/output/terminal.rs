@@ -1,4 +1,4 @@
-//! What output gets only at a terminal: colour, a limited width, and a line that shows progress.
+//! Terminal-only output features: colour, line wrapping and a progress line.
 
 use std::io::{self, IsTerminal, Write as _};
 use std::os::fd::AsFd;
@@ -14,13 +14,13 @@ pub const DOUBTFUL: Style = AnsiColor::Yellow.on_default();
 pub const BAD: Style = AnsiColor::Red.on_default();
 pub const LITERAL: Style = AnsiColor::Cyan.on_default();
 
-/// The width of help, and of a terminal that doesn't report its own.
+/// The width of help texts, and the fallback if a terminal doesn't report its width.
 pub const COLUMNS: usize = 80;
 
 /// Whether the terminal's last line shows progress.
 static SHOWS_PROGRESS: Mutex<bool> = Mutex::new(false);
 
-/// Where text goes. The default is a pipe or a file, which gets all text as it is.
+/// The capabilities of an output stream. The default is a pipe or file: no colour or wrapping.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Screen {
     pub columns: Option<usize>,
@@ -37,7 +37,7 @@ impl Screen {
         Self { columns: Some(columns), has_colour: !is_refused && !is_dumb() }
     }
 
-    /// Whether what was written can be replaced.
+    /// Returns whether the terminal can overwrite earlier output.
     pub fn can_redraw(self) -> bool {
         self.columns.is_some() && !is_dumb()
     }
@@ -64,7 +64,7 @@ fn is_dumb() -> bool {
     std::env::var_os("TERM").is_some_and(|it| it == "dumb")
 }
 
-/// Breaks a text between its words. A longer word, such as a token, stays whole.
+/// Wraps text at spaces. Never splits a word, even a token wider than `columns`.
 pub fn wrap(text: &str, columns: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
@@ -78,7 +78,7 @@ pub fn wrap(text: &str, columns: usize) -> Vec<String> {
     lines
 }
 
-/// The same for a line whose text follows an indentation, or a label and two blanks.
+/// Wraps a line with a hanging indent, aligned after the indentation or a label and two spaces.
 pub fn wrap_hanging(line: &str, columns: usize) -> String {
     if line.width() <= columns {
         return line.to_owned();
@@ -89,7 +89,7 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
     format!("{label}{}", wrap(text, columns - indent).join(&format!("\n{:indent$}", "")))
 }
 
-/// Replaces the line of progress, if standard error can show one. An empty text removes it.
+/// Redraws the progress line, if standard error supports it. An empty `text` clears the line.
 pub fn show_progress(text: &str) {
     let screen = Screen::of(io::stderr());
     let mut is_shown = SHOWS_PROGRESS.lock();
@@ -101,7 +101,7 @@ pub fn show_progress(text: &str) {
     }
 }
 
-/// Prints something else, while the line of progress is out of the way.
+/// Clears the progress line, and keeps it hidden while `print` runs.
 pub fn without_progress<T>(print: impl FnOnce() -> T) -> T {
     let mut is_shown = SHOWS_PROGRESS.lock();
     if std::mem::take(&mut *is_shown) {

@@ -1,11 +1,11 @@
 //! Parses times as people and programs write them: Unix seconds, Unix milliseconds, or RFC 3339.
-//! All flags use this parser, so that none has a unit of its own.
+//! All time flags use this parser, so they accept the same units.
 
 use chrono::{DateTime, SecondsFormat};
 use jeton_client::UnixMs;
 
-/// From this number on, a time is in milliseconds: as seconds, it would be more than three thousand
-/// years away.
+/// The smallest number that is read as milliseconds. As seconds, it would be more than three
+/// thousand years away.
 const MILLISECONDS_FROM: u64 = 100_000_000_000;
 
 /// Returns this machine's time.

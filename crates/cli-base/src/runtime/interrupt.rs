@@ -1,10 +1,10 @@
 //! Stops the nodes that a command has started when the command itself is stopped.
 //!
-//! Nodes and temporary directories belong to values. Dropping these kills the processes, waits
-//! until they have ended, and deletes the files. A process that ends by a signal drops nothing, so
-//! this module catches signals and drops the work instead. SIGKILL can't be caught. Then the nodes
-//! notice that the other end of their standard input is closed, and end by themselves. The next
-//! command of this kind deletes the files ([`jeton_harness::scratch`]).
+//! Nodes and temporary directories are owned by guards, which kill and reap the processes and
+//! delete the files on drop. A fatal signal skips destructors, so this module catches signals and
+//! drops the command's future instead. SIGKILL can't be caught: the nodes then exit because their
+//! standard input closes, and the next command that starts nodes deletes the files
+//! ([`jeton_harness::scratch`]).
 
 use std::future::Future;
 
@@ -12,14 +12,13 @@ use anyhow::{Result, bail};
 
 use crate::runtime::unix_signals::UnixSignals;
 
-/// Does the work. If a signal asks this process to stop, drops the work at the point that it has
-/// reached.
+/// Runs `work`. On a termination signal, cancels it and returns an error.
 pub async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    // Before the work begins: a signal must not end this process after it has started a node.
+    // Install the handlers first, so that no signal kills this process after it starts a node.
     let mut signals = UnixSignals::ending()?;
     let signal = tokio::select! {
-        // In the foreground of a terminal, the nodes get its signals, too. Their end must not look
-        // like a failure.
+        // Check signals first: the terminal also signals the nodes, and their exit must not be
+        // reported as a failure.
         biased;
         signal = signals.next() => signal,
         result = work => return result,

@@ -1,4 +1,4 @@
-//! Callers that share a piece of work. Each takes the next part, does it, and takes the next.
+//! Distributes numbered work items among concurrent callers.
 //!
 //! Each caller is a separate task, so that all cores of this machine are used.
 
@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use super::progress::Progress;
 
 /// Number of concurrent callers for benchmarks in which latency doesn't matter. With more callers,
-/// nodes put more commands into one log entry, and answer more per second.
+/// nodes batch more commands into each log entry, which raises throughput.
 pub const MANY: u32 = 4_096;
 
-/// Calls `part` for each number below `parts`, with `callers` concurrent calls, and prints the
-/// progress every few seconds. None begins after `until`. Returns the answers in no particular
-/// order, or the first error.
+/// Calls `part` for each number below `parts`, with `callers` concurrent calls, and reports
+/// progress. Starts no call after `deadline`. Returns the results in no particular order, or the
+/// first error.
 pub async fn each<T, F>(
     doing: &str,
     parts: u32,

@@ -10,16 +10,16 @@ use crate::output::numbers::grouped;
 use crate::output::say;
 use crate::output::terminal::{Screen, show_progress};
 
-/// Time between two messages. Shorter work prints none.
+/// Interval between progress messages. Work that finishes sooner prints none.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// Time between two pictures of a bar.
+/// Interval between redraws of a progress bar.
 const REDRAW_EVERY: Duration = Duration::from_millis(200);
 
-/// Number of parts for work that runs as long as there is time.
+/// The part count for work that runs until its deadline.
 pub const ENDLESS: u32 = u32::MAX;
 
-/// Work that consists of equal parts and is shared by several tasks.
+/// Tracks the progress of equal-sized parts of work, shared by several tasks.
 #[derive(Debug)]
 pub struct Progress {
     parts: u32,
@@ -30,12 +30,12 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Starts with no part done.
+    /// Creates a tracker with no completed parts.
     pub fn new(parts: u32, until: Option<Instant>) -> Self {
         Self { parts, taken: AtomicU32::new(0), done: AtomicU32::new(0), until }
     }
 
-    /// Returns the number of the next part; `None` if no more may begin.
+    /// Claims the next part. Returns `None` if all parts are claimed or the deadline has passed.
     pub fn take(&self) -> Option<u32> {
         if self.until.is_some_and(|until| Instant::now() >= until) {
             return None;
@@ -49,8 +49,8 @@ impl Progress {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Shows the progress until it is dropped: as a bar at a terminal, or else as a line every few
-    /// seconds.
+    /// Reports progress until the future is dropped: as a bar at a terminal, otherwise as a line
+    /// every few seconds.
     pub async fn print(&self, doing: &str) -> Infallible {
         if self.parts != ENDLESS && Screen::of(std::io::stderr()).can_redraw() {
             return self.draw(doing).await;
@@ -78,10 +78,10 @@ impl Progress {
     }
 }
 
-/// How many bars exist. The spinner gives way to them.
+/// The number of active progress bars. The spinner is hidden while there are any.
 static BARS: AtomicU32 = AtomicU32::new(0);
 
-/// A bar on the terminal's last line, which is empty again when this is dropped.
+/// A progress bar on the terminal's last line. Clears the line on drop.
 pub struct Bar<'a> {
     doing: &'a str,
     began: Instant,
@@ -105,7 +105,7 @@ impl Drop for Bar<'_> {
     }
 }
 
-/// Shows a bar during work that should take this long.
+/// Runs `work` with a progress bar that fills over `duration`.
 pub async fn timed<T>(doing: &str, time: Duration, work: impl Future<Output = T>) -> T {
     let draw = async {
         let bar = Bar::new(doing);
@@ -119,7 +119,7 @@ pub async fn timed<T>(doing: &str, time: Duration, work: impl Future<Output = T>
     tokio::select! { done = work => done, never = draw => never }
 }
 
-/// Shows that work of unknown length goes on, once it has taken a second. The work may block.
+/// Runs `work`, and shows a spinner after one second. The work may block its thread.
 pub async fn spinning<T>(doing: &'static str, work: impl Future<Output = T>) -> T {
     let spinner = tokio::spawn(async move {
         let began = Instant::now();
@@ -133,13 +133,13 @@ pub async fn spinning<T>(doing: &'static str, work: impl Future<Output = T>) -> 
     });
     let done = work.await;
     spinner.abort();
-    // It must not draw after the line was cleared.
+    // Wait for the spinner, so that it can't draw after the line is cleared.
     let _ = spinner.await;
     show_progress("");
     done
 }
 
-/// Formats the progress for a line of 80 columns.
+/// Formats a progress bar for an 80-column line.
 fn bar(doing: &str, done: u64, parts: u64, took: Duration) -> String {
     let share = done as f64 / parts.max(done).max(1) as f64;
     let filled = "=".repeat((share * 20.0) as usize);
@@ -150,8 +150,8 @@ fn bar(doing: &str, done: u64, parts: u64, took: Duration) -> String {
     text
 }
 
-/// Formats the progress. Estimates the remaining time from the recent speed, unless the time is up
-/// before.
+/// Formats a progress message. Estimates the remaining time from the recent rate, capped at
+/// `time_left`.
 fn line(
     doing: &str,
     done: u32,

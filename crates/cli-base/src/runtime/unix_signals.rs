@@ -1,4 +1,4 @@
-//! Signals that a command handles itself, because it has something to do before it ends.
+//! Signal handlers for commands that must clean up before they exit.
 
 use std::task::Poll;
 
@@ -10,13 +10,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub struct UnixSignals(Vec<(&'static str, Signal)>);
 
 impl UnixSignals {
-    /// All signals that end a process and can be caught, except those that report a fault of the
+    /// Listens for all catchable termination signals, except those that report a fault in the
     /// process.
     pub fn ending() -> Result<Self> {
         Self::ending_but_hang_up()?.and("SIGHUP", SignalKind::hangup())
     }
 
-    /// The same without SIGHUP, which some commands use to reload their configuration.
+    /// Listens for termination signals except SIGHUP, on which some commands reload their
+    /// configuration.
     pub fn ending_but_hang_up() -> Result<Self> {
         Self::stopping()?
             .and("SIGQUIT", SignalKind::quit())?
@@ -25,14 +26,14 @@ impl UnixSignals {
             .and("SIGUSR2", SignalKind::user_defined2())
     }
 
-    /// The signals that ask a service to stop.
+    /// Listens for SIGINT and SIGTERM, which request a shutdown.
     pub fn stopping() -> Result<Self> {
         Self(Vec::new())
             .and("SIGINT", SignalKind::interrupt())?
             .and("SIGTERM", SignalKind::terminate())
     }
 
-    /// The signal that asks a service to reload its configuration.
+    /// Listens for SIGHUP, which requests a configuration reload.
     pub fn reloading() -> Result<Self> {
         Self(Vec::new()).and("SIGHUP", SignalKind::hangup())
     }

@@ -1,15 +1,15 @@
-//! The URL of a Redis, in the forms that its libraries accept.
+//! Parses Redis URLs in the forms that Redis client libraries accept.
 
 use percent_encoding::percent_decode_str;
 use tonic::transport::Uri;
 
-/// A Redis, its login and its database.
+/// A Redis server's address, credentials and database number.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Address {
     pub host: String,
     pub port: u16,
     pub tls: bool,
-    /// The words after `AUTH`.
+    /// The arguments of `AUTH`.
     pub login: Vec<String>,
     pub db: u8,
 }
@@ -39,7 +39,7 @@ impl Address {
                 "user" | "username" => user = value,
                 "password" | "auth" => password = value,
                 "ssl" | "tls" => tls |= value == "1" || value.eq_ignore_ascii_case("true"),
-                // The others are about timeouts and pools.
+                // Other parameters configure timeouts and connection pools.
                 _ => {}
             }
         }
@@ -60,7 +60,7 @@ impl Address {
         Ok(Self { host: host.to_owned(), port, tls, login, db })
     }
 
-    /// Another server with the same login. An empty host means the same one.
+    /// Returns this address with another host and port. An empty `host` keeps the current host.
     pub fn beside(&self, host: &str, port: u16) -> Self {
         let host = match host {
             "" => self.host.clone(),

@@ -4,7 +4,7 @@ use jeton_client::UnixMs;
 use jeton_core::ids::{DurationMs, millis};
 use tokio::time::{Duration, Instant};
 
-/// The cluster's time at an instant.
+/// Converts between cluster time and local instants, using one reading of both clocks.
 #[derive(Clone, Copy)]
 pub struct ClusterClock(pub UnixMs, pub Instant);
 
@@ -13,7 +13,8 @@ impl ClusterClock {
         self.0.plus(DurationMs(millis(instant.duration_since(self.1))))
     }
 
-    /// A time before this run becomes its beginning.
+    /// Converts cluster time to a local instant. Earlier times are clamped to the start of this
+    /// run.
     pub fn instant_of(self, time: UnixMs) -> Instant {
         self.1 + Duration::from_millis(time.since(self.0).0)
     }

@@ -4,10 +4,10 @@
 //! |---|---|
 //! | is new | is created, unless the tenant has the key or its user has logged out there |
 //! | has changed | is replaced, unless the cluster has deleted it or given it another user |
-//! | has a later end | gets that end. If it has expired, only what is no session is created again |
+//! | expires later | gets the new expiry. An expired copy is recreated, unless it is a session |
 //! | changes while its user is suspended | is deleted, and the key counts as new |
 //! | can't be copied | stays as it is |
-//! | is gone, and was due to expire | stays until its own end, which an app may have extended |
+//! | is gone, and was due to expire | stays until its own expiry, which an app may have extended |
 //! | is gone, while Redis evicted or flushed | stays, and is counted |
 //! | is gone otherwise | is deleted: that is a logout |
 
@@ -38,45 +38,45 @@ use super::target::ClusterTarget;
 use super::write::{adopting, millis_until, words, write};
 use jeton_cli_base::runtime::progress::Progress;
 
-/// Times of the same end may differ, since they are measured from here. An end has moved if it is
-/// this much later or earlier. To shorten a copy by mistake would undo what an app has extended.
+/// Expiry times are measured remotely, so changes within these tolerances are ignored. Shortening
+/// has the larger tolerance, because a mistake would undo an app's extension.
 const LATER: Duration = Duration::from_millis(100);
 const EARLIER: Duration = Duration::from_secs(1);
-/// If so many keys vanish together, and none is left, Redis was emptied, and these are no logouts.
+/// If all keys vanish at once, and at least this many, that counts as a flush instead of logouts.
 const FLUSHED_MIN: usize = 10;
-/// Commands that are sent together.
+/// Number of commands per pipeline.
 const BATCH: usize = 200;
 
-/// What the cluster has of a key.
+/// The state of a key's copy in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyState {
     Missing,
     Copied,
-    /// The tenant had it before, or has ended it.
+    /// The tenant already had the key, or has ended it.
     Foreign,
-    /// Its copy has expired, and must not return.
+    /// The copy has expired, and must not be recreated.
     Lapsed,
 }
 
-/// A key of Redis, as it was last seen.
+/// The last observed state of a Redis key.
 #[derive(Clone, Copy)]
 struct KnownKey {
     state: CopyState,
-    /// It is not older than this.
+    /// The earliest time at which the key can have been created.
     since: UnixMs,
-    /// Hashes of what was last written, and of its user.
+    /// Hashes of the last written value and of its subject.
     value: u64,
     subject: Option<u64>,
-    /// Its end in Redis, and the end that its copy was last given.
+    /// The key's expiry in Redis, and the expiry last set on its copy.
     ends: Option<Instant>,
     copy_ends: Option<Instant>,
     shard: usize,
-    /// The first and the last pass that have seen it.
+    /// The first and the last pass that saw the key.
     first_pass: u64,
     pass: u64,
-    /// Whether it has vanished, and its copy stays.
+    /// Whether the copy is retained although the key has vanished from Redis.
     is_kept: bool,
-    /// Whether the cluster has ever had it.
+    /// Whether the key has ever existed in the cluster.
     was_there: bool,
 }
 
@@ -85,7 +85,7 @@ struct Change<'a> {
     key: &'a Key,
     value: u64,
     subject: Option<SubjectId>,
-    /// Before this pass.
+    /// The key's state before this pass.
     old: KnownKey,
 }
 
@@ -98,14 +98,14 @@ pub struct Copier<'a> {
     known: HashMap<Bytes, KnownKey>,
     journal: Journal,
     clock: ClusterClock,
-    /// Whether the copies of earlier runs are made again if they have ended.
+    /// Whether to recreate earlier runs' copies that were deleted or have expired (`--again`).
     copies_again: bool,
     pass: u64,
     /// The counters of the shards, and the cluster's time, when the previous pass began.
     earlier: (Vec<Counters>, UnixMs),
-    /// For how many passes in a row Redis has listed clearly fewer keys than it has.
+    /// Number of consecutive passes in which Redis listed far fewer keys than it holds.
     short_passes: u32,
-    /// Whether the last pass has found copies that the next one will create again.
+    /// Whether the last pass found expired copies that the next pass will recreate.
     pub has_lapsed_keys: bool,
 }
 
@@ -138,7 +138,8 @@ impl<'a> Copier<'a> {
     /// set, it fails after the current page.
     pub async fn pass(&mut self, is_stopped: &AtomicBool) -> Result<Counts> {
         let now = self.clock.now();
-        (self.pass, self.has_lapsed_keys) = (self.pass + 1, false);
+        self.pass += 1;
+        self.has_lapsed_keys = false;
         let mut counts = Counts::default();
         let before = self.source.counters().await?;
         let size = |counters: &[Counters]| counters.iter().map(|it| it.keys).sum::<u64>();
@@ -166,7 +167,7 @@ impl<'a> Copier<'a> {
         ensure!(self.short_passes < 3, "Redis has {has} keys, but lists only {listed} of them");
         let (earlier, _) = std::mem::replace(&mut self.earlier, (before.clone(), now));
         let earlier = if is_first { before } else { earlier };
-        // A key that Redis has failed to list is no logout.
+        // An incomplete scan must not be mistaken for logouts.
         if self.has_seen_all() {
             self.delete(&earlier, &after, &mut counts).await?;
         } else {
@@ -206,18 +207,18 @@ impl<'a> Copier<'a> {
         self.leave_out_logouts(&mut changes, counts).await?;
         self.note_intents(&changes).await?;
         self.write(&changes, counts).await?;
-        // A write sets the end, too.
+        // A write also sets the expiry.
         moves.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
         self.move_ends(&moves, counts).await
     }
 
-    /// Without rules, any key may be a session.
+    /// Returns whether a key may be a session. Without session rules, any key may be one.
     fn may_be_session(&self, subject: Option<u64>) -> bool {
         subject.is_some() || self.owners.rules.is_empty()
     }
 
-    /// Deletes the outdated copies of suspended users' sessions. No other command reaches them, so
-    /// they would return unchanged with their users, even after a logout.
+    /// Deletes outdated copies of suspended users' sessions. Only `DEL` affects them, so they would
+    /// otherwise reappear unchanged when the user is resumed, even after a logout.
     async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
         let is_outdated = |key: &&Key| {
             self.known.get(&key.name).filter(|old| old.subject.is_some()).is_some_and(|old| {
@@ -257,7 +258,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Notes a key. Returns what was known of it, unless this pass has seen it already.
+    /// Marks a key as seen. Returns its previous state, or `None` if this pass already saw it.
     fn see(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
         let pass = self.pass;
         let ends = key.ends;
@@ -267,7 +268,7 @@ impl<'a> Copier<'a> {
         (old.pass < pass).then_some(old)
     }
 
-    /// Gives copies the ends of their keys, each on a condition of `PEXPIRE`.
+    /// Updates the expiry of each copy, using the given `PEXPIRE` condition.
     async fn move_ends(
         &mut self,
         moves: &[(&Key, &'static str)],
@@ -303,7 +304,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// The earliest time of the login in a key that is new, or that has got another user.
+    /// Returns the earliest possible login time for a key that is new or has changed its user.
     fn login_time(&self, old: &KnownKey) -> UnixMs {
         if old.state == CopyState::Missing { old.since } else { self.earlier.1 }
     }
@@ -337,7 +338,7 @@ impl<'a> Copier<'a> {
         counts.logged_out += left_out.len() as u64;
         for (place, answer) in saved.into_iter().zip(self.target.ask(&questions).await?) {
             let Change { key, subject, old, .. } = &changes[place];
-            // The answer's state and subject. A key that is absent has no other user.
+            // The reply holds the key's state and subject. An absent key can't conflict.
             let owner = match fields(&answer)? {
                 [_, _, _, RedisAnswer::Text(subject), ..] => Some(user_hash(&key.name, subject)),
                 [_, RedisAnswer::Text(state), ..] if state == "NO_OWNER" => None,
@@ -353,7 +354,8 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Decides about a copy that was not there to be changed. `old` is from before this pass.
+    /// Returns the new state of a copy that an update found missing. `old` is the key's state
+    /// before this pass.
     fn miss(&mut self, old: &KnownKey, counts: &mut Counts) -> CopyState {
         let has_expired = old.copy_ends.is_some_and(|ends| ends <= Instant::now());
         if old.state != CopyState::Copied {
@@ -364,13 +366,13 @@ impl<'a> Copier<'a> {
             self.has_lapsed_keys = true;
             CopyState::Missing
         } else {
-            // An app may have logged it out before that, so it must not return.
+            // An app may have ended the session before it expired, so don't recreate it.
             counts.lapsed += 1;
             CopyState::Lapsed
         }
     }
 
-    /// Writes the values, and returns one answer for each.
+    /// Writes the values, and returns one reply per change.
     async fn send(&mut self, changes: &[Change<'_>]) -> Result<Vec<RedisAnswer>> {
         let mut commands = Vec::new();
         let mut last_ones = Vec::new();
@@ -418,7 +420,7 @@ impl<'a> Copier<'a> {
                     counts.there += 1;
                     self.settle(change, state, false);
                 }
-                // A session that has ended in the cluster must not be tried until it is accepted.
+                // Never retry a session that has ended in the cluster: a retry might revive it.
                 answer if *answer == RedisAnswer::Nil || *answer == ended => {
                     counts.there += 1;
                     self.settle(change, CopyState::Foreign, true);
@@ -448,12 +450,13 @@ impl<'a> Copier<'a> {
         for (shard, (now, earlier)) in now.iter().zip(earlier).enumerate() {
             let keys = || self.known.values().filter(|key| key.shard == shard && !key.is_kept);
             let gone = keys().filter(|key| key.pass < pass).count();
-            let is_emptied = match now.has_flushed(earlier) {
-                true if now.keys < earlier.keys.div_ceil(2) => true,
-                true => gone > 0 && keys().all(|key| key.pass < pass || key.first_pass == pass),
-                false => gone >= FLUSHED_MIN && gone == keys().count(),
+            let is_emptied = if now.has_flushed(earlier) {
+                now.keys < earlier.keys.div_ceil(2)
+                    || gone > 0 && keys().all(|key| key.pass < pass || key.first_pass == pass)
+            } else {
+                gone >= FLUSHED_MIN && gone == keys().count()
             };
-            ensure!(!is_emptied, "Redis was emptied, which is no logout");
+            ensure!(!is_emptied, "Redis was emptied, which is not a logout");
         }
         let mut deletions = Vec::new();
         self.known.retain(|name, key| {
@@ -483,7 +486,7 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Counts the keys that the last pass has seen, and those of them that the cluster has.
+    /// Counts the keys seen in the last pass, and how many of them exist in the cluster.
     pub async fn compare(&mut self) -> Result<Comparison> {
         let mut comparison = Comparison { in_redis: 0, in_jeton: 0 };
         let is_current = |key: &KnownKey| {
@@ -512,15 +515,15 @@ fn user_hash(name: &[u8], user: impl AsRef<[u8]>) -> u64 {
     hash(name, &[user])
 }
 
-/// The names and values in an answer to `JETON.OWNER`.
+/// Returns the names and values in a `JETON.OWNER` reply.
 fn fields(answer: &RedisAnswer) -> Result<&[RedisAnswer]> {
     match answer {
         RedisAnswer::List(fields) => Ok(fields),
-        _ => bail!("the node doesn't say whose a key is: {answer:?}"),
+        _ => bail!("the node did not return a key's owner: {answer:?}"),
     }
 }
 
-/// If the end of a key has moved: the condition on which its copy follows.
+/// Returns the `PEXPIRE` condition (`LT` or `GT`) for the copy if the key's expiry has changed.
 fn movement(key: &Key, old: &KnownKey) -> Option<&'static str> {
     let ends = key.ends?;
     let copy_ends = old.copy_ends?;

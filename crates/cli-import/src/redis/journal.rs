@@ -1,10 +1,10 @@
-//! Remembers in the cluster which keys were copied, so that a later run revives none of them.
+//! Records in the cluster which keys were copied, so that a later run doesn't revive them.
 //!
-//! Each pass adds records with the entries that have changed, and the newest entry of a key counts.
-//! Entries contain only hashes, and no names, users or values.
+//! Each pass appends records with the changed entries, and a key's newest entry wins. Entries
+//! contain only hashes: no names, users or values.
 //!
-//! A new key gets an entry before it is copied. So a crash leaves no copy without an entry, but up
-//! to a page of [`Stage::Intended`] entries. One while the journal is shortened leaves some twice.
+//! A new key is journaled before it is copied. So a crash leaves no copy without an entry, but up
+//! to a page of [`Stage::Intended`] entries. A crash during compaction leaves duplicate entries.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -17,16 +17,16 @@ use super::clock::ClusterClock;
 
 const KIND: &str = "jeton.import.redis";
 const LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
-/// Entries in one record, and records in one response.
+/// The maximum number of entries per record, and of records per response.
 const ENTRIES_MAX: usize = 2_000;
 const RECORDS_MAX: u32 = 16;
-/// The journal is written anew if it has this many records more than twice what it needs.
+/// The journal is compacted when it exceeds twice its minimum size by this many records.
 const SPARE_RECORDS: usize = 100;
 
-/// An entry as big-endian numbers, in the order of [`Entry::read`]. 0 stands for none.
+/// An entry as big-endian numbers, in the order of [`Entry::decode`]. 0 encodes `None`.
 type StoredEntry = [[u8; 8]; 8];
 
-/// A hash of a key's name and of these words, which is the same in every run.
+/// Hashes `parts` together with a key's name. The hash is stable across runs.
 pub fn hash<W: AsRef<[u8]>>(name: &[u8], words: &[W]) -> u64 {
     let mut hash = Sha256::new();
     for word in words.iter().map(AsRef::as_ref).chain([name]) {
@@ -36,25 +36,25 @@ pub fn hash<W: AsRef<[u8]>>(name: &[u8], words: &[W]) -> u64 {
     u64::from_be_bytes(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes"))
 }
 
-/// How far a key has come.
+/// The stage that a key's import has reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// It may have been copied.
+    /// The copy was about to be written, and may exist.
     Intended = 1,
     Refused,
     Copied,
-    /// A run has seen it end in Redis.
+    /// A run has seen the key's deletion or expiry in Redis.
     Deleted,
 }
 
-/// What a run has last written to a key.
+/// Describes the last write to a key's copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Written {
     pub stage: Stage,
     pub value: u64,
     pub subject: Option<u64>,
     pub ends: Option<UnixMs>,
-    /// A hash that changes when its Redis restarts or fails over.
+    /// A hash that changes when the source server restarts or fails over.
     pub life: Option<u64>,
 }
 
@@ -67,7 +67,7 @@ impl Written {
 #[derive(Clone, Copy)]
 struct Entry {
     written: Written,
-    /// A hash of the address of its Redis.
+    /// A hash of the source server's address.
     source: u64,
     at: UnixMs,
     /// Whether this run has found the key in Redis.
@@ -92,14 +92,14 @@ impl Entry {
     }
 }
 
-/// The copies in one database of a tenant.
+/// The import journal for one database of a tenant.
 pub struct Journal {
     pub clock: ClusterClock,
     tenant: Tenant,
     timeout: Duration,
     index: KeyDigest,
     source: u64,
-    /// The addresses under which earlier runs knew this Redis, as far as its keys show that.
+    /// Hashes of the addresses that earlier runs used for this Redis, inferred from its keys.
     aliases: HashSet<u64>,
     entries: HashMap<u64, Entry>,
     unsaved: Vec<StoredEntry>,
@@ -107,7 +107,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Reads what earlier runs have noted. `source` is the address of Redis.
+    /// Loads the journal of earlier runs. `source` is the address of Redis.
     pub async fn read(
         tenant: Tenant,
         db: u8,
@@ -122,7 +122,7 @@ impl Journal {
         let mut next = None::<String>;
         loop {
             let page = tenant.find_records(KIND, index, next.as_deref(), RECORDS_MAX, timeout);
-            let page = page.await.context("the notes of earlier imports can't be read")?.value;
+            let page = page.await.context("the journal of earlier imports can't be read")?.value;
             for record in page.records {
                 let (numbers, rest) = record.value.as_chunks();
                 let (stored, more) = numbers.as_chunks();
@@ -161,7 +161,8 @@ impl Journal {
         self.delete_oldest(self.records.len()).await
     }
 
-    /// What an earlier run has written to a key of Redis. Only the first call for it returns that.
+    /// Marks a key as seen, and returns an earlier run's record of it. Later calls for the same key
+    /// return `None`.
     pub fn meet(&mut self, name: &[u8]) -> Option<Written> {
         let entry = self.entries.get_mut(&id(name)).filter(|it| !it.is_met)?;
         entry.is_met = true;
@@ -169,7 +170,7 @@ impl Journal {
         Some(entry.written).filter(|it| it.stage != Stage::Refused)
     }
 
-    /// The life of this Redis when a run last copied from it.
+    /// Returns the incarnation of this Redis at the time of the latest copy.
     pub fn last_life(&self) -> Option<u64> {
         let is_copy = |it: &&Entry| it.source == self.source && it.written.stage == Stage::Copied;
         self.entries.values().filter(is_copy).max_by_key(|it| it.at)?.written.life
@@ -199,21 +200,22 @@ impl Journal {
         }
     }
 
-    /// Moves a key on to another stage, if it is in this one.
+    /// Moves a key to `stage` if it is currently in the stage `from`.
     pub fn advance(&mut self, name: &[u8], from: Stage, stage: Stage) {
         if let Some(old) = self.entries.get(&id(name)).filter(|it| it.written.stage == from) {
             self.note(name, Written { stage, ..old.written });
         }
     }
 
-    /// Writes the journal anew if it has far more records than it needs.
+    /// Rewrites the journal if it has far more records than it needs.
     pub async fn shorten(&mut self) -> Result<()> {
         let old = self.records.len();
         let now = self.clock.now();
         if old <= 2 * self.entries.len() / ENTRIES_MAX + SPARE_RECORDS {
             return Ok(());
         }
-        // Redis may have renewed a key whose copy has ended, so only its own end counts.
+        // Keep the entries of expired copies until the key ends in Redis, which may have renewed
+        // it.
         self.entries.retain(|_, Entry { written, .. }| {
             matches!(written.stage, Stage::Intended | Stage::Copied) || !written.has_expired(now)
         });
@@ -222,7 +224,7 @@ impl Journal {
         self.delete_oldest(old).await
     }
 
-    /// Stores what was noted.
+    /// Writes the unsaved entries to the cluster.
     pub async fn save(&mut self) -> Result<()> {
         for entries in self.unsaved.chunks(ENTRIES_MAX) {
             let mut key = KeyDigest([0; 16]);
@@ -230,7 +232,7 @@ impl Journal {
             let record = NewRecord::new(KIND, key).index_key(self.index).lifetime(LIFETIME);
             let record = record.value(entries.as_flattened().concat());
             let stored = self.tenant.put_record(record, self.timeout).await;
-            stored.context("the import can't note which keys it has copied")?;
+            stored.context("the import can't record which keys it has copied")?;
             self.records.push(key);
         }
         self.unsaved = Vec::new();

@@ -1,4 +1,4 @@
-//! Reads the keys of one server, and finds those that Jeton can't keep.
+//! Reads the keys of one Redis server, and detects keys that Jeton can't store.
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
@@ -9,12 +9,12 @@ use tokio::time::{Duration, Instant};
 
 use super::server::RedisServer;
 
-/// Names that one `SCAN` asks for.
+/// The `COUNT` argument of each `SCAN`.
 const PAGE: &str = "200";
 const TYPES: [KeyType; 5] =
     [KeyType::Text, KeyType::Hash, KeyType::List, KeyType::Set, KeyType::Sorted];
 
-/// Why Jeton can't keep a key.
+/// The reason why a key can't be imported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error("the import copies values and collections of at most {KEY_VALUE_BYTES_MAX} bytes")]
@@ -27,17 +27,17 @@ pub enum Obstacle {
     FieldLifetimes,
 }
 
-/// A key as it was read.
+/// A key read from Redis.
 pub struct Key {
     pub name: Bytes,
     pub value: Result<KeyValue, Obstacle>,
-    /// When it ends, or a little earlier.
+    /// A lower bound on the key's expiry time.
     pub ends: Option<Instant>,
-    /// How much later it may end. It is as long as the answer of Redis took.
+    /// How much later the key may expire: the round-trip time of the read.
     pub unsure: Duration,
 }
 
-/// Reads the next names. Returns the next cursor, unless this was the last page.
+/// Scans one page of key names. Also returns the next cursor, or `None` after the last page.
 pub async fn names(server: &mut RedisServer, cursor: &str) -> Result<(Option<String>, Vec<Bytes>)> {
     if let RedisAnswer::List(answer) = server.ask(&["SCAN", cursor, "COUNT", PAGE]).await?
         && let Ok([RedisAnswer::Text(next), names]) = <[_; 2]>::try_from(answer)
@@ -48,7 +48,7 @@ pub async fn names(server: &mut RedisServer, cursor: &str) -> Result<(Option<Str
     bail!("Redis sent an unexpected answer to SCAN")
 }
 
-/// Reads keys. Those that have ended meanwhile are missing.
+/// Reads the named keys, omitting those that no longer exist.
 pub async fn read(server: &mut RedisServer, mut names: Vec<Bytes>) -> Result<Vec<Key>> {
     let mut keys = Vec::new();
     for _ in 0..5 {
@@ -61,7 +61,7 @@ pub async fn read(server: &mut RedisServer, mut names: Vec<Bytes>) -> Result<Vec
     bail!("a key changes its type all the time: leave it out with --except-prefix")
 }
 
-/// Adds keys, and returns the names of those that have changed their type meanwhile.
+/// Appends the named keys to `keys`. Returns the names of keys whose type changed during the read.
 async fn read_once(
     server: &mut RedisServer,
     names: Vec<Bytes>,
@@ -125,7 +125,7 @@ async fn read_once(
     Ok(changed)
 }
 
-/// From Redis 7.4 and Valkey 9 on, each field of a hash can have a lifetime.
+/// Marks hashes with expiring fields (Redis 7.4+, Valkey 9+) as unsupported.
 async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Result<()> {
     let mut hashes = Vec::new();
     let mut commands = Vec::new();
@@ -153,7 +153,7 @@ async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Res
     Ok(())
 }
 
-/// The commands that measure and that read a key of this type.
+/// Returns the length command and the read command for a key type.
 pub fn commands(kind: KeyType) -> (&'static str, &'static str) {
     match kind {
         KeyType::Text => ("STRLEN", "GET"),
@@ -171,14 +171,14 @@ fn commands_for(
     plans.iter().filter_map(move |(name, plan)| Some(command(words(*plan.as_ref().ok()?), name)))
 }
 
-/// A command with the key's name as its second word.
+/// Builds a command from `words`, with the key's name as its first argument.
 pub fn command(words: &str, name: &Bytes) -> Vec<Bytes> {
     let mut words: Vec<Bytes> = words.split(' ').map(|word| word.to_owned().into()).collect();
     words.insert(1, name.clone());
     words
 }
 
-/// Sends commands on keys. An answer is `None` if its key has another type.
+/// Pipelines commands. A `WRONGTYPE` reply becomes `None`, and any other error fails the call.
 async fn ask_each(
     server: &mut RedisServer,
     commands: impl Iterator<Item = Vec<Bytes>>,
@@ -195,7 +195,7 @@ async fn ask_each(
     answers.into_iter().zip(commands).map(check).collect()
 }
 
-/// The parts of an answer that is a list of texts.
+/// Returns the elements of a reply that is an array of strings.
 pub fn texts(answer: RedisAnswer) -> Option<Vec<Bytes>> {
     let RedisAnswer::List(parts) = answer else { return None };
     let text = |part| if let RedisAnswer::Text(text) = part { Some(text) } else { None };

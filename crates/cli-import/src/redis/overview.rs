@@ -1,5 +1,4 @@
-//! Groups keys by the beginning of their names. The rest of a name may be a secret, and is never
-//! shown.
+//! Groups keys by prefix. The rest of a key's name may be a secret, and is never printed.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +10,12 @@ use super::keys::{Key, Obstacle};
 use super::owners::Owners;
 use jeton_cli_base::output::Printout;
 
-/// From this many groups on, only first words make new ones. From twice as many on, nothing does.
+/// Above this many groups, only one-word prefixes start a new group. Above twice as many, new
+/// prefixes count as "(other)".
 const GROUPS_MAX: usize = 50;
 const OTHER: &str = "(other)";
 
-/// Something for each prefix.
+/// A map from key prefixes to values.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct ByPrefix<T>(pub BTreeMap<String, T>);
 
@@ -32,8 +32,8 @@ impl<T: Default> ByPrefix<T> {
     }
 }
 
-/// Up to so many words at the beginning of a name, with their separators. Ids contain digits, or
-/// are long.
+/// Returns up to `words` leading words of a name, with their separators. Stops at a part that looks
+/// like an id, because it is long or contains digits.
 fn prefix(name: &[u8], words: usize) -> String {
     let name = String::from_utf8_lossy(name);
     let is_word = |part: &str| {
@@ -50,7 +50,7 @@ fn prefix(name: &[u8], words: usize) -> String {
     if prefix.is_empty() { OTHER.to_owned() } else { prefix }
 }
 
-/// What a dry run finds among the keys of one prefix.
+/// A dry run's counts for the keys of one prefix.
 #[derive(Default)]
 pub struct Findings {
     keys: u64,
@@ -58,9 +58,9 @@ pub struct Findings {
     nearly_too_large: u64,
     unsupported: u64,
     with_user: u64,
-    /// Keys that an entry of `redis_subjects` is for, and in which it finds no user.
+    /// Keys that match a `redis_subjects` rule, but in which the rule finds no user.
     without_user: u64,
-    /// Those of them that can't be read.
+    /// The subset of `without_user` whose values can't be parsed.
     unreadable: u64,
 }
 
@@ -100,7 +100,7 @@ impl Overview {
         !self.prefixes.0.is_empty() && self.obstacles.is_empty()
     }
 
-    /// `notes` come before the last line.
+    /// Formats the overview, with `notes` before the summary line.
     pub fn printout(&self, has_rules: bool, notes: Vec<String>) -> Printout {
         let rows = self.prefixes.0.iter().map(|(prefix, found)| {
             let counts = [

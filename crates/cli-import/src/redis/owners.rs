@@ -1,4 +1,5 @@
-//! Whose the keys are, by the cluster's own rules, and whether these users have logged out there.
+//! Finds the owners of keys by the cluster's session rules, and checks whether they have logged
+//! out.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use jeton_core::reply::RedisAnswer;
 
 use super::target::ClusterTarget;
 
-/// The tenant's entries of `redis_subjects`.
+/// The tenant's `redis_subjects` rules.
 pub struct Owners {
     pub rules: Vec<OwnerRule>,
     tenant: Tenant,
@@ -22,7 +23,7 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// Asks a node. One of release 0.2 names no rules.
+    /// Fetches the rules from a node. A node of release 0.2 returns none.
     pub async fn ask(
         target: &mut ClusterTarget,
         tenant: Tenant,
@@ -31,7 +32,7 @@ impl Owners {
         let entries = match target.ask(&[vec!["JETON.SUBJECTS"]]).await?.pop() {
             Some(RedisAnswer::List(entries)) => entries,
             Some(RedisAnswer::Error(it)) if it.to_string().contains("unknown command") => vec![],
-            other => bail!("the node doesn't name its redis_subjects: {other:?}"),
+            other => bail!("the node did not return its redis_subjects: {other:?}"),
         };
         let mut rules = Vec::new();
         for entry in entries {
@@ -52,21 +53,21 @@ impl Owners {
         }
     }
 
-    /// For each session: whether its user was revoked after the time when it may have begun.
+    /// Returns, for each session, whether its user was revoked after its earliest possible start.
     pub async fn are_logged_out(&self, sessions: &[(&SubjectId, UnixMs)]) -> Result<Vec<bool>> {
         let mut answers = Vec::with_capacity(sessions.len());
         for sessions in sessions.chunks(ACCESS_CHECKS_MAX) {
             let claims = sessions.iter().map(|(subject, since)| Claims {
                 subject: Some(subject.as_str()),
-                // The check subtracts this again.
+                // Compensate for the clock skew that the check subtracts.
                 issued_at: Some(since.plus(ACCESS_SKEW)),
                 ..Claims::default()
             });
             let claims: Vec<_> = claims.collect();
-            // A local check could miss a logout that is under way.
+            // A local check could miss a logout that is in flight.
             let newest = Consistency::Bounded(Duration::ZERO);
             let read = self.tenant.check_access(&claims, newest, self.timeout);
-            // A suspension hides revocations here. `JETON.ADOPT` compares such a session with them.
+            // A suspension masks revocations here, so `JETON.ADOPT` checks such sessions later.
             let is_revoked = |it| matches!(it, Access::Denied(by) if by.basis != Basis::Suspension);
             answers.extend(read.await?.value.into_iter().map(is_revoked));
         }

@@ -1,30 +1,30 @@
-//! What the passes have done, and what is true at the end.
+//! Counters of the import's passes, and the final report.
 
 use std::collections::BTreeMap;
 
 use super::overview::ByPrefix;
 use jeton_cli_base::output::Printout;
 
-/// What one or more passes have done.
+/// The counters of one or more passes.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct Counts {
     pub copied: u64,
-    /// Keys that the tenant had before.
+    /// Keys that the tenant already had.
     pub there: u64,
     /// Keys whose lifetime was extended.
     pub extended: u64,
     pub deleted: u64,
-    /// Sessions that were left out, because their users have logged out in the cluster.
+    /// Sessions that were skipped because their users have logged out in the cluster.
     pub logged_out: u64,
-    /// Copies that stay, because their keys may have vanished by something else than a logout.
+    /// Copies that were retained because their keys may have been evicted or flushed.
     pub kept: u64,
-    /// Copies of what may be sessions, which expired just before Redis renewed their keys.
+    /// Copies of possible sessions that expired just before Redis renewed their keys.
     pub lapsed: u64,
     /// Copies of earlier runs that the cluster has ended.
     pub ended: u64,
-    /// Keys that are left out, because they may undo a logout since an earlier run.
+    /// Keys that were skipped because copying them might undo a logout since an earlier run.
     pub doubted: u64,
-    /// Copies of earlier runs that stay, although Redis no longer has their keys.
+    /// Copies from earlier runs that were retained although Redis no longer has their keys.
     pub vanished: u64,
     /// Keys that the first pass has copied from a Redis that has restarted since an earlier run.
     pub after_restart: u64,
@@ -32,16 +32,16 @@ pub struct Counts {
     pub refused: ByPrefix<BTreeMap<String, u64>>,
 }
 
-/// The keys of both sides at the end.
+/// The final key counts in Redis and in the cluster.
 pub struct Comparison {
     /// The selected keys that Redis has.
     pub in_redis: u64,
-    /// How many of them the cluster has.
+    /// The number of selected keys that also exist in the cluster.
     pub in_jeton: u64,
 }
 
 impl Counts {
-    /// Adds a later pass.
+    /// Adds the counters of a later pass.
     pub fn add(&mut self, later: &Self) {
         self.copied += later.copied;
         self.there += later.there;
@@ -125,8 +125,8 @@ impl Counts {
         notes.into_iter().filter(|it| it.0 > 0).map(|(count, text)| format!("{count} {text}"))
     }
 
-    /// The last printout of a run, and whether the run has succeeded. `notes` come before its last
-    /// line.
+    /// Returns the final report, with `notes` before its summary line, and whether the run
+    /// succeeded.
     pub fn conclude(&self, comparison: &Comparison, notes: Vec<String>) -> (Printout, bool) {
         let Comparison { in_redis, in_jeton } = comparison;
         let refused = self.refused_keys();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::keys::{self, Key};
 use super::source::RedisSource;
 
-/// What `--prefix` and `--except-prefix` select.
+/// The key filter given by `--prefix` and `--except-prefix`.
 #[derive(Clone, Copy)]
 pub struct Selection<'a> {
     pub prefixes: &'a [String],
@@ -21,7 +21,7 @@ impl Selection<'_> {
     }
 }
 
-/// Some keys of one shard.
+/// One page of keys from one shard.
 pub struct Page {
     pub shard: usize,
     pub keys: Vec<Key>,
@@ -29,7 +29,7 @@ pub struct Page {
     pub listed: u64,
 }
 
-/// The place of a pass over all keys. Redis may return a key more than once.
+/// A cursor over the keys of all shards. Redis may return a key more than once.
 pub struct Scan<'a> {
     selection: Selection<'a>,
     shard: usize,

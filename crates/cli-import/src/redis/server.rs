@@ -1,4 +1,4 @@
-//! One server of Redis. Every error in its answers is an error here, and nothing is written there.
+//! A read-only connection to one Redis server. Error replies become errors of the import.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -12,14 +12,14 @@ use tokio::time::timeout;
 use super::address::Address;
 use jeton_cli_base::with;
 
-/// How to reach servers.
+/// Options for connecting to Redis servers.
 #[derive(Clone)]
 pub struct Access {
     pub authorities: Option<PathBuf>,
     pub patience: Duration,
 }
 
-/// The fields of an answer to `INFO`.
+/// The fields of an `INFO` reply.
 #[derive(Default)]
 pub struct Info(HashMap<String, String>);
 
@@ -28,12 +28,12 @@ impl Info {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// The number in a field, or the first one in a field like `calls=7,usec=20`.
+    /// Returns the number in a field, or the first number in a field like `calls=7,usec=20`.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.text(name).split(',').next()?.rsplit('=').next()?.parse().ok()
     }
 
-    /// The databases that have keys, and how many.
+    /// Returns the index and key count of each non-empty database.
     pub fn databases(&self) -> impl Iterator<Item = (u32, u64)> {
         self.0
             .keys()
@@ -41,13 +41,13 @@ impl Info {
     }
 }
 
-/// A connection. If it breaks, it is only opened again to the same process: a Redis that comes back
-/// may have lost keys, or have older ones again.
+/// A connection to a Redis server. It reconnects only to the same process, because a restarted
+/// Redis may have lost keys or restored old ones.
 pub struct RedisServer {
     pub address: Address,
     connection: RedisConnection,
     access: Access,
-    /// Names its process, once `INFO` has been read.
+    /// Identifies the server process. Empty until `INFO` has been read.
     run_id: String,
 }
 
@@ -74,7 +74,7 @@ impl RedisServer {
         Ok(server)
     }
 
-    /// Sends commands. The caller must look at the errors among the answers.
+    /// Pipelines commands. The caller must check the replies for errors.
     pub async fn try_ask<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
@@ -92,7 +92,7 @@ impl RedisServer {
         })
     }
 
-    /// Returns whether the same process has answered on a new connection.
+    /// Reconnects, and returns whether the server is still the same process.
     async fn reconnect(&mut self) -> bool {
         let Ok(mut new) = Self::connect(self.address.clone(), &self.access).await else {
             return false;
@@ -104,7 +104,7 @@ impl RedisServer {
         is_same && !self.run_id.is_empty()
     }
 
-    /// Sends one command, which must succeed.
+    /// Sends one command. Fails on an error reply.
     pub async fn ask(&mut self, command: &[&str]) -> Result<RedisAnswer> {
         match self.try_ask(&[command.to_vec()]).await?.pop().context("no answer")? {
             RedisAnswer::Error(error) => Err(self.refusal(command[0], &error.to_string())),
@@ -112,10 +112,10 @@ impl RedisServer {
         }
     }
 
-    /// Explains an error.
+    /// Converts an error reply into an error with advice for the user.
     pub fn refusal(&self, command: &str, error: &str) -> anyhow::Error {
         let (said, advice) = match error.split(' ').next().unwrap_or_default() {
-            // Its message contains the key's name, which may be a session's secret.
+            // Redact the message: it contains the key's name, which may be a session secret.
             "NOPERM" if error.contains(" key") && !error.contains("command") => (
                 "NOPERM the user may not read a key",
                 "Give it ~*, or select the keys that it may read with --prefix",
@@ -134,7 +134,7 @@ impl RedisServer {
         anyhow!("Redis at {place} refuses {command}: {said}. {advice}")
     }
 
-    /// Reads the state of the server, and refuses one that doesn't show the present.
+    /// Reads `INFO`. Fails unless the server is a Redis with up-to-date data.
     pub async fn info(&mut self) -> Result<Info> {
         let mut info = Info::default();
         for command in [&["INFO"][..], &["INFO", "commandstats"]] {
@@ -147,7 +147,7 @@ impl RedisServer {
         }
         info.text("run_id").clone_into(&mut self.run_id);
         let place = self.address.host_port();
-        // Apps may use the new URL already, and the variable with them.
+        // `REDIS_URL` may already point to Jeton.
         let is_jeton = !info.text("jeton_version").is_empty();
         ensure!(!is_jeton, "{place} is Jeton, not Redis: name the Redis to import from");
         ensure!(
@@ -155,7 +155,7 @@ impl RedisServer {
             "{place} is a Sentinel: name the primary"
         );
         ensure!(info.text("loading") != "1", "Redis at {place} is loading its data: wait for that");
-        // A primary sends something every 10 s, and a replica notices its loss only after 60 s.
+        // A primary sends a heartbeat every 10 s, but a replica times out only after 60 s.
         let is_linked = info.text("master_link_status") == "up"
             && info.number("master_last_io_seconds_ago").is_none_or(|seconds| seconds < 25);
         ensure!(
@@ -166,7 +166,7 @@ impl RedisServer {
         Ok(info)
     }
 
-    /// Whether it is a primary outside of a cluster. Every user may ask this.
+    /// Returns whether the server is a standalone primary. Requires no ACL permissions.
     pub async fn is_plain_primary(&mut self) -> Result<bool> {
         let Some(RedisAnswer::List(hello)) = self.try_ask(&[vec!["HELLO", "2"]]).await?.pop()
         else {

@@ -1,4 +1,5 @@
-//! The Redis as a whole: its shards, and what else than logouts has removed keys from them.
+//! The source Redis: its shards, and the counters that distinguish evictions and flushes from
+//! logouts.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +10,23 @@ use tokio::time::{Duration, Instant, sleep};
 use super::address::Address;
 use super::server::{Access, Info, RedisServer};
 
-/// The hash slots of a Redis Cluster.
+/// The number of hash slots in a Redis Cluster.
 const SLOTS: i64 = 16_384;
 
-/// How long a replica may take to catch up.
+/// Timeout for a replica to catch up with its primary.
 const LAG_MAX: Duration = Duration::from_secs(30);
 
 /// Ranges of slots, each with the host and port of its primary.
 type SlotMap = Vec<((i64, i64), String, u16)>;
 
-/// What a shard has counted until some moment.
+/// A snapshot of a shard's statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counters {
     pub keys: u64,
-    /// `None`: it doesn't say.
+    /// The number of evicted keys, or `None` if the server doesn't report it.
     evicted: Option<u64>,
     flushes: u64,
-    /// Only a reset of the statistics lowers this.
+    /// The number of processed commands. Decreases only when the statistics are reset.
     commands: u64,
     was_reset: bool,
     evicts_only_expiring: bool,
@@ -46,26 +47,26 @@ impl Counters {
     }
 }
 
-/// A server with a part of the keys.
+/// A server that holds part of the keyspace.
 pub struct Shard {
     pub server: RedisServer,
-    /// For a replica, which may lag, and which receives evictions like deletions.
+    /// The primary, if `server` is a replica. A replica may lag, and sees evictions as deletions.
     primary: Option<RedisServer>,
-    /// Changes if the server gets other data. `None`: the user may not ask.
+    /// Changes if the server's data set is replaced. `None` if the user may not run `INFO`.
     pub identity: Option<String>,
 }
 
-/// All shards.
+/// The connections to all shards of the source.
 pub struct RedisSource {
     pub shards: Vec<Shard>,
-    /// Empty outside of a cluster.
+    /// The slot map. Empty for a standalone Redis.
     slots: SlotMap,
     /// The number of keys in the databases that are not imported.
     pub other_databases: BTreeMap<u32, u64>,
 }
 
 impl RedisSource {
-    /// Connects to all shards. To follow them, it needs their statistics.
+    /// Connects to all shards. Follow mode requires access to their statistics.
     pub async fn connect(address: Address, access: &Access, follows: bool) -> Result<Self> {
         let mut first = RedisServer::connect(address.clone(), access).await?;
         let mut source =
@@ -94,7 +95,7 @@ impl RedisSource {
             );
             source.add(server, access, follows).await?;
         }
-        // Each node may name the others differently, so one of them is asked from now on.
+        // Nodes may report different addresses for each other, so always query the same node.
         source.slots = slots(&mut source.shards[0].server).await?;
         Ok(source)
     }
@@ -118,7 +119,7 @@ impl RedisSource {
         Ok(())
     }
 
-    /// Reads the counters of all shards. Fails if keys may be elsewhere than before.
+    /// Reads the counters of all shards. Fails after a restart, failover or resharding.
     pub async fn counters(&mut self) -> Result<Vec<Counters>> {
         let mut all = Vec::new();
         for shard in &mut self.shards {
@@ -134,7 +135,7 @@ impl RedisSource {
 }
 
 impl Shard {
-    /// Waits until a replica has all that its primary has now.
+    /// Waits until a replica has reached its primary's current replication offset.
     async fn catch_up(&mut self) -> Result<()> {
         let Some(primary) = &mut self.primary else { return Ok(()) };
         let wanted = primary.info().await?.number("master_repl_offset");

@@ -1,4 +1,4 @@
-//! Writes keys to the cluster, by another node if one fails.
+//! Writes keys to the cluster, and fails over to another node on errors.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use tokio::time::{Instant, sleep, timeout};
 use super::clock::ClusterClock;
 use super::keys::{command, texts};
 
-/// Pause before commands are sent again.
+/// Delay before a retry.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How errors begin that pass: those of a failing node, and an unknown outcome.
+/// Prefixes of retryable errors: an unavailable node, or an unknown outcome.
 const PASSING: [&str; 3] = ["CLUSTERDOWN", "LOADING", "ERR outcome unknown"];
 
-/// The tenant's keys.
+/// A Redis-protocol connection to the tenant that receives the keys.
 pub struct ClusterTarget {
     config: Config,
     tenant: TenantId,
     db: u8,
-    /// How long one attempt may take, and all attempts together.
+    /// The timeouts for one attempt, and for all attempts together.
     patience: Duration,
     pub outage_max: Duration,
     connection: Option<RedisConnection>,
@@ -33,7 +33,7 @@ impl ClusterTarget {
         Self { config, tenant, db, patience, outage_max: patience, connection: None }
     }
 
-    /// Sends commands until a node has answered all of them. They may be executed more than once.
+    /// Pipelines commands, and retries on transient errors. A command may run more than once.
     pub async fn ask<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
@@ -59,7 +59,7 @@ impl ClusterTarget {
         }
     }
 
-    /// Reads the time to the millisecond. The status has only that of the last write.
+    /// Reads the cluster's current time with `TIME`. The status reports only the last write's time.
     pub async fn clock(&mut self) -> anyhow::Result<ClusterClock> {
         let answers = self.ask(&[vec!["TIME"]]).await?;
         let number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
@@ -69,10 +69,10 @@ impl ClusterTarget {
         {
             return Ok(ClusterClock(UnixMs(seconds * 1_000 + micros / 1_000), Instant::now()));
         }
-        bail!("the node doesn't tell its time: {answers:?}")
+        bail!("the node sent an unexpected reply to TIME: {answers:?}")
     }
 
-    /// Sends commands that must answer with numbers.
+    /// Pipelines commands that must return integers.
     pub async fn numbers(&mut self, commands: &[Vec<Bytes>]) -> anyhow::Result<Vec<u64>> {
         let number = |answer| match answer {
             RedisAnswer::Int(number) => Ok(number.unsigned_abs()),
@@ -82,7 +82,7 @@ impl ClusterTarget {
         self.ask(commands).await?.into_iter().map(number).collect()
     }
 
-    /// For each name: whether the tenant has the key, even if a suspension hides it.
+    /// Returns, for each name, whether the tenant has the key, even if a suspension hides it.
     pub async fn has_keys(&mut self, names: &[&Bytes]) -> anyhow::Result<Vec<bool>> {
         let questions: Vec<_> = names.iter().map(|name| command("EXISTS", name)).collect();
         let counts = self.numbers(&questions).await?;
@@ -102,7 +102,7 @@ impl ClusterTarget {
     /// unless this was the last page.
     pub async fn scan(&mut self, cursor: &Bytes) -> anyhow::Result<(Option<Bytes>, Vec<Bytes>)> {
         let mut answers = self.ask(&[command("SCAN COUNT 200 INCLUDE SUSPENDED", cursor)]).await?;
-        // Nodes before release 0.4.0 don't know that option.
+        // Nodes before release 0.4.0 don't support `INCLUDE SUSPENDED`.
         if answers == [RedisAnswer::from(RedisError::new(&RedisError::Syntax.to_string()))] {
             answers = self.ask(&[command("SCAN COUNT 200", cursor)]).await?;
         }

@@ -1,4 +1,4 @@
-//! The commands that write a key to the cluster: all of it, or nothing.
+//! Builds the commands that write a key to the cluster atomically.
 
 use bytes::Bytes;
 use jeton_client::UnixMs;
@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 use super::keys::{command, commands};
 
-/// Words of a collection in one command. Lua can pass 8,000.
+/// The maximum number of a collection's arguments per command. Lua's limit is 8,000.
 const WORDS_MAX: usize = 4_000;
-/// A collection is built under this name. No command ever sees it.
+/// The temporary key in which a collection is built. Other clients never see it.
 const DRAFT: &str = "jeton:import:draft";
 
-/// Replaces a key by the draft, if that is complete and the key's existence is as expected.
+/// Renames the draft to the key, if the draft is complete and the key's existence is as expected.
 const REPLACE: &str = "\
     local draft, is_expected = KEYS[2], redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) \
     local added = redis.pcall(ARGV[6], draft, unpack(ARGV, 7)) \
@@ -25,25 +25,25 @@ const REPLACE: &str = "\
     if not is_expected then return false end \
     return type(added) == 'table' and added or redis.error_reply('ERR the copy is incomplete')";
 
-/// Runs a command on an adopted key. A cluster that can't adopt keys runs only the command.
+/// Adopts a key, then runs a command. A cluster that can't adopt keys runs only the command.
 const ADOPT: &str =
     "redis.pcall('JETON.ADOPT', KEYS[1], ARGV[1]) return redis.call(unpack(ARGV, 2))";
 
-/// Wraps the `SET` of [`write`], so that it also works for a suspended user, and under a name that
-/// an earlier copy has closed. That is slower, so it is only for strings that were refused.
+/// Wraps the `SET` of [`write`] in `JETON.ADOPT`, so that it also works for a suspended user, and
+/// for a name that an earlier copy has closed. This is slower, so only retries use it.
 pub fn adopting(set: &[Bytes], since: UnixMs) -> Vec<Bytes> {
     let script: [Bytes; 5] =
         ["EVAL".into(), ADOPT.into(), "1".into(), set[1].clone(), since.0.to_string().into()];
     [&script[..], set].concat()
 }
 
-/// The time until an end, as an argument.
+/// Formats the milliseconds until `expiry` as a command argument.
 pub fn millis_until(end: Instant) -> Bytes {
     // A lifetime of zero is an error.
     end.duration_since(Instant::now()).as_millis().max(1).to_string().into()
 }
 
-/// The command that creates a value, and its words after the key's name.
+/// Returns the command that creates a value, and its arguments after the key's name.
 pub fn words(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
     match value {
         KeyValue::Text(text) => ("SET", vec![text.clone()]),
@@ -59,9 +59,9 @@ pub fn words(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
     }
 }
 
-/// Returns the commands that write a key: if the tenant doesn't have it, or, with `again`, if it
-/// still does. The last answer is `OK` or nil, or a list that ends with that. A session in the key
-/// is not older than `since`.
+/// Returns the commands that create a key if it is absent or, with `is_update`, replace it if it
+/// exists. The last reply is `OK` or nil, or an array that ends with either. `since` is the
+/// earliest possible start of a session in the key.
 pub fn write(
     name: &Bytes,
     value: &KeyValue,

@@ -1,7 +1,7 @@
-//! Decides what each column of a file means, after a look at all of its rows.
+//! Infers the meaning of each column from a scan of all rows.
 //!
-//! A column that may speak of a token's state or end, and is not understood, stops the import until
-//! a flag decides. Otherwise the tokens that it has ended would become valid.
+//! An unrecognized column that may hold a token's state or expiry stops the import until a flag
+//! maps or ignores it. Otherwise revoked or expired tokens could become valid again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::names::{self, Field, Meaning, Rank, plain};
 use super::rows::Row;
 use super::values;
 
-/// More names than this are data, such as tokens that are the keys of an object.
+/// The maximum number of columns. More suggests that data, such as tokens, is used as JSON keys.
 const COLUMNS_MAX: usize = 2_000;
 
 /// JSON with one of these words may contain a token's state.
@@ -27,7 +27,7 @@ const STATES_IN_JSON: [&str; 8] = [
     "active\":",
 ];
 
-/// What `--column` and `--ignore` say.
+/// The values of `--column` and `--ignore`.
 #[derive(Debug, Default)]
 pub struct Choices<'a> {
     pub columns: &'a [(Field, String)],
@@ -44,7 +44,7 @@ impl Choices<'_> {
     }
 
     fn meaning(&self, name: &str) -> Meaning {
-        // A name stands for its nested members, too.
+        // Ignoring a column also ignores its nested members.
         let is_ignored = |ignored: &String| {
             let outer = name.match_indices('.').map(|(at, _)| &name[..at]);
             outer.chain([name]).any(|name| plain(name) == plain(ignored))
@@ -57,7 +57,7 @@ impl Choices<'_> {
     }
 }
 
-/// What the rows have shown of a column.
+/// Statistics about one column, collected from all rows.
 #[derive(Debug)]
 struct Column {
     name: Arc<str>,
@@ -65,16 +65,16 @@ struct Column {
     /// Whether a row also has a column whose name fits the same field better.
     is_outranked: bool,
     values: u64,
-    /// How many values name the type of refresh tokens.
+    /// The number of values that mean "refresh token".
     refresh_values: u64,
     has_dates: bool,
     /// Whether a value is a word like `revoked`, or JSON with such a member.
     has_states: bool,
-    /// Whether a value is not 64 hexadecimal digits.
+    /// Whether any value is not 64 hexadecimal digits.
     has_no_hash: bool,
 }
 
-/// A look at all rows of a file.
+/// Collects column statistics from all rows of a file.
 #[derive(Default)]
 pub struct Survey {
     columns: Vec<Column>,
@@ -87,14 +87,14 @@ pub struct Survey {
 #[derive(Default)]
 pub struct Columns {
     pub fields: BTreeMap<Arc<str>, Field>,
-    /// Columns without a meaning here.
+    /// Columns that the import doesn't read.
     pub unused: BTreeSet<String>,
-    /// Columns that mark refresh tokens as such, so that any other value is another type.
+    /// Type columns that explicitly mark refresh tokens, so any other value means another type.
     pub marking: BTreeSet<Arc<str>>,
     pub framework: Option<&'static Framework>,
     /// Whether the file also contains access tokens, so that a row may have no refresh token.
     pub has_access_tokens: bool,
-    /// The order that the file's dates prove.
+    /// The day/month order inferred from the file's dates.
     pub date_order: Option<DateOrder>,
 }
 
@@ -113,7 +113,7 @@ impl Survey {
             }
         }
         for (place, field, rank) in places.iter().filter(|(_, field, _)| !field.is_state()) {
-            // Another expiry can only shorten a token's life.
+            // Keep additional expiry columns: they can only shorten a token's lifetime.
             let adds = |better: &Rank| *better == Rank::Chosen && *field == Field::ExpiresAt;
             let has_better = places
                 .iter()
@@ -127,7 +127,7 @@ impl Survey {
         }
     }
 
-    /// Decides, or says which flag must.
+    /// Maps columns to fields. If that is ambiguous, the error names the flag that resolves it.
     pub fn decide(self, choices: &Choices<'_>) -> Result<Columns, String> {
         let names: Vec<_> = self.columns.iter().map(|column| &*column.name).collect();
         let is_absent = |column: &str| !names.iter().any(|name| plain(name) == plain(column));
@@ -173,7 +173,7 @@ impl Survey {
         ))
     }
 
-    /// Checks that the file contains what clients hold, or its SHA-256.
+    /// Checks that the file contains the tokens that clients present, or their SHA-256 digests.
     fn check_tokens(&self, columns: &Columns) -> Result<(), String> {
         let has_tokens = |column: &&Column| {
             columns.fields.get(&column.name).is_some_and(|field| *field.group() == Field::Token)
@@ -267,7 +267,7 @@ impl Column {
         }
     }
 
-    /// For a column that is not read.
+    /// Returns whether this unused column may mark tokens as revoked or expired.
     fn may_end_tokens(&self, meaning: &Meaning, columns: &Columns, rows: u64) -> bool {
         let name = plain(&self.name);
         let is_detail = ["reason", "by", "byip", "byuser"].iter().any(|end| name.ends_with(end))
@@ -275,7 +275,7 @@ impl Column {
         match meaning {
             Meaning::Telling if is_detail && columns.has(&Field::Revoked) => false,
             Meaning::Telling => self.values > 0,
-            // A date that only some rows have marks these rows.
+            // A date that only some rows have may be a revocation time.
             Meaning::Unknown if self.has_dates => self.values < rows || !columns.has_expiry(),
             Meaning::Unknown => {
                 // A refresh token may come from any grant.

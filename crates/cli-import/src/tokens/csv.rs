@@ -9,10 +9,10 @@ use super::lines::{BYTES_MAX, Lines};
 /// A row of a table.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Cells {
-    /// The line in which it begins.
+    /// The line on which the row starts.
     pub line: usize,
     pub cells: Vec<String>,
-    /// Whether a line break follows it.
+    /// Whether the row ends with a line break.
     pub is_closed: bool,
 }
 
@@ -26,7 +26,7 @@ pub fn header(
             return Err("it has a line for each value: export it as CSV".to_owned());
         }
         let count = |separator: &char| line.matches(*separator).count();
-        // If there is none at all, this returns the comma.
+        // Defaults to the comma if the line has no separator.
         let separator = ['│', '|', '\t', ';', ','].into_iter().max_by_key(count).unwrap_or(',');
         let mut row = OpenRow::default();
         row.add(&line, separator);
@@ -38,7 +38,7 @@ pub fn header(
     Ok(None)
 }
 
-/// Returns the next row that has a content.
+/// Returns the next data row, skipping blank lines and decoration.
 pub fn next_row(lines: &mut Lines<impl BufRead>, separator: char) -> Result<Option<Cells>, String> {
     let mut row = OpenRow::default();
     let mut line = lines.number;
@@ -54,7 +54,8 @@ pub fn next_row(lines: &mut Lines<impl BufRead>, separator: char) -> Result<Opti
             if !is_decoration(&cells) {
                 return Ok(Some(Cells { line, cells, is_closed: text.ends_with('\n') }));
             }
-            (line, bytes) = (lines.number, 0);
+            line = lines.number;
+            bytes = 0;
         }
     }
     if row.is_quoted {

@@ -1,5 +1,5 @@
-//! Reads times as databases, programs and spreadsheets write them, and guesses nothing that
-//! changes a time by more than its own precision.
+//! Parses timestamps from databases, programs and spreadsheets. Never makes a guess that could
+//! shift a timestamp by more than its precision.
 
 use chrono::{DateTime, NaiveDate, NaiveTime};
 use clap::ValueEnum;
@@ -7,16 +7,16 @@ use jeton_client::UnixMs;
 
 use jeton_cli_base::output::time;
 
-/// 2001-01-01. An earlier time is a number of something else: days, or seconds from now.
+/// 2001-01-01. A smaller number is probably a count of days, or of seconds from now.
 const EARLIEST: u64 = 978_307_200_000;
 /// 2200-01-01. A larger number is in another unit.
 const LATEST_NUMBER: u64 = 7_258_118_400_000;
-/// The time of what never expires.
+/// The expiry time of a token that never expires.
 pub const NEVER: UnixMs = UnixMs(u64::MAX);
 
-const FORMS: &str = "is no time: write it like 2027-01-15T08:00:00Z, or as Unix seconds";
+const FORMS: &str = "is not a time: write it like 2027-01-15T08:00:00Z, or as Unix seconds";
 
-/// How dates like 3/4/2027 are meant.
+/// The order of day and month in dates like 3/4/2027.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum DateOrder {
     /// Day, month, year.
@@ -25,16 +25,16 @@ pub enum DateOrder {
     Mdy,
 }
 
-/// A time in a file.
+/// A timestamp parsed from the export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileTime {
     Exact(UnixMs),
-    /// It has no time zone, and was read as if it were in UTC.
+    /// A timestamp without a time zone, parsed as UTC.
     Local(UnixMs),
 }
 
 impl DateOrder {
-    /// The order that a date proves, because one of its numbers can't be a month.
+    /// Infers the order from a date in which one number can't be a month.
     pub fn shown_by(text: &str) -> Option<Self> {
         let (date, _) = split(text);
         match numbers(date, &['/', '-'])? {
@@ -53,7 +53,7 @@ pub fn is_date(text: &str) -> bool {
     matches!(numbers, Some([2_001..3_000, 1..=12, 1..=31] | [1..=31, 1..=31, 2_001..3_000]))
 }
 
-/// Reads a time. An error follows the column's name in a sentence.
+/// Parses a timestamp. The error message is worded to follow the column's name.
 pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static str> {
     // Recent spreadsheets put a narrow space before AM and PM.
     let text = text.replace(['\u{a0}', '\u{202f}'], " ").to_ascii_uppercase();
@@ -81,14 +81,14 @@ fn number(digits: &str) -> Result<i64, &'static str> {
     plausible.map(|at| at.0.cast_signed()).ok_or(late)
 }
 
-/// Returns the time, and whether it needs no other zone than it has.
+/// Parses a date and time. Returns Unix milliseconds, and `false` if a time zone is missing.
 fn date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), &'static str> {
     if let Ok(mail) = DateTime::parse_from_rfc2822(text) {
         return Ok((mail.timestamp_millis(), true));
     }
     let (date, rest) = split(text);
     let date = date_of(date, order)?;
-    // A day is too coarse for its zone to matter.
+    // A date without a time is too coarse for the time zone to matter.
     if rest.is_empty() {
         return Ok((date.and_time(NaiveTime::MIN).and_utc().timestamp_millis(), true));
     }
@@ -118,7 +118,7 @@ fn date_of(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'static s
     let has_year_first = text.find(['-', '/', '.']) >= Some(4);
     let (year, month, day) = match order {
         _ if has_year_first => (first, second, third),
-        // With dots, the day comes first everywhere.
+        // Every locale that uses dots puts the day first.
         _ if text.contains('.') => (year, second, first),
         Some(DateOrder::Dmy) => (year, second, first),
         Some(DateOrder::Mdy) => (year, first, second),
@@ -196,7 +196,7 @@ mod tests {
             ("1970", "0;0.0"),
             ("--date-order", "3/4/2027;27/03/04 10:00"),
             ("time zone", "2027-01-15 08:00:00 CET;2027-01-15 08:00:00+0"),
-            ("no time", "soon;-1;1.8E+09;00:00.0;2027-02-30;58000-01-01;0000-00-00 00:00:00;é"),
+            ("not a time", "soon;-1;1.8E+09;00:00.0;2027-02-30;58000-01-01;0000-00-00 00:00:00;é"),
         ] {
             for text in texts.split(';') {
                 assert!(parse(text, None).is_err_and(|why| why.contains(words)), "{text}");

@@ -1,4 +1,4 @@
-//! Converts a row into the family that it becomes, or says why it doesn't.
+//! Converts a row into a token to import, or into the reason for skipping it.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::names::{Field, plain};
 use super::rows::Row;
 use super::values::{self, LeftOut};
 
-/// How far a time zone is from UTC at most.
+/// The largest offset of any time zone from UTC.
 const ZONE_MAX: DurationMs = DurationMs::from_secs(14 * 60 * 60);
 /// How far the old store's clock may be ahead.
 const AHEAD_MAX: DurationMs = DurationMs::from_secs(5 * 60);
@@ -20,16 +20,16 @@ const AHEAD_MAX: DurationMs = DurationMs::from_secs(5 * 60);
 /// The length of a whole SHA-256 in base64.
 const SHA256_CHARS_MIN: usize = 43;
 
-/// How the rows of one file are read.
+/// Parses the rows of one file.
 pub struct Reading {
     pub columns: Columns,
-    /// For rows that name none.
+    /// The default client for rows without one.
     pub client: Option<String>,
-    /// For tokens without an expiry.
+    /// The default lifetime for tokens without an expiry.
     pub lifetime: Option<Duration>,
     /// Whether each refresh starts a new lifetime, so that an expiry doesn't end the family.
     pub is_sliding: bool,
-    /// For tokens without an issue time.
+    /// The default issue time for tokens without one.
     pub issued_at: Option<UnixMs>,
     /// Whether times without a time zone are UTC.
     pub utc: bool,
@@ -48,21 +48,21 @@ pub struct Entry {
     pub client: ClientId,
     pub device: Option<DeviceId>,
     pub attributes: Vec<(String, String)>,
-    /// The earliest time at which it may have been issued, if known.
+    /// The earliest time at which the token may have been issued, if known.
     pub issued_at: Option<UnixMs>,
-    /// When its family ends. `None`: at the tenant's maximum lifetime.
+    /// When the token's family expires. `None` means the tenant's maximum lifetime.
     pub expires_at: Option<UnixMs>,
 }
 
-/// What a row says.
+/// The result of parsing a row.
 #[derive(Debug)]
 pub enum RowContent {
     Active(Box<Entry>),
-    /// With the digest of a token that an earlier export may have shown as active.
+    /// A skipped row. Has the token's digest if an earlier import may have stored it as active.
     LeftOut(LeftOut, Option<OpaqueDigest>),
 }
 
-/// A cell with a meaning.
+/// A cell whose column is mapped to a field.
 #[derive(Clone, Copy)]
 struct Cell<'a> {
     column: &'a str,
@@ -71,7 +71,7 @@ struct Cell<'a> {
 }
 
 impl Reading {
-    /// Checks that the file says when its tokens expire, if it knows times at all.
+    /// Checks that tokens with an issue time also have an expiry or a lifetime.
     pub fn check_lifetime(&self) -> Result<(), String> {
         let issued = self.columns.fields.iter().find(|(_, field)| **field == Field::IssuedAt);
         let is_known = self.columns.has_expiry() || self.columns.has(&Field::Lifetime);
@@ -85,7 +85,7 @@ impl Reading {
         }
     }
 
-    /// Reads a row. An error never contains the token.
+    /// Parses a row. An error never contains the token.
     pub fn read(&self, row: &Row) -> Result<RowContent, String> {
         let cells = row.cells.iter().filter_map(|(column, value)| {
             Some(Cell { column, field: self.columns.fields.get(column)?, value })
@@ -113,7 +113,7 @@ impl Reading {
         let own = only(&cells, &Field::Token)?.and_then(values::own_expiry).unwrap_or(NEVER);
         let end = end.min(own).min(self.expires_at(&cells, issued_at)?);
         if end <= self.now {
-            // A mistyped `--lifetime` must not end what was imported before.
+            // A mistyped `--lifetime` must not revoke previously imported tokens.
             let is_stated =
                 self.lifetime.is_none() || filled(&cells, &Field::ExpiresAt).count() > 0;
             return Ok(RowContent::LeftOut(LeftOut::Expired, is_stated.then_some(entry.digest)));
@@ -132,7 +132,7 @@ impl Reading {
         }
     }
 
-    /// The entry without its times.
+    /// Builds the entry, leaving its timestamps unset.
     fn entry(&self, cells: &[Cell<'_>], digest: OpaqueDigest) -> Result<Entry, String> {
         let subject = only(cells, &Field::Subject)?;
         let subject =
@@ -170,7 +170,7 @@ impl Reading {
         })
     }
 
-    /// Returns when the columns of state end the token, or why it has ended already.
+    /// Evaluates the state columns. Returns when the token ends, or why it has already ended.
     fn end_by_state(&self, cells: &[Cell<'_>]) -> Result<Result<UnixMs, LeftOut>, String> {
         let states = cells.iter().filter(|it| it.field.is_state()).map(|it| self.state(*it));
         let states: Vec<_> = states.collect();
@@ -184,7 +184,7 @@ impl Reading {
         Ok(Ok(ends.into_iter().flatten().min().unwrap_or(NEVER)))
     }
 
-    /// When a revocation that was set ahead ends an active token.
+    /// Returns the time of an active token's scheduled revocation, or [`NEVER`].
     fn scheduled_revocation(&self, mut cells: Vec<Cell<'_>>) -> Result<UnixMs, String> {
         cells.retain(|cell| *cell.field != Field::Expired);
         Ok(self.end_by_state(&cells)?.unwrap_or(self.now))
@@ -230,7 +230,7 @@ impl Reading {
             (Field::ReplacedBy, _) => true,
             (Field::Expired, _) => return self.time(cell).map(Ok),
             _ => match dates::parse(value, self.order()) {
-                // Some servers set a revocation ahead. A time zone can't make it seem so.
+                // Some servers schedule revocations. The margin rules out a time zone offset.
                 Ok(FileTime::Exact(at) | FileTime::Local(at)) if at > self.now.plus(ZONE_MAX) => {
                     return self.time(cell).map(Ok);
                 }
@@ -245,7 +245,7 @@ impl Reading {
         Ok(if has_ended { Err(ended) } else { Ok(NEVER) })
     }
 
-    /// The earliest of the row's issue times, and its column.
+    /// Returns the row's earliest issue time, and its column.
     fn issued_at<'a>(&self, cells: &[Cell<'a>]) -> Result<Option<(&'a str, FileTime)>, String> {
         let mut times = Vec::new();
         for Cell { column, value, .. } in filled(cells, &Field::IssuedAt) {
@@ -271,7 +271,7 @@ impl Reading {
         }
         let own = only(cells, &Field::Lifetime)?.map(|seconds| match seconds.parse() {
             Ok(seconds @ 1..=u32::MAX) => Ok(Duration::from_secs(seconds.into())),
-            _ => Err("its lifetime is no number of seconds above 0"),
+            _ => Err("its lifetime is not a number of seconds above 0"),
         });
         let own = own.transpose()?;
         let lifetime = own.or(self.lifetime).filter(|lifetime| *lifetime != Duration::MAX);
@@ -316,7 +316,7 @@ fn filled<'a>(cells: &[Cell<'a>], field: &Field) -> impl Iterator<Item = Cell<'a
     cells.iter().copied().filter(move |cell| cell.field == field && !cell.value.is_empty())
 }
 
-/// The value of a field, on which all of its columns must agree.
+/// Returns the value of a field. Fails if the field's columns disagree.
 fn only<'a>(cells: &[Cell<'a>], field: &Field) -> Result<Option<&'a str>, String> {
     let mut cells = filled(cells, field);
     let Some(Cell { column, value, .. }) = cells.next() else { return Ok(None) };

@@ -1,29 +1,29 @@
-//! The tables of frameworks that need more than the names of their columns say.
+//! Recognizes the token tables of frameworks that need special handling.
 
 use super::names::plain;
 
 /// A framework's table.
 pub struct Framework {
     pub name: &'static str,
-    /// The columns by which it is recognized.
+    /// The space-separated column names that identify the table.
     marks: &'static str,
-    /// Columns that seem to end refresh tokens, and don't.
+    /// Columns that look like a refresh token's state or expiry, but are not.
     pub harmless: &'static [&'static str],
-    /// Why its tokens can't be imported as they are, and what to do instead.
+    /// Explains why the tokens can't be imported directly, and what to do instead.
     pub obstacle: Option<&'static str>,
     pub quirk: Option<Quirk>,
 }
 
-/// What is special about a framework's tokens.
+/// A framework-specific property of refresh tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quirk {
-    /// They never expire, and a setting decides whether their column contains them or their hash.
+    /// Tokens never expire, and a setting decides whether they are stored hashed.
     EndlessAndPerhapsHashed,
-    /// They are binary objects, which databases export as hexadecimal digits.
+    /// Tokens are blobs, which databases export as hexadecimal digits.
     Blobs,
-    /// They end when their access token is deleted.
+    /// A refresh token ends when its access token is deleted.
     NeedsAccessToken,
-    /// A second table lists those that have ended.
+    /// Revocations are stored in a second table.
     EndsElsewhere,
 }
 
@@ -119,7 +119,7 @@ pub fn recognize(names: &[impl AsRef<str>]) -> Option<&'static Framework> {
     let has_tokens = has("token") || has("refreshtoken") || has("digest");
     FRAMEWORKS.iter().find(|it| {
         let names_token = it.marks.split(' ').any(|mark| mark == "token");
-        // A query that has added the tokens has removed the obstacle.
+        // An otherwise unsupported table is importable if the export query added a token column.
         it.marks.split(' ').all(has) && (it.obstacle.is_none() || names_token || !has_tokens)
     })
 }

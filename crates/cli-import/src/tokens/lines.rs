@@ -2,10 +2,10 @@
 
 use std::io::{self, BufRead, Read};
 
-/// The longest line, or row of several lines.
+/// The maximum size of a line, or of a multi-line row.
 pub const BYTES_MAX: usize = 16 << 20;
 
-/// A text that is being read. Errors are messages about the whole file.
+/// A reader that tracks the line number. Its errors concern the whole file.
 pub struct Lines<R> {
     text: R,
     /// The byte that ends a line.
@@ -41,7 +41,7 @@ impl<R: BufRead> Lines<R> {
         String::from_utf8(line).map(Some).map_err(wrong)
     }
 
-    /// Skips blank space and these bytes. Returns the byte after them, which stays unread.
+    /// Skips whitespace and the bytes in `skipped`. Returns the next byte without consuming it.
     pub fn skip(&mut self, skipped: &[u8]) -> Result<Option<u8>, String> {
         loop {
             match self.buffered()?.first().copied() {
@@ -57,7 +57,7 @@ impl<R: BufRead> Lines<R> {
         self.read_exact(&mut [0]).map_err(|error| error.to_string())
     }
 
-    /// The next bytes, which stay unread.
+    /// Returns the buffered bytes without consuming them.
     pub fn buffered(&mut self) -> Result<&[u8], String> {
         self.text.fill_buf().map_err(|error| error.to_string())
     }

@@ -1,4 +1,4 @@
-//! What the name of a column means, in any spelling: `client_id`, `clientId`, `Client ID`.
+//! Maps column names to fields, in any spelling: `client_id`, `clientId`, `Client ID`.
 
 use std::fmt;
 
@@ -16,28 +16,28 @@ pub enum Field {
     ExpiresAt,
     /// When the token was issued.
     IssuedAt,
-    /// Seconds from its issue to its expiry.
+    /// The token's lifetime in seconds.
     Lifetime,
-    /// True or a time if it was revoked or spent.
+    /// True, or a timestamp, if the token was revoked or spent.
     Revoked,
-    /// True if it has expired, or when it does.
+    /// True if the token has expired, or its expiry time.
     Expired,
-    /// Any text if it was spent, such as its successor.
+    /// Non-empty if the token was spent, for example its successor's id.
     ReplacedBy,
-    /// Empty if it has ended, such as the id of what it depends on.
+    /// Empty if the token has ended, for example a foreign key that was cleared.
     Required,
-    /// False if it has ended.
+    /// False if the token has ended.
     Active,
     /// A word such as `active` or `revoked`.
     Status,
-    /// Whether it is a refresh token at all.
+    /// The token's type, which distinguishes refresh tokens from others.
     Type,
     /// An attribute with this name.
     Attribute(String),
 }
 
-/// The fields as `--column` names them, and the usual names of their columns. Names are compared
-/// without [`BEFORE`] and [`AFTER`], too.
+/// Each field with its name for `--column`, and its common column names. Names also match after
+/// [`NAME_PREFIXES`] and [`NAME_SUFFIXES`] are stripped.
 const FIELDS: [(Field, &str, &str); 15] = [
     (Field::Token, "token", "token tokenvalue"),
     (Field::Digest, "digest", "digest sha256 hash tokenchecksum hashedtoken"),
@@ -76,42 +76,44 @@ const BEFORE: [&str; 7] = ["", "token", "is", "was", "has", "hasbeen", "date"];
 const AFTER: [&str; 8] = ["at", "on", "date", "time", "datetime", "timestamp", "ts", "flag"];
 const UNITS: [&str; 5] = ["utc", "ms", "millis", "unix", "epoch"];
 
-/// Columns about the other tokens of a grant begin like this.
+/// Prefixes of columns that describe a grant's other tokens.
 const OTHER_TOKENS: [&str; 6] =
     ["accesstoken", "idtoken", "oidcidtoken", "authorizationcode", "usercode", "devicecode"];
-/// Columns that record the use of a token begin like this.
+/// Prefixes of columns that record a token's use.
 const OF_USE: [&str; 6] = ["last", "updated", "modified", "accessed", "authtime", "authenticated"];
-/// Parts of names that speak of a state or an end.
+/// Substrings that suggest a state or expiry column.
 const TELLING_PARTS: &str = "revok revoc expir delet invalid disabl blacklist denylist consumed \
     redeem status lifetime maxage logout loggedout signedout notbefore cancel terminat suspend \
     supersed deactiv inactiv successor nexttoken newtoken usecount canrefresh isloggedin revog \
     widerruf";
-/// The same for what is also a part of harmless words.
+/// Words that suggest a state or expiry column. Matched as whole words, because they also occur
+/// inside unrelated words.
 const TELLING_WORDS: &str = "active valid validity state used spent enabled blocked locked banned \
     archived rotated replaced removed until till ttl exp nbf end ends ended dead deadline timeout \
     closed void voided del latest retired denied killed purged obsolete stale reused burned usable \
     uses child exchanged refreshed trashed aktiv actif activo ativo attivo gesperrt";
-/// The same for whole names. Most are what databases call a computed column, which may be any test.
+/// Full names that suggest a state column. Most are default names of computed SQL columns, which
+/// may hold any condition.
 const TELLING_NAMES: [&str; 8] =
     ["column", "exists", "case", "bool", "coalesce", "allowed", "available", "tokenversion"];
 
-/// How well a name fits its field. Of the columns of one row, only the best ones count.
+/// How well a name matches its field. Within a row, only the best-ranked columns are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
-    /// `--column` names it.
+    /// Mapped explicitly by `--column`.
     Chosen,
-    /// Like `refresh_token` beside `token`, or `client_id` beside `application_id`.
+    /// A specific name: `refresh_token` wins over `token`, and `client_id` over `application_id`.
     Exact,
     Usual,
 }
 
-/// What a name says about its column.
+/// The classification of a column by its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Meaning {
     Field(Field, Rank),
-    /// It is about another token, or about the token's use.
+    /// The column describes another token, or the token's use.
     Harmless,
-    /// It speaks of a state or an end, in an unknown way.
+    /// The name suggests a state or an expiry, but matches no field.
     Telling,
     Unknown,
 }
@@ -126,18 +128,18 @@ impl Field {
         })
     }
 
-    /// The names for `--column`.
+    /// Lists the field names that `--column` accepts.
     pub fn all() -> String {
         FIELDS.map(|(_, name, _)| name).join(", ") + ", attribute.NAME"
     }
 
-    /// Whether each column of this field can end a token, however many there are.
+    /// Returns whether this is a state field. Any one of its columns can end a token.
     pub fn is_state(&self) -> bool {
         use Field::{Active, Expired, ReplacedBy, Required, Revoked, Status, Type};
         matches!(self, Revoked | Expired | ReplacedBy | Required | Active | Status | Type)
     }
 
-    /// The field whose columns compete with those of this one.
+    /// Returns the field under which columns are ranked: `Digest` competes with `Token`.
     pub fn group(&self) -> &Self {
         if *self == Self::Digest { &Self::Token } else { self }
     }
@@ -152,12 +154,12 @@ impl fmt::Display for Field {
     }
 }
 
-/// A name in small letters and digits alone.
+/// Lowercases a name, and removes everything but letters and digits.
 pub fn plain(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// Looks up the name of a column.
+/// Classifies a column by its name.
 pub fn meaning(name: &str) -> Meaning {
     if let Some(attribute) = name.trim().strip_prefix("attribute.") {
         return Meaning::Field(Field::Attribute(attribute.to_owned()), Rank::Exact);
@@ -166,7 +168,7 @@ pub fn meaning(name: &str) -> Meaning {
     let own = plain.strip_prefix("refresh");
     let found = match own.map(|rest| rest.trim_start_matches("token")) {
         Some("expiresin" | "ttl" | "lifetime") => Some(Field::Lifetime),
-        // Spring keeps there whether the token was invalidated.
+        // Spring stores the token's invalidation flag in this column.
         Some("metadata") => Some(Field::Revoked),
         _ => listed(own.unwrap_or(&plain)),
     };
@@ -185,7 +187,7 @@ pub fn meaning(name: &str) -> Meaning {
 fn listed(plain: &str) -> Option<Field> {
     let without_unit = UNITS.iter().find_map(|unit| plain.strip_suffix(unit)).unwrap_or(plain);
     let stems = AFTER.iter().filter_map(|after| without_unit.strip_suffix(after));
-    // Only times and states have such words around them: `user_date` is no user.
+    // Only times, states and digests take affixes: `user_date` is not a user.
     let has_forms = |field: &Field| {
         field.is_state() && *field != Field::Type
             || [Field::ExpiresAt, Field::IssuedAt, Field::Digest].contains(field)
@@ -232,10 +234,10 @@ mod tests {
             ("active", "active,isActive,is_valid,enabled"),
             ("status", "Status,token_state"),
             ("type", "Type,token_type"),
-            ("Harmless", "access_token_expires_at,last_used_at,updated,lastActive"),
-            ("Telling", "rotated_at,expires_in,ttl,meta.revoked,not_revoked,lifecycleState"),
+            ("Irrelevant", "access_token_expires_at,last_used_at,updated,lastActive"),
+            ("PossibleState", "rotated_at,expires_in,ttl,meta.revoked,not_revoked,lifecycleState"),
             (
-                "Telling",
+                "PossibleState",
                 "idle_expires_at,last_revoked,first_used_at,valid_from,userstatus,?column?",
             ),
             ("Unknown", "current_ip"),

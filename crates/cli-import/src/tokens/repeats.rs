@@ -1,8 +1,8 @@
-//! Finds the tokens that several rows name, as joins of tables produce them. The row that ends a
-//! token first counts, so no token works even for a moment if any row shows it as ended.
+//! Finds tokens that appear in several rows, as happens in SQL joins. The row with the earliest end
+//! wins, so a token is never valid, even briefly, if any row marks it as ended.
 //!
-//! Rows are divided by their digests into parts, which are sorted one at a time. A large part is a
-//! temporary file without a name, so a crash leaves nothing behind.
+//! Rows are partitioned by digest, and the partitions are sorted one at a time. Large partitions
+//! spill to unnamed temporary files, so a crash leaves nothing behind.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
@@ -14,17 +14,17 @@ use super::entry::RowContent;
 use super::values::LeftOut;
 
 const PARTS: usize = 64;
-/// A part of up to this size stays in memory.
+/// A partition of up to this size stays in memory.
 const PART_BYTES_MAX: usize = 256 << 10;
 
-/// The end of a token that its row shows as ended.
+/// The expiry of a token that its row marks as ended. Sorts first.
 const ENDED: u64 = 0;
 
-/// A row as big-endian numbers, in the order by which it is sorted: both halves of its digest, its
-/// end, its time of issue, a hash of its owners, and its place in the file.
+/// A row's sort key, as big-endian numbers: both halves of its digest, its expiry, its issue time,
+/// a hash of its owners, and its index in the file.
 type Mention = [[u8; 8]; 6];
 
-/// Why an active row doesn't count.
+/// The reason why another row overrides an active row.
 #[derive(Clone, Copy)]
 enum Overruled {
     Ended,
@@ -32,7 +32,7 @@ enum Overruled {
     OtherOwner,
 }
 
-/// Collects the rows of a file.
+/// Collects the rows of a file to find duplicate tokens.
 pub struct Mentions {
     parts: Vec<BufWriter<SpooledTempFile>>,
     owners: RandomState,
@@ -76,12 +76,12 @@ impl Mentions {
     }
 }
 
-/// The rows that others overrule, by their places. It takes at most a byte for each row.
+/// The overridden rows, by index. Takes at most one byte per row.
 #[derive(Default)]
 pub struct Repeats(Vec<Option<Overruled>>);
 
 impl Repeats {
-    /// Decides among the sorted rows of one token.
+    /// Marks the overridden rows among the sorted rows of one token.
     fn decide(&mut self, all: &[Mention]) {
         let [[_, _, end, _, owner, _], others @ ..] = all else { return };
         let (why, overruled) = if u64::from_be_bytes(*end) == ENDED {
@@ -97,7 +97,7 @@ impl Repeats {
         }
     }
 
-    /// What a row says once the other rows are considered.
+    /// Returns a row's content after duplicates are resolved. Fails if their owners conflict.
     pub fn apply(&self, place: usize, content: RowContent) -> Result<RowContent, String> {
         match (self.0.get(place).copied().flatten(), content) {
             (None, content) => Ok(content),

@@ -1,4 +1,4 @@
-//! Counts what has become of the rows of a file, and prints it.
+//! Counts the outcomes of a file's rows, and prints the report.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use super::values::LeftOut;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Json, Printout, escape, say, time};
 
-/// Wrong lines that people see.
+/// The maximum number of row errors in table output.
 const PRINTED_MAX: usize = 100;
-/// Wrong lines that programs get.
+/// The maximum number of row errors in JSON output.
 const LISTED_MAX: usize = 100_000;
-/// Rows that a dry run shows.
+/// The number of rows that a dry run previews.
 const SHOWN_MAX: usize = 5;
-/// Different reasons that are counted apart.
+/// The maximum number of distinct error messages to count.
 const REASONS_MAX: usize = 20;
 
-/// How far the command went.
+/// The overall outcome of an import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
     Imported,
@@ -32,18 +32,18 @@ pub enum Extent {
     Already,
 }
 
-/// The result for a file.
+/// The counters and errors of one file's import.
 #[derive(Default)]
 pub struct ImportReport {
     rows: usize,
     /// Rows that the file shows as active.
     pub active: usize,
-    /// Rows that would end a token of an earlier import.
+    /// Rows that would revoke a previously imported token.
     pub ending: usize,
     revoked: usize,
     pub imported: usize,
     there_before: usize,
-    /// Those of them that have ended in the cluster.
+    /// The subset of `existing` that has ended in the cluster.
     there_ended: usize,
     expired: usize,
     no_refresh_token: usize,
@@ -52,20 +52,20 @@ pub struct ImportReport {
     ended: usize,
     /// Active tokens that end sooner than in the file, because of the tenant's limit.
     pub shortened: usize,
-    /// Whether an expiry in the file becomes the end of a whole family.
+    /// Whether an expiry in the file applies to a whole family.
     pub ends_successors: bool,
     pub wrong: usize,
     problems: Vec<Problem>,
     reasons: BTreeMap<String, usize>,
     first_rows: Vec<Printout>,
-    /// Whether an active token's client is no number, and whether one has no issue time.
+    /// Whether any active token has a non-numeric client, and whether any lacks an issue time.
     has_named_client: bool,
     lacks_times: bool,
     has_half_digests: bool,
 }
 
 impl ImportReport {
-    /// Counts a row as the file shows it.
+    /// Counts a parsed row.
     pub fn add_row(&mut self, line: usize, content: Result<&RowContent, String>) {
         self.rows += 1;
         self.ending += usize::from(matches!(content, Ok(RowContent::LeftOut(_, Some(_)))));
@@ -87,7 +87,7 @@ impl ImportReport {
         }
     }
 
-    /// Counts an answer of the cluster.
+    /// Counts the outcome that the cluster returned for a token.
     pub fn add_outcome(&mut self, line: usize, outcome: TokenOutcome) {
         match outcome {
             TokenOutcome::Imported => self.imported += 1,
@@ -112,7 +112,7 @@ impl ImportReport {
         }
     }
 
-    /// Whether every row has found its place, and there was something to do.
+    /// Returns whether no row failed, and at least one token was imported, found or revoked.
     pub fn is_success(&self) -> bool {
         self.wrong == 0 && self.imported + self.there_before + self.ended > 0
     }
@@ -152,7 +152,7 @@ impl ImportReport {
         Ok(exit)
     }
 
-    /// The word for programs, and the last line for people.
+    /// Returns the result code and the summary line.
     fn result(&self, extent: Extent) -> (&'static str, String) {
         let Self { rows, imported, wrong, .. } = self;
         let nothing = |why: &str| format!("Nothing was imported: {why}.");
@@ -289,7 +289,7 @@ impl ImportReport {
     }
 }
 
-/// How a row was read. It never shows the token.
+/// Formats a row for the dry-run preview. Never includes the token.
 fn show_row(line: usize, content: Option<&RowContent>) -> Printout {
     let (state, entry) = match content {
         Some(RowContent::Active(entry)) => ("active", Some(entry)),

@@ -14,11 +14,11 @@ use super::lines::Lines;
 /// A row, with the names of its columns.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Row {
-    /// In a JSON array: its place.
+    /// The line number, or the element's number in a JSON array.
     pub line: usize,
     /// A missing value is an empty text. Nested members have names like `user.id`.
     pub cells: Vec<(Arc<str>, String)>,
-    /// Whether the file ends within its last cell, so that this cell may be cut off.
+    /// Whether the file ends within the row's last cell, which may therefore be truncated.
     pub is_open: bool,
 }
 
@@ -31,7 +31,7 @@ pub struct Problem {
 
 enum Layout {
     JsonLines,
-    /// Objects of several lines each, one after the other.
+    /// A sequence of multi-line JSON objects.
     JsonObjects,
     JsonArray {
         place: usize,
@@ -43,7 +43,7 @@ enum Layout {
     },
 }
 
-/// The rows of a file. After an error of the iterator itself, the rest of the file is unreadable.
+/// An iterator over the rows of a file. An outer error means that the rest is unreadable.
 pub struct Rows<R> {
     lines: Lines<R>,
     layout: Layout,
@@ -53,7 +53,7 @@ impl<R: BufRead> Rows<R> {
     /// Detects the format. `is_header` finds the header of a table.
     pub fn open(text: R, is_header: &dyn Fn(&[String]) -> bool) -> Result<Self, String> {
         let mut lines = Lines::new(text)?;
-        // A header may begin with a tab, so blank space stays unread.
+        // Don't consume leading whitespace: a header may begin with a tab.
         let first = lines.buffered()?.trim_ascii_start();
         let layout = match first.first() {
             None => Layout::JsonLines,
@@ -95,7 +95,7 @@ impl<R: BufRead> Rows<R> {
             },
             Layout::Csv { separator, names } => loop {
                 let Some(row) = csv::next_row(lines, *separator)? else { return Ok(None) };
-                // Files that were joined repeat their header.
+                // Concatenated files repeat their header.
                 let cells = row.cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim());
                 if !cells.eq(names.iter().map(|name| &**name)) {
                     return Ok(Some(of_cells(row, names)));
@@ -113,7 +113,7 @@ impl<R: BufRead> Iterator for Rows<R> {
     }
 }
 
-/// Whether each object is on a line of its own, even if the first one is cut off.
+/// Returns whether the text is JSON Lines, even if its first object is truncated.
 fn has_whole_lines(beginning: &[u8]) -> bool {
     let mut lines = beginning.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
     let first = serde_json::from_slice::<Members>(lines.next().unwrap_or_default());
@@ -121,12 +121,12 @@ fn has_whole_lines(beginning: &[u8]) -> bool {
 }
 
 fn of_json_line(line: usize, text: &str) -> Result<Row, Problem> {
-    // Some people turn an array into lines and keep the commas.
+    // Accept trailing commas, which remain when an array is split into lines.
     let error = match serde_json::from_str::<Members>(text.trim_end().trim_end_matches(',')) {
         Ok(members) => return Ok(members.into_row(line)),
         Err(error) => error,
     };
-    // The error's own message may repeat a token.
+    // Don't use serde's message, which may quote a token.
     let why = if error.is_eof() {
         "it is not a valid JSON object: it is cut off".to_owned()
     } else {
@@ -165,7 +165,7 @@ fn of_cells(Cells { line, cells, is_closed }: Cells, names: &[Arc<str>]) -> Resu
 
 fn unless_missing(value: &str) -> String {
     let value = value.trim();
-    // Databases write these for a missing value.
+    // Databases write `NULL` or `\N` for a missing value.
     let is_missing = value.eq_ignore_ascii_case("null") || value == "\\N";
     if is_missing { String::new() } else { value.to_owned() }
 }
@@ -190,7 +190,7 @@ fn flatten(name: &str, value: Value, cells: &mut Vec<(Arc<str>, String)>) {
                 match (name, inner.starts_with('$')) {
                     // MongoDB wraps dates and ids: {"$date": …}.
                     (_, true) => flatten(name, value, cells),
-                    // Django's `dumpdata` puts a row's columns there.
+                    // Django's `dumpdata` nests a row's columns under `fields`.
                     ("fields", _) => flatten(&inner, value, cells),
                     ("attributes", _) => flatten(&format!("attribute.{inner}"), value, cells),
                     _ => flatten(&format!("{name}.{inner}"), value, cells),
@@ -227,7 +227,7 @@ impl<'de> Visitor<'de> for Members {
 mod tests {
     use super::*;
 
-    /// Each row as its line and its values, or its error.
+    /// Parses `text`, and formats each row as its line number and its values or error.
     fn read(text: &str) -> Result<Vec<String>, String> {
         let rows = Rows::open(text.as_bytes(), &|names| names.contains(&"token".to_owned()))?;
         let show = |row: Result<Row, Problem>| match row {

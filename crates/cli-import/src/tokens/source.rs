@@ -1,7 +1,7 @@
 //! The text of an export, which can be read several times without being in memory.
 //!
-//! A regular file in UTF-8 is read where it is. Anything else is copied first. A large copy is a
-//! temporary file without a name, so no crash leaves tokens behind.
+//! A regular UTF-8 file is read in place. Any other input is copied first. Large copies spill to an
+//! unnamed temporary file, so a crash leaves no tokens behind.
 
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek, SeekFrom, Write as _};
 use std::path::Path;
@@ -13,18 +13,18 @@ use tempfile::SpooledTempFile;
 /// A copy of up to this size stays in memory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 
-/// Reads a unit of UTF-16 in its order of bytes.
+/// Decodes a UTF-16 code unit in a particular byte order.
 type ReadUnit = fn([u8; 2]) -> u16;
 
-/// Text in UTF-8.
+/// A seekable stream of UTF-8 text.
 pub trait Text: Read + Seek + Send {}
 
 impl<T: Read + Seek + Send> Text for T {}
 
-/// An export.
+/// An export that can be read repeatedly.
 pub struct Source {
     text: Box<dyn Text>,
-    /// Where the text begins, behind its byte-order mark.
+    /// The offset of the text after the byte-order mark.
     start: u64,
 }
 

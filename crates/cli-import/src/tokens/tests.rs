@@ -1,4 +1,4 @@
-//! Whole files, from their text to what each row says.
+//! Tests that parse whole export files.
 
 use clap::Parser;
 
@@ -14,7 +14,7 @@ struct Command {
     args: ImportArgs,
 }
 
-/// What the rows say, or why the file is refused. `$` stands for a token.
+/// Parses an export, and describes its rows or its error. `$` in `text` stands for a token.
 fn read(text: &str, flags: &str) -> String {
     let words = ["import", "file", "--client", "web"].into_iter().chain(flags.split_whitespace());
     let args = &Command::parse_from(words).args;
@@ -26,7 +26,7 @@ fn read(text: &str, flags: &str) -> String {
         Err(error) => return format!("refused: {error}"),
     };
     let show =
-        |row: Result<Row, Problem>| match row.map_err(|it| it.why).and_then(|it| reading.read(&it))
+        |row: Result<Row, Problem>| match row.map_err(|error| error.why).and_then(|row| reading.read(&row))
         {
             Ok(RowContent::Active(entry)) => {
                 assert_eq!(Ok(entry.digest), values::of_token(TOKEN));
@@ -46,7 +46,7 @@ fn read(text: &str, flags: &str) -> String {
     said.join("; ")
 }
 
-/// The same for one row with one more column.
+/// Parses one row with an extra column, and checks that CSV and JSON give the same result.
 fn with(column: &str, value: &str, flags: &str) -> String {
     let csv = read(&format!("token;user_id;{column}\n$;7;{value}\n"), flags);
     let json = serde_json::json!({ "token": "$", "user_id": 7, column: value });
@@ -167,7 +167,7 @@ fn a_token_gets_no_lifetime_that_its_file_does_not_give_it() {
     assert!(with("created_at", "2028-01-01", "--lifetime 30d").contains("in the future"));
     assert!(with("created_at", "", "--lifetime 30d").contains("no time of issue"));
     assert_eq!(with("id", "1", "--lifetime 1d"), "7 at web until 2027-01-16");
-    // Its payload is {"exp":1600000000}.
+    // The JWT's payload is {"exp":1600000000}.
     assert_eq!(
         read("token,sub\neyJhbGciOiJIUzI1NiJ9.eyJleHAiOjE2MDAwMDAwMDB9.x,7\n", ""),
         "Expired"

@@ -1,4 +1,4 @@
-//! Takes single tokens to the cluster, or asks what would become of them.
+//! Imports individual tokens into the cluster, or predicts the outcome in a dry run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,24 +15,24 @@ use super::entry::{Entry, RowContent};
 use super::values::LeftOut;
 use jeton_cli_base::output::refusal::reason;
 
-/// What has become of a token, or would.
+/// The actual or predicted outcome of importing a token.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TokenOutcome {
     Imported,
-    /// An earlier import has brought it.
+    /// The token was imported earlier.
     There {
         has_ended: bool,
     },
-    /// It has expired during the import.
+    /// The token expired during the import.
     Expired,
-    /// A revocation in the cluster has come after it was issued.
+    /// A revocation in the cluster is newer than the token.
     LoggedOut,
-    /// An earlier import has brought it, and the file says that it has ended since.
+    /// The token was imported earlier, and is now revoked because the file marks it as ended.
     Ended,
     Refused(String),
 }
 
-/// The tenant that receives the tokens.
+/// Imports tokens into one tenant.
 pub struct Transfer {
     pub tenant: Tenant,
     pub is_dry: bool,
@@ -41,13 +41,13 @@ pub struct Transfer {
     /// The cluster's clock at an instant.
     pub clock: (UnixMs, Instant),
     pub lifetime_max: Duration,
-    /// The lifetime that each refresh starts. `None`: the tenant's default.
+    /// The idle lifetime, which each refresh restarts. `None` means the tenant's default.
     pub idle: Option<Duration>,
     pub timeout: Duration,
 }
 
 impl Transfer {
-    /// Imports the token of a row, or ends it. Returns the row's line.
+    /// Imports or revokes a row's token. Returns the row's line number and the outcome.
     pub async fn send_row(
         self: Arc<Self>,
         row: anyhow::Result<(usize, RowContent)>,
@@ -83,7 +83,7 @@ impl Transfer {
 
     async fn try_import(&self, entry: &Entry) -> Result<TokenOutcome, Error> {
         let id = self.id_of(entry.digest);
-        // Without its time, a token may be older than any logout.
+        // A token without an issue time may be older than any logout.
         let issued_at = entry.issued_at.unwrap_or(UnixMs(0));
         let mut new = NewFamily::new(entry.subject.as_str(), entry.client.as_str()).family(id);
         if self.is_dry || !self.knows_issue_times {
@@ -115,8 +115,8 @@ impl Transfer {
         Ok(TokenOutcome::Imported)
     }
 
-    /// Finds out by reads alone what an import would answer. These know revocations by subject,
-    /// client, device and tenant.
+    /// Predicts the outcome of an import without writing. Detects revocations by subject, client,
+    /// device and tenant.
     async fn foresee(&self, entry: &Entry, issued_at: UnixMs) -> Result<TokenOutcome, Error> {
         if let Some(earlier) = self.earlier_import(entry).await? {
             return Ok(earlier);
@@ -125,7 +125,7 @@ impl Transfer {
             subject: Some(entry.subject.as_str()),
             client: Some(entry.client.as_str()),
             device: entry.device.as_ref().map(|device| device.as_str()),
-            // The check subtracts this again.
+            // Compensate for the clock skew that the check subtracts.
             issued_at: Some(issued_at.plus(ACCESS_SKEW)),
             ..Claims::default()
         }];
@@ -159,16 +159,16 @@ impl Transfer {
         Ok(Some(TokenOutcome::Ended))
     }
 
-    /// Compares an entry with the family that an earlier import has made of it.
+    /// Compares an entry with the family from an earlier import. Returns `None` if there is none.
     async fn earlier_import(&self, entry: &Entry) -> Result<Option<TokenOutcome>, Error> {
-        Ok(self.family(entry.digest).await?.map(|family| match has_ended(&family) {
-            false if (&family.subject, &family.client) != (&entry.subject, &entry.client) => {
-                let why = "it was imported before with another subject or client, which can't be \
+        let Some(family) = self.family(entry.digest).await? else { return Ok(None) };
+        let has_ended = has_ended(&family);
+        if !has_ended && (&family.subject, &family.client) != (&entry.subject, &entry.client) {
+            let message = "it was imported before with another subject or client, which can't be \
                            changed: import into a new tenant";
-                TokenOutcome::Refused(why.to_owned())
-            }
-            has_ended => TokenOutcome::There { has_ended },
-        }))
+            return Ok(Some(TokenOutcome::Refused(message.to_owned())));
+        }
+        Ok(Some(TokenOutcome::There { has_ended }))
     }
 
     async fn family(&self, digest: OpaqueDigest) -> Result<Option<FamilyView>, Error> {
@@ -198,7 +198,7 @@ fn interrupted(error: Error) -> anyhow::Error {
         .context("some entries were not imported: run the command again to import the rest")
 }
 
-/// A suspended family has not ended.
+/// Returns whether a family is revoked or expired. A suspension doesn't count.
 fn has_ended(family: &FamilyView) -> bool {
     match &family.dead {
         Some(Refusal::Revoked(by)) => by.cause != RevocationCause::Suspension,

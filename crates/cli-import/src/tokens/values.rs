@@ -1,4 +1,4 @@
-//! Reads the values of cells other than times: truths, states, tokens and hashes.
+//! Parses cell values other than timestamps: booleans, states, tokens and hashes.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ use super::dates::is_digits;
 use super::names::plain;
 use jeton_cli_base::input::secret_args::bare_token;
 
-/// As databases, languages and spreadsheets write them. MySQL's `BIT` is a byte.
+/// Spellings of true in databases, languages and spreadsheets. MySQL exports a `BIT` as a byte.
 const TRUE: &str = "true t yes y on 1 -1 1.0 \u{1} 0x01 b'1' wahr vrai verdadero vero waar";
 const FALSE: &str = "false f no n off 0 0.0 \0 \\0 0x00 b'0' falsch faux falso onwaar";
 const ACTIVE: &str = "active valid enabled ok live alive current issued approved unused";
@@ -20,14 +20,14 @@ const ENDED: &str = "revoked deleted removed disabled blocked blacklisted invali
     inactive deactivated canceled cancelled terminated ended loggedout compromised rejected used \
     consumed spent redeemed rotated replaced superseded suspended locked archived logout retired \
     denied";
-/// Beginnings of hashes that only the framework can check.
+/// Prefixes of salted hashes, which only the originating framework can verify.
 const SALTED: [&str; 7] = ["$2a$", "$2b$", "$2y$", "$argon2", "$scrypt", "$pbkdf2", "pbkdf2_"];
 
-/// Why a row is right, and still not imported.
+/// The reason why a valid row is not imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeftOut {
     Expired,
-    /// It was revoked or spent.
+    /// The token was revoked or spent.
     Revoked,
     /// The row is about another kind of token, or its grant has no refresh token.
     NoRefreshToken,
@@ -39,7 +39,7 @@ fn is_in(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|listed| listed.eq_ignore_ascii_case(word))
 }
 
-/// Reads true or false.
+/// Parses a boolean, or the invalidation flag in Spring's token metadata.
 pub fn truth(text: &str) -> Option<bool> {
     if is_in(TRUE, text) || is_in(FALSE, text) {
         return Some(is_in(TRUE, text));
@@ -48,13 +48,13 @@ pub fn truth(text: &str) -> Option<bool> {
     metadata.get("metadata.token.invalidated")?.as_bool()
 }
 
-/// Whether a text is one of the ways in which programs write that there is no such time.
+/// Returns whether `text` represents a null timestamp.
 pub fn is_no_time(text: &str) -> bool {
     let is_zero = text.starts_with("0000-00-00") || text.starts_with("0001-01-01");
     text.is_empty() || is_zero || is_in("none nil nan nat", text)
 }
 
-/// Reads a state. The outer `None` means that the word is unknown.
+/// Parses a status word. Returns `Some(None)` for an active token, and `None` for an unknown word.
 pub fn status(text: &str) -> Option<Option<LeftOut>> {
     match &*plain(text) {
         "expired" => Some(Some(LeftOut::Expired)),
@@ -63,31 +63,31 @@ pub fn status(text: &str) -> Option<Option<LeftOut>> {
     }
 }
 
-/// Whether a value is the usual name of the type of refresh tokens.
+/// Returns whether a type value means "refresh token".
 pub fn is_refresh_type(text: &str) -> bool {
     is_in("refresh refresh_token refresh-token refreshtoken", text)
 }
 
-/// Whether a text is how some program shows a missing value, although it may be a value, too.
+/// Returns whether `text` may be a placeholder for null, but could also be a real value.
 pub fn is_placeholder(text: &str) -> bool {
     is_in("(null) [null] <null> n/a #n/a - 00000000-0000-0000-0000-000000000000", text)
 }
 
-/// Whether a value still has the marks of the program that has exported it.
+/// Returns whether a value is still in its exporter's syntax, such as `ObjectId(…)`.
 pub fn is_wrapped(text: &str) -> bool {
     let marks = [("ObjectId(", ')'), ("UUID(", ')'), ("b'", '\''), ("=\"", '"')];
     marks.into_iter().any(|(begin, end)| text.starts_with(begin) && text.ends_with(end))
 }
 
-/// Whether a type names another thing than a refresh token. Many tables use the same column for
-/// `Bearer` or for a kind of device.
+/// Returns whether a type value names a known kind of token other than a refresh token. Unknown
+/// values don't count, because many tables use the column for `Bearer` or a device type.
 pub fn is_other_type(text: &str) -> bool {
     let others = ["access", "code", "idtoken", "consent", "reference", "reset", "verif", "confirm"];
     let text = plain(text);
     !text.contains("refresh") && others.iter().any(|other| text.contains(other))
 }
 
-/// Decodes a binary object that contains text. `is_expected`: even if nothing marks it as one.
+/// Decodes a hex or base64 blob that contains text. With `is_expected`, hex needs no prefix.
 pub fn blob(text: &str, is_expected: bool) -> Cow<'_, str> {
     let marked = ["\\x", "\\\\x", "0x"].into_iter().find_map(|mark| text.strip_prefix(mark));
     let digits = marked.or(is_expected.then_some(text));
@@ -124,7 +124,8 @@ pub fn of_token(token: &str) -> Result<OpaqueDigest, String> {
     ))
 }
 
-/// The expiry in the text of a JWT. Its signature doesn't matter, since it can only shorten a life.
+/// Returns a JWT's `exp` claim. The signature is not verified, because the claim can only shorten
+/// the token's lifetime.
 pub fn own_expiry(token: &str) -> Option<UnixMs> {
     let payload = bare_token(token).strip_prefix("eyJ")?.split('.').nth(1)?;
     let claims: Value = serde_json::from_slice(&of_base64(payload)?).ok()?;
@@ -133,7 +134,7 @@ pub fn own_expiry(token: &str) -> Option<UnixMs> {
     Some(UnixMs((seconds * 1_000.0) as u64))
 }
 
-/// Returns the first 16 bytes of a SHA-256, which may be written completely or only up to there.
+/// Parses a full or truncated SHA-256, and returns its first 16 bytes.
 pub fn of_hash(text: &str) -> Result<OpaqueDigest, String> {
     let text =
         text.trim_start_matches("sha256:").trim_start_matches("\\\\x").trim_start_matches("\\x");
@@ -143,7 +144,7 @@ pub fn of_hash(text: &str) -> Result<OpaqueDigest, String> {
     let whole = bytes.filter(|bytes| [16, 32].contains(&bytes.len()));
     let first = whole.and_then(|bytes| bytes.first_chunk().copied());
     first.map(OpaqueDigest::new).ok_or_else(|| {
-        "its digest is no SHA-256: 64 hexadecimal digits or 44 characters of base64, or of its \
+        "its digest is not a SHA-256: 64 hexadecimal digits or 44 characters of base64, or of its \
          first 16 bytes 32 or 24"
             .to_owned()
     })
@@ -154,8 +155,7 @@ fn of_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok()
 }
 
-/// Returns whether an id has been through a program that took it for a fraction: `7.0`, or
-/// `1.23457E+15`.
+/// Returns whether an id was mangled into a float, such as `7.0` or `1.23457E+15`.
 pub fn is_mangled_number(text: &str) -> bool {
     let Some((number, power)) = text.split_once(['E', 'e']) else {
         return text.strip_suffix(".0").is_some_and(is_digits);

@@ -1,8 +1,8 @@
 //! `jeton bench check`: how much a local check of an access token costs a resource server.
 //!
-//! One node that really syncs gets the revocations. The benchmark builds a view of them, as any
-//! resource server would, and queries it in random order. It checks every answer. For comparison,
-//! it also measures the least that such a check could cost: a look-up in a plain hash map.
+//! The benchmark writes revocations to one node with fsync enabled, builds a view of them as a
+//! resource server would, and queries the view in random order. It verifies every result. The
+//! baseline is a lookup in a plain hash map.
 
 use std::collections::HashMap;
 use std::hint::black_box;
@@ -22,7 +22,7 @@ use super::report::{ratio, rounded};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout, say};
 
-/// Time limit for the whole snapshot.
+/// Timeout for loading the view's snapshot.
 const SNAPSHOT_TIME: Duration = Duration::from_secs(120);
 /// Concurrent revocations.
 const CONCURRENCY: usize = 1_024;
@@ -61,7 +61,7 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     let resident = || Memory::of(std::process::id()).map(|memory| memory.now_bytes);
     let before = resident();
     let started = Instant::now();
-    // Only the check is measured, so a view that lags must not change the answers.
+    // Only the check is measured, so a lagging view must not change the results.
     let options = ViewOptions { max_staleness: PATIENCE, ..ViewOptions::default() };
     let view = tenant.view(options)?;
     view.fresh(last, SNAPSHOT_TIME).await?;
@@ -94,7 +94,7 @@ struct CheckTimes {
     one_look_ns: f64,
     /// The check of the view's age, which is a part of `active_ns`.
     staleness_ns: f64,
-    /// The same names in `std`'s hash map: one look-up.
+    /// The baseline: one lookup of the same keys in `std`'s hash map.
     hash_map_ns: f64,
 }
 
@@ -177,7 +177,7 @@ struct Bench {
     view: RevocationView,
     names: PreparedClaims,
     seconds: Duration,
-    /// Tokens are newer than every revocation of a subject.
+    /// The position of all checked tokens. No subject's cutoff is newer.
     last: Position,
 }
 
@@ -218,8 +218,8 @@ impl Bench {
         Ok(CheckTimes { active_ns, denied_ns, one_look_ns, staleness_ns, hash_map_ns })
     }
 
-    /// Measures the nanoseconds of one call, and checks that each answer is right. Other threads of
-    /// the runtime update the view meanwhile.
+    /// Returns the mean nanoseconds per call of `check`, which must return `true`. Other runtime
+    /// threads update the view meanwhile.
     async fn time(&self, mut ask: impl FnMut(usize) -> bool) -> Result<f64> {
         let len = self.names.revoked.len();
         let mut calls = 0_u64;

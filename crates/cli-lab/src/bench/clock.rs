@@ -1,7 +1,7 @@
-//! Measures what the nodes did and used between two moments.
+//! Measures the nodes' activity and resource usage over an interval.
 //!
-//! Most values are counters, which are read at both moments. Nodes don't count their checkpoints
-//! and base files. But their status names the newest ones, so it is read repeatedly.
+//! Most values are counters, which are read at the start and the end. Nodes have no counters for
+//! checkpoints and base files, so the status is polled for the newest ones.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use tokio::time::{Instant, sleep};
 use super::nodes::PATIENCE;
 use super::probe::Probe;
 
-/// How often the status is read for new checkpoints. Writing one takes longer.
+/// Interval for polling the status for new checkpoints. Shorter than a checkpoint takes to write.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The nodes that are measured.
 pub trait Nodes {
-    /// One client for each node, which uses that node only.
+    /// Returns one client per node, pinned to that node.
     fn clients(&self) -> Result<Vec<Client>>;
 
-    /// CPU time of all nodes. `None` if only their status has it.
+    /// Returns the CPU time of all nodes, or `None` if it must be read from their status.
     fn cpu_time(&self) -> Option<Duration>;
 
-    /// A directory on their disk, if they run on this machine.
+    /// Returns a directory on the nodes' disk, if they run on this machine.
     fn dir(&self) -> Option<&Path> {
         None
     }
@@ -49,13 +49,13 @@ impl Nodes for Cluster {
     }
 }
 
-/// Measures from its start until it is stopped.
+/// Measures the nodes' resource usage between `start` and `stop`.
 #[derive(Debug)]
 pub struct Clock {
     clients: Vec<Client>,
     before: Vec<ClusterStatus>,
     upkeep: Arc<Mutex<Vec<FileCounts>>>,
-    /// Ends when this is dropped.
+    /// The polling tasks, which are aborted on drop.
     _watch: JoinSet<()>,
     probe: Probe,
     disk_probe: Option<Probe>,
@@ -63,20 +63,20 @@ pub struct Clock {
     at: Instant,
 }
 
-/// What happened during a measurement.
+/// The resources used during a measurement.
 #[derive(Debug, Clone, Default)]
 pub struct ResourceUsage {
     /// Duration of the measurement.
     pub time: Duration,
     /// CPU time of all nodes.
     pub cpu: Duration,
-    /// The longest time for which the callers' machine stood still.
+    /// The longest scheduling stall on the callers' machine.
     pub standstill: Duration,
-    /// The same for the nodes' disk, if it is in that machine.
+    /// The longest fsync stall on the nodes' disk, if the nodes are local.
     pub disk_standstill: Option<Duration>,
-    /// Syncs of all nodes' logs.
+    /// Number of log fsyncs on all nodes.
     pub log_syncs: u64,
-    /// Entries of one node's log.
+    /// Number of entries that one node appended to its log.
     pub entries: u64,
     /// Commands that one node applied.
     pub commands: u64,
@@ -154,7 +154,7 @@ async fn statuses(clients: &[Client]) -> Result<Vec<ClusterStatus>> {
     Ok(statuses)
 }
 
-/// Adds up what each node reports about itself.
+/// Sums the CPU time that each node reports for itself.
 fn reported_cpu_time(statuses: &[ClusterStatus]) -> Result<Duration> {
     let mut all = Duration::ZERO;
     for ClusterStatus { node_id, members, .. } in statuses {
@@ -176,7 +176,7 @@ async fn count_files(
     let mut last = (first.checkpoint_index, first.base_index);
     loop {
         sleep(LOOK_EVERY).await;
-        // If the node is too busy to answer, ask again.
+        // If the node is too busy to respond, retry at the next poll.
         let Ok(status) = status_of(&client).await else { continue };
         let now = (status.checkpoint_index, status.base_index);
         let count = &mut counts.lock()[node];

@@ -1,7 +1,7 @@
 //! `jeton bench cluster`: rotates refresh tokens on a running cluster, at steady rates.
 //!
-//! It works in a tenant of its own. At the end it revokes the tenant's families. If it is stopped
-//! before, they expire within an hour.
+//! The benchmark uses a dedicated tenant, and revokes its families at the end. After an interrupted
+//! run, the families expire within an hour.
 
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
     let nodes = Running::reach(&connection, &client).await?;
     let made = client.admin().create_tenant(TENANT, unlimited(), PATIENCE).await;
     if made.is_err() {
-        // It exists since an earlier run, unless this fails, too.
+        // The tenant probably exists from an earlier run. If not, this call fails too.
         client.admin().set_tenant(TENANT, None, unlimited(), PATIENCE).await?;
     }
     let tenants = [client.tenant(TENANT)?];

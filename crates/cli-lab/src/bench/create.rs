@@ -1,6 +1,6 @@
 //! `jeton bench create`: creates families in a closed loop until there are as many as requested.
 //!
-//! It reports the speed with few families and the speed with many separately.
+//! Reports the throughput separately for the first and the last tenth of the families.
 
 use anyhow::Result;
 use clap::Args;

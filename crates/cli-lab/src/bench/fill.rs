@@ -20,7 +20,7 @@ pub struct CreatedFamily {
     pub number: u32,
     /// The family's first token.
     pub issued: Issued,
-    /// Time of the answer, since the first request.
+    /// When the response arrived, relative to the first request.
     at: Duration,
     took: Duration,
 }
@@ -34,12 +34,12 @@ pub struct FillResult {
     pub took: Duration,
 }
 
-/// Returns the family with this number in its usual form: a subject of its own, one device.
+/// Returns the default family for `number`, with a unique subject and one device.
 pub fn plain(number: u32) -> NewFamily {
     NewFamily::new(format!("user-{number}"), CLIENT).device("bench")
 }
 
-/// Creates this many families with `callers` concurrent callers; fewer if `until` comes first.
+/// Creates `families` families with `callers` concurrent callers. Stops early at `deadline`.
 pub async fn fill(
     tenants: &[Tenant],
     families: u32,
@@ -82,7 +82,7 @@ impl FillResult {
     }
 }
 
-/// Returns the answers per second in the first tenth and in the last tenth, from their times.
+/// Returns the throughput of the first and the last tenth of the responses.
 fn tenths(mut answers: Vec<Duration>) -> (f64, f64) {
     answers.sort_unstable();
     let tenth = answers.len().div_ceil(10);

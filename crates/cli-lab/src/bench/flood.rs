@@ -1,5 +1,4 @@
-//! `jeton bench flood`: how long some callers wait while another one sends as many requests as it
-//! can.
+//! `jeton bench flood`: measures latency while another caller floods the cluster with requests.
 //!
 //! ```text
 //!   alone │ beside the flood │ alone │ beside the flood │ …
@@ -7,7 +6,7 @@
 //!
 //! The callers rotate families at a steady rate, from 127.0.0.1. The flood comes from 127.0.0.2, so
 //! that nodes treat it as another caller, and has a thread of its own. It keeps the configured
-//! number of operations in flight, and repeats refused ones at once, whatever the refusal says.
+//! number of operations in flight, and retries refused operations without backoff.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -78,9 +77,9 @@ pub struct FloodArgs {
     pub seconds: u64,
 }
 
-/// Most callers that wait at the same time.
+/// The number of concurrent measured callers.
 const CALLERS: u32 = 64;
-/// Number of families that they rotate.
+/// The number of families that the measured callers rotate.
 const FAMILIES: u32 = 10_000;
 /// How long the load and the flood run before each measurement.
 const WARMUP: Duration = Duration::from_secs(1);
@@ -175,7 +174,7 @@ struct FloodState {
     over: AtomicBool,
     answered: AtomicU64,
     refused: AtomicU64,
-    /// Number for the name of the next record.
+    /// The key of the next record.
     next: AtomicU64,
 }
 
@@ -196,7 +195,7 @@ impl Flood {
         Ok(Self { shared, began: Instant::now(), thread: Some(thread) })
     }
 
-    /// Returns how many operations were answered and refused, and the time that this took.
+    /// Stops the flood. Returns the numbers of served and refused operations, and its duration.
     fn stop(mut self) -> Result<(u64, u64, Duration)> {
         let answered = &self.shared.answered;
         let refused = &self.shared.refused;
@@ -215,7 +214,7 @@ impl Drop for Flood {
     }
 }
 
-/// One connection of the flood. It sends a new operation for each answer.
+/// Runs one flood connection, which sends a new operation for each response.
 async fn ask(endpoint: &Endpoint, args: &FloodArgs, shared: &FloodState) -> Result<()> {
     let channel = endpoint.connect().await.context("the flood can't connect")?;
     let (mut asking, asked) = mpsc::channel(4);
@@ -234,7 +233,7 @@ async fn ask(endpoint: &Endpoint, args: &FloodArgs, shared: &FloodState) -> Resu
     due -= first;
     send(&mut first).await?;
     let mut answers = client.pipeline(asked).await?.into_inner();
-    // The remaining operations are sent while the first answers arrive.
+    // The remaining operations are sent while the first responses arrive.
     while !shared.over.load(Ordering::Relaxed) {
         let message = answers.message().await?.context("the node has ended the flood's stream")?;
         for result in &message.results {
@@ -243,7 +242,7 @@ async fn ask(endpoint: &Endpoint, args: &FloodArgs, shared: &FloodState) -> Resu
             count.fetch_add(1, Ordering::Relaxed);
         }
         due += message.results.len();
-        // At most twice as many as were answered, so that answers are received meanwhile.
+        // Send at most two operations per response, so that sending doesn't starve receiving.
         let mut now = due.min(2 * message.results.len());
         due -= now;
         send(&mut now).await?;

@@ -6,8 +6,8 @@ use jeton_harness::cluster::Cluster;
 use super::report::{as_f64, per};
 use jeton_cli_base::output::{Printout, or_dash};
 
-/// Memory of each node at three moments, and the disk space of its data at the last. `None` if the
-/// system doesn't report the memory.
+/// Each node's memory usage at three stages, and its final disk usage. Memory values are `None` if
+/// the system doesn't report them.
 #[derive(Debug, Clone, Default)]
 pub struct Footprint {
     /// Memory of each node before any family existed.
@@ -16,12 +16,11 @@ pub struct Footprint {
     memory_filled_bytes: Vec<Option<u64>>,
     /// Memory of each node at the end.
     memory_end_bytes: Vec<Option<u64>>,
-    /// The memory that a node gained since it was empty, for each family; the largest value of all
-    /// nodes.
+    /// The largest memory growth of any node, divided by the number of families.
     pub memory_bytes_per_family: Option<f64>,
     /// Disk space of each node's data at the end.
     disk_bytes: Vec<u64>,
-    /// The largest of `disk_bytes`, for each family.
+    /// The largest of `disk_bytes`, divided by the number of families.
     pub disk_bytes_per_family: f64,
 }
 
@@ -48,7 +47,8 @@ impl Footprint {
         let grown = grown.filter_map(|(end, empty)| Some((*end)?.saturating_sub((*empty)?)));
         self.memory_bytes_per_family = grown.max().map(each);
         self.disk_bytes_per_family = each(disk.iter().copied().max().unwrap_or_default());
-        (self.memory_end_bytes, self.disk_bytes) = (memory, disk);
+        self.memory_end_bytes = memory;
+        self.disk_bytes = disk;
     }
 
     /// Returns the memory of the largest node at the end.

@@ -1,5 +1,5 @@
-//! Callers that each wait for an answer before they send the next request: at once, or when it is
-//! due.
+//! A load generator. Each caller has one request in flight, and sends the next either immediately
+//! or on a schedule.
 
 use std::future::Future;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use jeton_cli_base::runtime::progress::timed;
 
 /// The work of a caller.
 pub trait Work: Send + 'static {
-    /// Sends one request, and checks the answer.
+    /// Sends one request, and verifies the response.
     fn ask(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -29,19 +29,19 @@ pub struct Measurement {
     pub spent: ResourceUsage,
 }
 
-/// Callers at work. Dropping this stops them.
+/// A set of running callers, which are aborted on drop.
 #[derive(Debug)]
 pub struct Load<W> {
     callers: JoinSet<Result<Caller<W>>>,
     stage: watch::Sender<Stage>,
 }
 
-/// The state that all callers follow.
+/// The current stage of the load, shared by all callers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Callers send requests, and latencies don't count.
+    /// Callers send requests, but don't record latencies.
     Idle,
-    /// Callers send requests, and latencies count.
+    /// Callers send requests, and record latencies.
     Clocked,
     /// Callers send no more requests.
     Over,
@@ -56,7 +56,7 @@ struct Caller<W> {
 }
 
 impl<W: Work> Load<W> {
-    /// Starts the callers. With a rate, together they send this many requests per second.
+    /// Starts the callers. `rate` is their combined number of requests per second.
     pub fn start(callers: Vec<W>, rate: Option<u32>) -> Self {
         let stage = watch::Sender::new(Stage::Idle);
         let count = callers.len();
@@ -89,7 +89,7 @@ impl<W: Work> Load<W> {
         self.during(pause).await
     }
 
-    /// Sets whether latencies of answers count from now on.
+    /// Starts or stops recording latencies.
     fn set_clock(&self, runs: bool) {
         self.stage.send_replace(if runs { Stage::Clocked } else { Stage::Idle });
     }
@@ -134,8 +134,8 @@ async fn call<W: Work>(
     Ok(Caller { work, latencies })
 }
 
-/// When a caller sends its requests, whatever the nodes do. The callers take turns at even
-/// intervals.
+/// A caller's fixed send schedule, independent of response times. The callers' schedules are evenly
+/// staggered.
 #[derive(Debug)]
 struct Schedule {
     next: Instant,
@@ -150,10 +150,9 @@ impl Schedule {
         Self { next: began + turns(number), every: turns(callers) }
     }
 
-    /// Waits until the next request is due, and returns the time from which its latency counts. If
-    /// the previous request delayed a caller, the latency counts from when the new one was due.
-    /// Otherwise a pause of the nodes would affect only one answer instead of all that it delayed.
-    /// If the caller had time to sleep, it is late only because of its timer, which doesn't count.
+    /// Waits until the next request is due, and returns the start time for its latency. An overdue
+    /// request counts from its scheduled time, which avoids coordinated omission: a stall shows in
+    /// every request that it delays. After a sleep it counts from now, which excludes timer lag.
     async fn next(&mut self) -> Instant {
         let mut due = self.next;
         if due > Instant::now() {
@@ -165,8 +164,8 @@ impl Schedule {
     }
 }
 
-/// Runs callers for `warmup`, and then for the time of the measurement: in a closed loop, or at a
-/// rate. They can continue afterwards.
+/// Warms up for `warmup`, then measures for `time`, in a closed loop or at `rate`. Returns the
+/// callers for reuse, and the measurement.
 pub async fn measure<W: Work>(
     nodes: &impl Nodes,
     callers: Vec<W>,
@@ -189,7 +188,7 @@ pub async fn measure<W: Work>(
 mod tests {
     use super::*;
 
-    /// Takes these durations, one for each request.
+    /// A fake workload whose requests take the given durations.
     struct Slow(Vec<Duration>);
 
     impl Work for Slow {
@@ -201,7 +200,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_pause_counts_for_all_that_were_due_meanwhile() {
-        // A hundred requests per second, and the first answer takes 50 ms instead of one.
+        // A hundred requests per second, and the first response takes 50 ms instead of one.
         let work = vec![Slow(vec![Duration::from_millis(50)])];
         let mut load = Load::start(work, Some(100));
         load.set_clock(true);
@@ -209,7 +208,7 @@ mod tests {
         let (_, latencies) = load.stop().await.unwrap();
         assert_eq!(latencies.len(), 100);
         let late = latencies.count_between(2_000, 1_000_000);
-        assert_eq!(late, 6, "those that were due after 0, 10, 20, 30, 40 ms and 50");
+        assert_eq!(late, 6, "the requests due at 0, 10, 20, 30, 40 and 50 ms");
         assert!(latencies.max() >= 50_000);
     }
 

@@ -44,14 +44,15 @@ pub struct LocalChecksArgs {
     pub turns: u8,
 }
 
-/// By call and setting, the times at each node.
+/// The latencies at each node, keyed by the call and whether local checks were on.
 type Times = BTreeMap<(Call, bool), Vec<Vec<Duration>>>;
 
 /// Runs the benchmark.
 pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     let (mut cluster, leader) = start(&args).await?;
-    let at = cluster.pinned()?.into_iter().map(|node| node.tenant(TENANT));
-    let (at, admin) = (at.collect::<Result<Vec<_>, _>>()?, cluster.client(leader)?.admin());
+    let pinned = cluster.pinned()?.into_iter().map(|node| node.tenant(TENANT));
+    let tenants = pinned.collect::<Result<Vec<_>, _>>()?;
+    let admin = cluster.client(leader)?.admin();
     let mut times = Times::new();
     for is_local in [false, true].repeat(args.turns.into()) {
         if is_local {
@@ -61,21 +62,21 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
         }
         say(if is_local { "a turn with local checks" } else { "a turn without local checks" });
         sleep(WARMUP).await;
-        let checks = calls::checks(&at, args.rate, Duration::from_secs(args.seconds)).await?;
-        let logins = calls::logins(&at).await?;
+        let checks = calls::checks(&tenants, args.rate, Duration::from_secs(args.seconds)).await?;
+        let logins = calls::logins(&tenants).await?;
         for (node, (checks, logins)) in checks.into_iter().zip(logins).enumerate() {
             for (call, took) in checks.into_iter().chain(logins) {
-                times.entry((call, is_local)).or_insert(vec![Vec::new(); at.len()])[node]
+                times.entry((call, is_local)).or_insert(vec![Vec::new(); tenants.len()])[node]
                     .push(took);
             }
         }
     }
-    let mut printout = table(times, at.len())
+    let mut printout = table(times, tenants.len())
         .json("leader_node", leader + 1)
         .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
     let voters = usize::from(args.nodes.nodes);
     if args.round_trips.is_some() && voters >= 3 {
-        printout = printout.and(cut_off_followers(&cluster, &at[..voters], leader).await?);
+        printout = printout.and(cut_off_followers(&cluster, &tenants[..voters], leader).await?);
     }
     nodes::stop(&mut cluster).await?;
     format.print(&printout)?;
@@ -98,7 +99,7 @@ async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     Ok((cluster, leader))
 }
 
-/// Cuts off one follower after the other. Its callers go on checking, and the others log out.
+/// Partitions each follower in turn, while its callers keep checking and other callers log out.
 async fn cut_off_followers(
     cluster: &Cluster,
     voters: &[Tenant],

@@ -13,13 +13,13 @@ use jeton_harness::distances::RoundTrips;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::say;
 
-/// Time limit for any step of a benchmark.
+/// Timeout for any step of a benchmark.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// How long nodes may take to stop. They write their state to disk first, which may be large.
+/// Timeout for stopping the nodes, which first write their possibly large state to disk.
 const STOP_PATIENCE: Duration = Duration::from_secs(120);
 /// The tenant for everything that a benchmark creates.
 pub const TENANT: &str = "bench";
-/// The OAuth client of its tokens.
+/// The OAuth client of the benchmarks' tokens.
 pub const CLIENT: &str = "bench";
 
 /// The options for the nodes.
@@ -44,12 +44,12 @@ pub struct NodesArgs {
 }
 
 impl NodesArgs {
-    /// Starts the nodes, and waits until one of them leads.
+    /// Starts the nodes, and waits for a leader.
     pub async fn start(&self) -> Result<Cluster> {
         self.start_apart(None).await
     }
 
-    /// The same with distances between them.
+    /// Starts the nodes with simulated round-trip times between them, and waits for a leader.
     pub async fn start_apart(&self, round_trips: Option<RoundTrips>) -> Result<Cluster> {
         let binary = match &self.server {
             Some(server) => server.clone(),
@@ -70,7 +70,7 @@ impl NodesArgs {
         Ok(cluster)
     }
 
-    /// Describes how durable an acknowledged write is: a directory in memory makes syncs worthless.
+    /// Describes the durability of an acknowledged write. On tmpfs, fsync guarantees nothing.
     pub fn durability(&self, cluster: &Cluster) -> String {
         let nodes = self.nodes;
         let majority = self.nodes / 2 + 1;
@@ -98,7 +98,7 @@ fn this_program() -> Result<PathBuf> {
     std::env::current_exe().context("can't find this program")
 }
 
-/// Stops all nodes in the normal way.
+/// Shuts down all nodes gracefully.
 pub async fn stop(cluster: &mut Cluster) -> Result<()> {
     cluster.stop_all(STOP_PATIENCE).await
 }

@@ -1,9 +1,9 @@
 //! `jeton bench rotate`, `validate`, `read`, `consume`, `lock` and `mixed`: repeats one operation,
-//! or a mix of them, on nodes that really sync.
+//! or a mix of them, on nodes with fsync enabled.
 //!
-//! Each caller owns its share of the families, records or locks, uses them in turn, and checks
-//! every answer. One run may have several steps with increasing numbers of callers or operations
-//! per second. Together they show how latency grows with throughput.
+//! Each caller owns a share of the families, records or locks, uses them round-robin, and verifies
+//! every response. A run may have several steps with increasing concurrency or rate, which show how
+//! latency grows with throughput.
 
 pub mod consume;
 pub mod lock;
@@ -87,13 +87,13 @@ pub struct FamiliesArgs {
     pub families: u32,
 }
 
-/// The object of one operation: a family, a record, a lock.
+/// The target of one operation: a family, a record or a lock.
 pub trait Item: Send + 'static {
-    /// What a caller keeps between operations, besides its items.
+    /// Per-caller state that persists between operations.
     type CallerState: Default + Send;
 
-    /// Runs the operation once, and checks the answer. `turn` grows by one with each operation of
-    /// the caller.
+    /// Runs the operation once, and verifies the response. `sequence` increases by one with each of
+    /// the caller's operations.
     fn visit(
         &mut self,
         tenant: &Tenant,
@@ -102,14 +102,14 @@ pub trait Item: Send + 'static {
     ) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// A caller that uses its items in turn.
+/// A caller that uses its items round-robin.
 #[derive(Debug)]
 pub struct Caller<I: Item> {
     tenant: Tenant,
     items: Vec<I>,
     turns: usize,
-    /// The caller's first turn. It differs between callers, so that those that choose by their turn
-    /// don't all choose the same at once.
+    /// The first sequence number. It differs between callers, so that a mixed workload's callers
+    /// don't all choose the same operation at once.
     first: usize,
     aside: I::CallerState,
 }
@@ -135,7 +135,7 @@ impl<I: Item> Caller<I> {
         dealt
     }
 
-    /// Takes all items back.
+    /// Collects the items of all callers.
     pub fn gather(callers: Vec<Self>) -> Vec<I> {
         callers.into_iter().flat_map(|caller| caller.items).collect()
     }
@@ -161,7 +161,7 @@ impl LoadArgs {
         }
     }
 
-    /// Checks the options before anything takes long.
+    /// Validates the options before the slow setup begins.
     fn check(&self, items: u32, of: &str) -> Result<Option<PlotFile>> {
         self.steps()?;
         if self.in_flight.iter().any(|callers| *callers > items) {
@@ -207,7 +207,8 @@ impl LoadArgs {
     }
 }
 
-/// Runs an operation on families. `make` converts each family to what the operation needs.
+/// Benchmarks an operation on families. `to_item` and `to_family` convert between a family and the
+/// operation's item.
 async fn over_families<I: Item>(
     args: FamiliesArgs,
     format: Format,

@@ -1,8 +1,7 @@
-//! Draws line charts as SVG, without a library: panels below each other, with one y axis each.
+//! Draws line charts as SVG, without a library. Panels are stacked, and each has its own y axis.
 //!
-//! The name of a line stands at its end, in its colour, so that the chart needs no legend. Colours
-//! follow the reader's light or dark background if the viewer supports that. Otherwise the light
-//! ones appear.
+//! Each line is labelled at its end, in its colour, so the chart needs no legend. Colours follow
+//! the viewer's light or dark theme, and default to light.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -16,15 +15,15 @@ use jeton_cli_base::output::exit::Usage;
 
 const WIDTH: f64 = 760.0;
 const LEFT: f64 = 76.0;
-/// Space for the names of lines.
+/// The right margin, which holds the lines' labels.
 const RIGHT: f64 = 170.0;
 const HEAD: f64 = 66.0;
 const PANEL: f64 = 230.0;
 /// Space between panels, for the numbers and name of the axis and the next panel's title.
 const GAP: f64 = 84.0;
-/// Distance between two names.
+/// The minimum vertical distance between two labels.
 const LINE_HEIGHT: f64 = 17.0;
-/// Distance between the middles of two labels below an x axis.
+/// The minimum distance between the centres of two x-axis labels.
 const LABEL_WIDTH: f64 = 44.0;
 
 const STYLE: &str = "\
@@ -39,12 +38,12 @@ text{font:13px system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-seri
 .line2{stroke:#3fb950}.dot2{fill:#3fb950}.line3{stroke:#bc8cff}.dot3{fill:#bc8cff}}";
 const COLOURS: usize = 4;
 
-/// A drawing.
+/// A figure with one or more charts.
 #[derive(Debug)]
 pub struct Plot {
     /// The heading above the panels.
     pub title: String,
-    /// A smaller line below the title, with the circumstances.
+    /// A smaller line below the title, with the conditions of the run.
     pub subtitle: String,
     /// The charts, from top to bottom.
     pub panels: Vec<Panel>,
@@ -74,8 +73,8 @@ pub struct Series {
     pub points: Vec<(f64, f64)>,
 }
 
-/// The file for a drawing at the end of a long run. It is checked before the run whether the file
-/// can be written. The file's old content stays until then.
+/// The output file of a plot. It is checked for writability before a long run, and keeps its old
+/// contents until the plot is written.
 #[derive(Debug)]
 pub struct PlotFile {
     path: PathBuf,
@@ -83,7 +82,7 @@ pub struct PlotFile {
 }
 
 impl PlotFile {
-    /// Makes sure that the file can be written.
+    /// Prepares the output file. Fails if `path` is not writable.
     pub fn at(path: &Path) -> Result<Self> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let folder = folder.unwrap_or(Path::new("."));
@@ -96,13 +95,13 @@ impl PlotFile {
         Ok(Self { path: path.to_owned(), file })
     }
 
-    /// Writes the drawing.
+    /// Writes the plot, and replaces the file atomically.
     pub fn write(mut self, plot: &Plot) -> Result<()> {
         let shown = self.path.display().to_string();
         self.file
             .write_all(plot.svg().as_bytes())
             .with_context(|| format!("can't write {shown}"))?;
-        // Temporary files are readable by their owner only. This one is now a document.
+        // Temporary files are owner-only, but the plot should be world-readable.
         let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
         self.file.as_file().set_permissions(public).context("can't set permissions")?;
         self.file.persist(&self.path).with_context(|| format!("can't write {shown}"))?;
@@ -194,7 +193,7 @@ impl Panel {
         self.name_lines(svg, &x, &y, bottom);
     }
 
-    /// Writes each name at the height of its line's end, as far as the other names leave room.
+    /// Draws each line's label next to its last point, shifted as needed to avoid overlaps.
     fn name_lines(&self, svg: &mut String, x: &Axis, y: &Axis, bottom: f64) {
         let ends = self.lines.iter().enumerate().filter_map(|(colour, line)| {
             let (end_x, end_y) = line.points.last()?;
@@ -215,8 +214,8 @@ impl Panel {
     }
 }
 
-/// Moves heights down, from top to bottom, until names there don't overlap. Moves them up again
-/// where they would leave the panel.
+/// Shifts sorted label positions down until they don't overlap, then up where they would leave the
+/// panel.
 fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
     for place in 1..heights.len() {
         heights[place] = heights[place].max(heights[place - 1] + LINE_HEIGHT);
@@ -229,7 +228,7 @@ fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
     heights
 }
 
-/// The pixels of an axis's values, and the values that get a label.
+/// Maps an axis's values to pixels, and holds its ticks.
 #[derive(Debug)]
 struct Axis {
     log: bool,
@@ -241,22 +240,24 @@ struct Axis {
 }
 
 impl Axis {
-    /// Creates an axis that has room for all values. A linear one begins at 0.
+    /// Creates an axis that covers all values. A linear axis starts at 0.
     fn over(values: impl Iterator<Item = f64>, log: bool, from_pixel: f64, to_pixel: f64) -> Self {
         let values = values.filter(|value| value.is_finite() && (!log || *value > 0.0));
         let (least, most) = values
             .fold((f64::MAX, 0.0_f64), |(least, most), value| (least.min(value), most.max(value)));
-        let ticks = match log {
-            _ if most <= 0.0 => vec![1.0, 10.0],
-            true => log_ticks(least, most),
-            false => linear_ticks(most),
+        let ticks = if most <= 0.0 {
+            vec![1.0, 10.0]
+        } else if log {
+            log_ticks(least, most)
+        } else {
+            linear_ticks(most)
         };
         let from = ticks[0];
         let to = ticks[ticks.len() - 1];
         Self { log, from, to, from_pixel, to_pixel, ticks }
     }
 
-    /// Labels these values instead of round numbers, as far as there is room.
+    /// Uses `values` as ticks instead of round numbers, skipping those that would overlap.
     fn labelled(mut self, mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let mut free = f64::MIN;
@@ -281,7 +282,7 @@ impl Axis {
     }
 }
 
-/// Returns labels from 0 to at least `most`, in four to eight steps of 1, 2 or 5 times a power of
+/// Returns ticks from 0 to at least `max`, in four to eight steps of 1, 2 or 5 times a power of
 /// ten.
 fn linear_ticks(most: f64) -> Vec<f64> {
     let power = 10_f64.powf((most / 4.0).log10().floor());
@@ -291,8 +292,8 @@ fn linear_ticks(most: f64) -> Vec<f64> {
     (0..).map(f64::from).take_while(|tick| *tick <= steps).map(|tick| tick * step).collect()
 }
 
-/// Returns powers of ten from below `least` to above `most`. If these are at most two powers apart,
-/// also 2 and 5 times each.
+/// Returns the powers of ten that cover `min` to `max`. For ranges below two decades, also returns
+/// 2 and 5 times each power.
 fn log_ticks(least: f64, most: f64) -> Vec<f64> {
     let all = |between: &'static [f64]| {
         let powers = (-9..18).map(|power| 10_f64.powi(power));

@@ -1,4 +1,4 @@
-//! Finds out whether the machine or its disk stands still while calls wait.
+//! Detects stalls of the machine or its disk during a benchmark.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 const SLEEP: Duration = Duration::from_millis(20);
 
-/// A thread that mostly sleeps, and notes its longest delay. It ends when this is dropped.
+/// A thread that wakes periodically, and records its longest delay. Stops on drop.
 #[derive(Debug)]
 pub struct Probe {
     running: mpsc::Sender<()>,
@@ -20,12 +20,12 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Starts a thread that only sleeps.
+    /// Starts a probe that only sleeps, to detect scheduling stalls.
     pub fn of_machine() -> Result<Self> {
         Self::start(|| Ok(()))
     }
 
-    /// Starts a thread that syncs one byte in this directory after each sleep.
+    /// Starts a probe that fsyncs one byte in `dir` after each sleep, to detect disk stalls.
     pub fn of_disk(dir: &Path) -> Result<Self> {
         let file = tempfile::tempfile_in(dir).context("can't create the probe's file")?;
         Self::start(move || file.write_all_at(&[0], 0).and_then(|()| file.sync_data()))
@@ -50,7 +50,7 @@ impl Probe {
         Ok(Self { running, thread: thread.context("can't start a thread")? })
     }
 
-    /// Returns the longest time for which the thread could not run.
+    /// Stops the probe, and returns the longest stall.
     pub fn stop(self) -> Result<Duration> {
         drop(self.running);
         self.thread.join().ok().context("the probe panicked")?.context("the probe can't write")

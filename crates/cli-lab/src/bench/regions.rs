@@ -1,7 +1,7 @@
 //! `jeton bench regions`: measures calls from each region of a cluster whose nodes are far apart.
 //!
-//! Visitors arrive at random moments, and each makes one call of every kind at the node of its own
-//! region. A visitor doesn't wait for earlier ones, so pauses show in full.
+//! Simulated users arrive at random times, and each makes one call of every kind at its region's
+//! node. The load is open-loop, so stalls show in full.
 
 mod outage;
 mod visit;
@@ -23,7 +23,7 @@ use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Json, Printout, say};
 use visit::{CALLS, Region};
 
-/// Time for the nodes to measure their distances and open their streams.
+/// Time for the nodes to measure their round-trip times and open their streams.
 pub(super) const WARMUP: Duration = Duration::from_secs(2);
 
 /// The arguments of `jeton bench regions`.
@@ -91,7 +91,8 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The first node under which calls at all nodes take the least time.
+/// Returns the leader that minimizes the total latency of calls at all nodes. Ties go to the first
+/// node.
 pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
     let calls = |leader: &usize| {
         let mut all: Vec<Duration> = (0..nodes).map(|node| trips.between(*leader, node)).collect();
@@ -107,7 +108,7 @@ pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     loop {
         let leader: &Client = cluster.client(cluster.leader(PATIENCE).await?)?;
-        // It fails while that node has not caught up.
+        // The transfer fails until the target node has caught up.
         let moved = leader.admin().transfer_leader(Some(id), PATIENCE / 10).await;
         if moved.is_ok() && cluster.leader(PATIENCE).await? == node {
             return Ok(());
@@ -121,7 +122,7 @@ pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
     }
 }
 
-/// Lets visitors arrive for some time. Returns the times of each kind of call, the shortest first.
+/// Simulates users for `time`. Returns the sorted latencies of each kind of call.
 async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Duration>>> {
     let begun = Instant::now();
     let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
@@ -139,7 +140,7 @@ async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Du
     Ok((0..CALLS.len()).map(of_call).collect())
 }
 
-/// The time within which this percentage of the sorted `times` lies.
+/// Returns a percentile of `times`, which must be sorted.
 pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
     times.get(times.len() * percent / 100).copied().unwrap_or_default()
 }

@@ -9,23 +9,23 @@ use jeton_cli_base::output::numbers::latency;
 /// The summary of a load on a cluster.
 #[derive(Debug)]
 pub struct Figures {
-    /// Operations a second.
+    /// Operations per second.
     pub ops_per_s: f64,
-    /// Half of the answers arrived within this time, in microseconds.
+    /// The median latency, in microseconds.
     pub p50_us: u64,
-    /// 99 of 100 answers did.
+    /// The 99th percentile of the latency.
     pub p99_us: u64,
-    /// 999 of 1,000 answers did.
+    /// The 99.9th percentile of the latency.
     pub p999_us: u64,
-    /// All answers did.
+    /// The maximum latency.
     pub longest_us: u64,
-    /// The longest time for which the callers' machine stood still.
+    /// The longest scheduling stall on the callers' machine.
     pub standstill_us: u64,
-    /// The same for the nodes' disk, if it is in that machine.
+    /// The longest fsync stall on the nodes' disk, if the nodes are local.
     pub disk_standstill_us: Option<u64>,
     /// CPU seconds of all nodes for 1,000 operations.
     pub server_cpu_s_per_1k: f64,
-    /// Syncs of all nodes' logs while the clock ran.
+    /// Number of log fsyncs on all nodes during the measurement.
     pub log_syncs: u64,
     /// Average number of commands in a log entry.
     pub commands_per_entry: f64,
@@ -55,7 +55,7 @@ impl Figures {
         }
     }
 
-    /// Formats the summary. `done` names the operations for people.
+    /// Formats the summary. `operation_name` labels the throughput row.
     pub fn printout(&self, done: &str) -> Printout {
         let latency = |printout: Printout, name, label, us: u64| {
             printout.json(name, us).row(label, latency(us))
@@ -82,13 +82,13 @@ impl Figures {
     }
 }
 
-/// Returns `amount` divided by `of`.
+/// Returns `amount` divided by `divisor`.
 #[allow(clippy::cast_precision_loss)]
 pub fn ratio(amount: u128, of: u128) -> f64 {
     amount as f64 / of as f64
 }
 
-/// Counts here are far below 2^52.
+/// Converts a count to a float. Exact, because benchmark counts are far below 2^52.
 #[allow(clippy::cast_precision_loss)]
 pub fn as_f64(count: u64) -> f64 {
     count as f64
@@ -99,7 +99,7 @@ pub fn rounded(value: f64) -> f64 {
     (value * 10_000.0).round() / 10_000.0
 }
 
-/// Returns `amount` for each unit of `of`; 0 if `of` is 0.
+/// Returns `amount / divisor` rounded to four decimals, or 0 if `divisor` is 0.
 pub fn per(amount: f64, of: f64) -> f64 {
     if of > 0.0 { rounded(amount / of) } else { 0.0 }
 }

@@ -1,15 +1,15 @@
-//! `jeton bench revoke`: a revocation by address under load, which must be in force at its
-//! position.
+//! `jeton bench revoke`: revokes an address range under load, and verifies that the revocation
+//! takes effect exactly at its position.
 //!
 //! ```text
 //!   warm-up │ before │ RevokeWhere(10.0.0.0/8) … its sweep ends │ after │ all are checked
 //! ```
 //!
-//! Half of the families were last seen inside 10.0.0.0/8, half outside. Callers in a closed loop
-//! rotate those outside, and their speed is measured. After the revocation, every fourth of their
-//! rotations comes from inside, which must not revoke the family. A few more callers rotate
-//! families inside, and after the revocation from an address outside, which must not save the
-//! family. Every answer is checked.
+//! Half of the families were last seen inside 10.0.0.0/8, half outside. Closed-loop callers rotate
+//! the outside families, and their throughput is measured. After the revocation, every fourth of
+//! these rotations comes from inside the range, which must not revoke the family. A few probe
+//! callers rotate the inside families, and move out of the range after the revocation, which must
+//! not rescue the family. Every response is verified.
 
 mod load;
 mod report;
@@ -37,13 +37,13 @@ use report::{Findings, Timeline, printout};
 const RANGE: &str = "10.0.0.0/8";
 /// Concurrent calls while families are checked.
 const CONCURRENCY: usize = 256;
-/// Callers that rotate families inside. Their speed is not measured.
+/// The number of unmeasured callers that rotate families inside the revoked range.
 const PROBES: usize = 8;
-/// How often the benchmark reads the sweep's progress.
+/// Interval for polling the sweep's progress.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often it prints the progress.
+/// Interval between progress messages.
 const PRINT_EVERY: Duration = Duration::from_secs(1);
-/// After this time, the benchmark gives up on the sweep.
+/// Timeout for the whole sweep.
 const SWEEP_PATIENCE: Duration = Duration::from_secs(1_800);
 
 /// The arguments of `jeton bench revoke`.
@@ -104,7 +104,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     Ok(if findings.is_right() { Exit::Ok } else { Exit::Refused })
 }
 
-/// Returns whether a family is last seen inside: every second one is.
+/// Returns whether a family's address is in the revoked range, as every second one is.
 fn is_inside(number: u32) -> bool {
     number.is_multiple_of(2)
 }
@@ -114,7 +114,7 @@ fn family(number: u32) -> NewFamily {
     fill::plain(number).ip(&ip)
 }
 
-/// Separates the families inside from those outside.
+/// Splits the families into those inside and those outside the revoked range.
 fn split(filled: fill::FillResult) -> (Vec<Family>, Vec<Family>) {
     let (inside, outside): (Vec<_>, Vec<_>) =
         filled.families.into_iter().partition(|family| is_inside(family.number));
@@ -202,13 +202,14 @@ async fn until_swept(tenant: &Tenant, revocation: Position) -> Result<(SweepProg
     }
 }
 
-/// Checks every answer that the callers got, and the state of every family.
+/// Verifies the recorded responses, and the final state of every family.
 async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<Findings> {
     let mut findings = Findings::default();
     let marked = result.sweep.families;
     if marked != result.inside.len() as u64 {
         let inside = result.inside.len();
-        findings.wrong(format!("the sweep has marked {marked} families, and {inside} matched"));
+        let error = format!("the sweep has marked {marked} families, and {inside} matched");
+        findings.record_error(error);
     }
     let asked = result.inside.iter().map(|family| load::saved(tenant, family, result.revocation));
     let mut asked = futures::stream::iter(asked).buffer_unordered(CONCURRENCY);

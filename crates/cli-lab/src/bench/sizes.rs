@@ -6,9 +6,9 @@
 //!   for each size: SIGKILL to one node; a new one replaces it under load; all families are checked
 //! ```
 //!
-//! All clusters run at the same time. So if the machine is busier for a while, it is for all sizes,
-//! and their ratios stay valid. A measurement begins when the nodes of all sizes are idle.
-//! Otherwise a small cluster would pay for the checkpoint that a large one is still writing.
+//! All clusters run at the same time, so background load affects all sizes alike and their ratios
+//! stay valid. A measurement starts only when all clusters are idle. Otherwise a small cluster
+//! would pay for the checkpoint that a large one is still writing.
 
 mod recovery;
 mod report;
@@ -43,7 +43,7 @@ use report::{SizeReport, SizesReport};
 const REST_LOOK: Duration = Duration::from_millis(500);
 /// After this time, the next measurement begins even if nodes are busy.
 const REST_WITHIN: Duration = Duration::from_secs(60);
-/// Time limit for the check of all families at the end.
+/// Timeout for verifying the families at the end.
 const CHECK_WITHIN: Duration = Duration::from_secs(120);
 
 /// The arguments of `jeton bench sizes`.
@@ -138,7 +138,7 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
         sizes.push(all.remove(0).recover(args.rate).await?);
     }
     let report = SizesReport { sizes, durability: durability.unwrap_or_default() };
-    // Print first, since a full disk can't prevent that: the results took long.
+    // Print before writing the plot, so that a full disk can't lose the results of a long run.
     format.print(&report.printout())?;
     if let Some(file) = plot {
         file.write(&report.plot())?;
@@ -146,7 +146,7 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Waits until the nodes use almost no CPU time, but not for ever.
+/// Waits until the nodes use almost no CPU time, or [`IDLE_TIMEOUT`] elapses.
 async fn wait_until_idle(all: &[SizedCluster]) {
     if all.is_empty() {
         return;
@@ -206,7 +206,7 @@ impl SizedCluster {
         Ok(Figures::of(&measured))
     }
 
-    /// The last part: nodes are killed and added, and every family is checked.
+    /// Measures a node's restart and a new node's join, then verifies every family.
     async fn recover(mut self, rate: Option<u32>) -> Result<SizeReport> {
         self.footprint.end(&self.cluster, self.families)?;
         let restart = recovery::restart(&mut self.cluster).await?;

@@ -1,8 +1,8 @@
 //! `jeton bench status-list`: access tokens whose status is published in a status list.
 //!
-//! One node that really syncs gives every token a place in the list. Then some tokens are revoked,
-//! in each possible way, and the benchmark fetches the list until it contains the revocation. At
-//! the end it compares every bit with the answer of `CheckAccess`.
+//! One node with fsync enabled assigns every token an index in the list. The benchmark then revokes
+//! tokens in each possible way, and polls the list until it contains the revocation. At the end it
+//! compares every bit with the result of `CheckAccess`.
 
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ const CHECKED_AT_ONCE: usize = 256;
 const CLIENTS: usize = 10;
 /// Number of tokens for each user.
 const TOKENS_A_USER: usize = 4;
-/// How often the list is fetched while the benchmark waits for a revocation.
+/// Interval for polling the list until it contains a revocation.
 const FETCH_EVERY: Duration = Duration::from_millis(20);
 
 /// The arguments of `jeton bench status-list`.
@@ -152,7 +152,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// A token with a place in the list.
+/// A token with its index in the status list.
 #[derive(Clone, Copy)]
 struct TrackedToken {
     index: u32,
@@ -160,7 +160,7 @@ struct TrackedToken {
     position: Position,
 }
 
-/// Gives every token a place.
+/// Adds `tokens` tokens to the status list.
 async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
     let tracked = (0..tokens).map(|number| async move {
         let names = TokenNames::of(number);
@@ -173,7 +173,7 @@ async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
     futures::stream::iter(tracked).buffer_unordered(CONCURRENCY).try_collect().await
 }
 
-/// Counts the bits that differ from the answers of `CheckAccess`.
+/// Counts the bits that differ from the results of `CheckAccess`.
 async fn compare(tenant: &Tenant, placed: &[TrackedToken], bits: &[u8]) -> Result<usize> {
     let chunks = placed.chunks(CHECKED_AT_ONCE).map(|tokens| async move {
         let names: Vec<_> =
@@ -211,7 +211,7 @@ impl List {
         }
     }
 
-    /// Returns the list's length as it was sent, and its bits.
+    /// Fetches the list. Returns its encoded size and its decompressed bits.
     async fn fetch(&self) -> Result<(usize, Vec<u8>)> {
         let mut stream = TcpStream::connect(&self.address).await?;
         let path = &self.path;

@@ -6,8 +6,8 @@ use jeton_harness::workload::Drill;
 
 use jeton_cli_base::output::Printout;
 
-/// Returns whether every guarantee held, including those without a number in the answer. A run in
-/// which one kind of event never happened proves nothing about it, so it doesn't count.
+/// Returns whether every guarantee held, including those that the report has no counter for. A run
+/// also fails if some kind of event never happened, because it proves nothing about that event.
 pub fn is_ok(drill: &Drill) -> bool {
     let everything_happened = drill.totals.have_all() && drill.leader_kills > 0;
     drill.verdict.ok() && drill.digests_equal && everything_happened
@@ -36,14 +36,14 @@ pub fn printout(drill: &Drill) -> Printout {
         .json("unavailable_ms", unavailable)
         .row("longest time without a write", format!("{unavailable} ms"))
         .labelled("codes", "codes redeemed", totals.codes)
-        // Or redeemed by a client that they were not issued to.
+        // Includes codes that were redeemed by the wrong client.
         .labelled(
             "double_redemptions",
             "codes redeemed twice",
             verdict.count(Rule::DoubleRedemption),
         )
         .labelled("lock_grants", "locks granted", totals.grants)
-        // Or a fence did not increase.
+        // Includes fences that did not increase.
         .labelled("lock_overlaps", "locks held by two", verdict.count(Rule::LockOverlap))
         .labelled("stale_writes_refused", "writes with old fences refused", totals.stale_refused)
         .labelled("stale_writes", "such writes taken", verdict.count(Rule::StaleWrite))

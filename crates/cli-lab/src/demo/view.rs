@@ -10,9 +10,9 @@ use std::time::Duration;
 use jeton_harness::recorder::Totals;
 use tokio::time::Instant;
 
-/// Time between two updates on a terminal.
+/// Interval between updates on a terminal.
 pub const TICK_TERMINAL: Duration = Duration::from_millis(250);
-/// Time between two progress lines elsewhere.
+/// Interval between progress lines when standard error is not a terminal.
 pub const TICK_PLAIN: Duration = Duration::from_secs(2);
 
 /// The visible state of one node.
@@ -20,7 +20,7 @@ pub const TICK_PLAIN: Duration = Duration::from_secs(2);
 pub struct NodeLine {
     /// The node's name.
     pub name: String,
-    /// Leader, follower, or that the node does not answer.
+    /// `leader`, `follower`, or `down` if the node doesn't respond.
     pub role: &'static str,
     /// The last log index that the node has applied.
     pub applied: Option<u64>,
@@ -52,7 +52,7 @@ impl View {
         if self.terminal { TICK_TERMINAL } else { TICK_PLAIN }
     }
 
-    /// Prints a line about an event. It stays on the screen.
+    /// Prints an event on a line that later updates don't erase.
     pub fn say(&mut self, what: &str) {
         let line = format!("{} {what}", clock(self.started.elapsed()));
         emit(&self.erase());
@@ -82,7 +82,7 @@ impl View {
         emit(&erase);
     }
 
-    /// Moves the cursor over the last update, and clears it.
+    /// Returns the escape sequence that erases the last update.
     fn erase(&mut self) -> String {
         match std::mem::take(&mut self.drawn) {
             0 => String::new(),
@@ -98,7 +98,7 @@ fn live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> Str
         // Writing to a String can't fail.
         let _ = writeln!(text, "   {:<8} {:<10} {applied}", node.name, node.role);
     }
-    // A line that wraps could not be erased, so each half of the counts gets its own.
+    // Split the counts over two lines, because a wrapped line could not be erased.
     let [refreshes, others] = counts(totals, rate);
     format!("{text}{} {refreshes},\n{:9} {others}\n", clock(elapsed), "")
 }
@@ -127,7 +127,7 @@ fn clock(elapsed: Duration) -> String {
     format!("[{:>5.1} s]", elapsed.as_secs_f64())
 }
 
-/// Writes to standard error. It doesn't matter if nobody reads it.
+/// Writes to standard error, ignoring write errors.
 fn emit(text: &str) {
     let mut out = io::stderr().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());

@@ -1,4 +1,4 @@
-//! `jeton access`: identities that may call, and their permissions.
+//! `jeton access`: manages the callers' identities and roles.
 
 use std::time::Duration;
 

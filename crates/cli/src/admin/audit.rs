@@ -21,9 +21,9 @@ use jeton_cli_base::output::{Format, Printout, escape, say, time, write};
 use source::{LogSource, ParsedLine};
 use tampering::{Fault, LogLine, find_faults};
 
-/// How long the cluster may take to learn of a new log. Nodes report their logs once a second.
+/// Timeout for the cluster to learn of a new log. Nodes report their logs once a second.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
-/// How often the command polls meanwhile.
+/// Interval for polling the cluster until it knows a new log.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 const NOTES: &str = "\
@@ -152,7 +152,7 @@ async fn verify(
 ) -> anyhow::Result<(Printout, Exit)> {
     let admin = connect::client(connection).await?.admin();
     let sources = source::of(connection, &admin, files).await?;
-    // Ask first, so that lines that are written while the logs are read don't count as missing.
+    // Fetch the chains first, so that lines written during the read don't count as missing.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
     let mut names = Vec::new();
     let mut lines = Vec::new();
@@ -223,7 +223,7 @@ async fn verify(
     Ok((printout, exit))
 }
 
-/// Formats a change: its place, if it has one, and the numbers of the lines concerned.
+/// Formats a tampering fault, with its location, if any, and the affected sequence numbers.
 fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
     let place = fault.place();
     let numbers = fault.numbers();
@@ -238,8 +238,8 @@ fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
         .json("what", fault.to_string())
 }
 
-/// Waits until the cluster knows all chains of these lines, since it learns of a log only after the
-/// log's first lines were written. Gives up when it is clear that no node writes one of them.
+/// Waits until the cluster knows the chains of all these lines: a node reports its log only after
+/// writing the first lines. Gives up after [`LOG_DISCOVERY_TIMEOUT`].
 async fn wait_for_chains(
     said: &[(usize, AuditLine)],
     chains: &mut Vec<AuditChain>,

@@ -1,7 +1,7 @@
-//! Continues where earlier runs have stopped.
+//! Resumes an import from the journal of earlier runs.
 //!
-//! Redis may have lost data since then, so a key that is gone proves no logout. After a restart, it
-//! may also have gone back to an older state, so another value proves no change.
+//! Redis may have lost data in between, so a missing key doesn't prove a logout. A restart may also
+//! have rolled Redis back, so a different value doesn't prove an update.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use super::super::scan::Page;
 use super::{Change, Copier, CopyState, EARLIER, KnownKey, user_hash, value_hash};
 
 impl Copier<'_> {
-    /// Notes which keys are about to get their first copies.
+    /// Journals the keys that are about to be copied for the first time.
     pub(super) async fn note_intents(&mut self, changes: &[Change<'_>]) -> Result<()> {
         let is_new = |it: &&Change<'_>| it.old.state == CopyState::Missing && it.old.pass == 0;
         for Change { key, value, subject, old } in changes.iter().filter(is_new) {
@@ -39,7 +39,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Stores the notes for later runs.
+    /// Saves the journal for later runs.
     pub async fn save(&mut self) -> Result<()> {
         self.journal.save().await
     }
@@ -49,7 +49,8 @@ impl Copier<'_> {
         Written { stage, value: key.value, subject: key.subject, ends, life: self.life(key.shard) }
     }
 
-    /// Whether Redis has restarted or failed over since an earlier run. Ask before the first pass.
+    /// Returns whether Redis has restarted or failed over since an earlier run. Call this before
+    /// the first pass.
     pub fn has_redis_restarted(&self) -> bool {
         let mut lives = (0..self.source.shards.len()).map(|shard| self.life(shard));
         self.journal.last_life().is_some_and(|last| lives.all(|it| it != Some(last)))
@@ -59,7 +60,7 @@ impl Copier<'_> {
         self.source.shards[shard].identity.as_ref().map(|it| hash(b"", &[it]))
     }
 
-    /// Takes over what earlier runs knew of these keys.
+    /// Restores the state of the page's keys from the journal.
     pub(super) async fn recall(&mut self, page: &Page, counts: &mut Counts) -> Result<()> {
         let new = page.keys.iter().filter(|key| !self.known.contains_key(&key.name));
         let mut met: Vec<_> =
@@ -75,7 +76,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Gives users to the copies that are older than the rules, without changing their values.
+    /// Assigns owners to copies that predate the session rules, without changing their values.
     async fn adopt_copies(&mut self, met: &mut [(&Key, Written)]) -> Result<()> {
         let adopt = format!("JETON.ADOPT {}", self.earlier.1.0);
         let mut commands = Vec::new();
@@ -99,7 +100,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Decides about a key of an earlier run. `None`: it counts as new.
+    /// Reconciles a key with its journal entry. Returns `None` if the key counts as new.
     fn resume(
         &self,
         key: &Key,
@@ -115,7 +116,7 @@ impl Copier<'_> {
         let clock = self.journal.clock;
         let is_same = value == old.value;
         let is_trusted = self.copies_again || old.life.is_some() && old.life == self.life(shard);
-        // Two runs never measure exactly the same end.
+        // Two runs never measure exactly the same expiry.
         let ends = old.ends.map(|it| clock.instant_of(it)).map(|old| {
             key.ends.filter(|new| old.max(*new) - old.min(*new) < EARLIER).unwrap_or(old)
         });
@@ -128,7 +129,7 @@ impl Copier<'_> {
             was_there: true,
             ..self.unknown(key, shard)
         };
-        // The rules have changed, and the copy wasn't adopted. Only a write gives it its user.
+        // The rules have changed, and the copy wasn't adopted. Only a write can set its owner.
         if has_copy && is_same && subject.is_some() && subject != old.subject {
             counts.doubted += u64::from(!self.copies_again);
             return Some(KnownKey {
@@ -159,8 +160,8 @@ impl Copier<'_> {
         })
     }
 
-    /// Counts or deletes the copies whose keys have left Redis while no run was following. This
-    /// needs a complete pass first.
+    /// Counts or deletes the copies of keys that vanished from Redis between runs. Requires a
+    /// complete pass first.
     pub async fn find_vanished(&mut self, deletes: bool, counts: &mut Counts) -> Result<()> {
         counts.vanished = 0;
         let mut cursor = self.journal.has_unmet_keys().then(|| Bytes::from("0"));

@@ -1,4 +1,4 @@
-//! The calls that the benchmark times. Each answer is checked.
+//! The calls that the benchmark times. Each response is verified.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::demo::random_seed;
 
 /// The user whose token and session are checked.
 const USER: &str = "checked";
-/// Users who log in and out at each node in one turn.
+/// The number of users who log in and out at each node per round.
 const LOGINS: usize = 4;
-/// More users log in until this time is over, because short calls need more samples.
+/// Logins continue for at least this long, because fast calls need more samples.
 const LOGINS_FOR: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ pub async fn check(at: &Tenant, nth: u32, within: Duration) -> Result<Timed> {
     Ok((call, begun.elapsed()))
 }
 
-/// Checks for some time, and returns the times at each node.
+/// Runs checks for `duration`, and returns the latencies at each node.
 pub async fn checks(
     nodes: &[Tenant],
     rate: Option<u32>,
@@ -94,8 +94,8 @@ pub async fn checks(
     try_join_all(steadily).await
 }
 
-/// Users log in and refresh at all nodes. Logouts come afterwards, so that their messages don't
-/// count as the cost of a login. Returns the times at each node.
+/// Times logins, refreshes and logouts at each node. Logouts run last, so that their messages don't
+/// add to the latency of logins.
 pub async fn logins(nodes: &[Tenant]) -> Result<Vec<Vec<Timed>>> {
     let logged_in = try_join_all(nodes.iter().map(log_in_and_rotate)).await?;
     try_join_all(nodes.iter().zip(logged_in).map(|(at, (users, mut times))| async move {

@@ -16,7 +16,7 @@ use jeton_cli_base::runtime::progress::ENDLESS;
 
 const KIND: &str = "code";
 const LIFETIME: Duration = Duration::from_secs(3_600);
-/// The factor by which more records are created than consumed, so that they don't run out.
+/// Records are created for this multiple of the run's duration, so that they don't run out.
 const MORE: f64 = 1.5;
 
 /// Runs `jeton bench consume`.

@@ -1,4 +1,4 @@
-//! Acquires locks without competition, and releases them: two commands each.
+//! Acquires and releases uncontended locks, which takes two commands each.
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;

@@ -17,7 +17,7 @@ pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
     super::over_families(args, format, "operations", MixedItem, |busy| busy.0).await
 }
 
-/// Number of codes so far. It makes their names unique across all callers and steps.
+/// A counter that makes code names unique across all callers and steps.
 static CODES: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug)]
@@ -41,8 +41,8 @@ enum Kind {
     Revoke,
 }
 
-/// Returns the operation for a caller's turn. What it consumes or revokes was created some turns
-/// before.
+/// Returns the operation for a sequence number. Codes and families are created some operations
+/// before they are consumed or revoked.
 fn kind(turn: usize) -> Kind {
     match turn % 100 {
         part if part % 10 == 3 => Kind::Create,
@@ -74,7 +74,7 @@ impl Item for MixedItem {
                     ensure!(revoked.position.0 > 0, "a revocation has no position");
                     Ok(())
                 }
-                // In its first turns, a caller may not have created any yet.
+                // Early in the run, the caller may not have created a family yet.
                 None => self.0.rotate(tenant).await,
             },
             Kind::PutCode => {

@@ -12,7 +12,7 @@ use jeton_cli_base::output::{Format, Json, Printout, or_dash};
 #[derive(Debug)]
 pub struct Step {
     pub in_flight: u32,
-    /// The requested rate. The figures contain the actual one.
+    /// The requested rate. `figures` has the achieved rate.
     pub rate: Option<u32>,
     pub figures: Figures,
 }
@@ -24,10 +24,10 @@ impl Step {
     }
 }
 
-/// The results at the end.
+/// The final results of a load benchmark.
 #[derive(Debug)]
 pub struct LoadReport {
-    /// The name of the operations for people.
+    /// The display name of the operations, such as "rotations".
     pub done: &'static str,
     /// The results of each step; at least one.
     pub steps: Vec<Step>,
@@ -80,7 +80,7 @@ impl LoadReport {
 
     fn plot(&self) -> Plot {
         let most = self.steps.iter().map(|step| step.figures.ops_per_s).fold(1.0, f64::max);
-        // Three digits are enough to read, and more than the variation justifies.
+        // Round to three significant digits: more would only show noise.
         let unit = 10_f64.powf(most.log10().floor() - 2.0);
         let line = |name, latency: fn(&Figures) -> u64| {
             let point = |Step { figures, .. }: &Step| {

@@ -64,8 +64,8 @@ impl Item for Family {
     }
 }
 
-/// Reads every family, or as many as there is time for, and checks that its generation is the one
-/// in its caller's last answer.
+/// Verifies that each family's generation matches its acknowledged rotations. Stops early at
+/// `deadline`.
 pub async fn check(
     tenants: &[Tenant],
     families: Vec<Family>,

@@ -25,7 +25,7 @@ impl Item for ValidationItem {
     }
 }
 
-/// Checks that the token is valid: nobody rotates or revokes it meanwhile.
+/// Validates the token, which must be active because nothing else rotates or revokes it.
 pub async fn validate(family: &Family, tenant: &Tenant) -> Result<()> {
     let check = Check::new().client(CLIENT);
     match tenant.validate(&family.token, check, PATIENCE).await? {

@@ -1,6 +1,6 @@
-//! Measures how long callers wait when the leader's region falls silent.
+//! Measures how long callers wait when the leader's region becomes unreachable.
 //!
-//! Its processes stand still, so their connections stay open, as behind a cut cable.
+//! The region's processes are frozen, so their connections stay open, as in a network partition.
 
 use std::time::Duration;
 
@@ -19,23 +19,24 @@ use crate::bench::report::micros;
 use crate::demo::random_seed;
 use jeton_cli_base::output::Printout;
 
-/// The time that client libraries give a call by default.
+/// The client libraries' default timeout per call.
 const CALL_TIME: Duration = Duration::from_secs(5);
 
-/// The calls that began when the region fell silent.
+/// The results of the calls that started at the beginning of an outage.
 #[derive(Default)]
 pub struct Outages {
-    /// Of those that succeeded, the shortest first.
+    /// The sorted latencies of the successful calls.
     waits: Vec<Duration>,
     failed: usize,
 }
 
-/// The nodes in the leader's region.
+/// Returns the nodes in the leader's region.
 pub fn silenced(trips: &RoundTrips, nodes: usize, leader: usize) -> Vec<usize> {
     (leader..nodes).step_by(trips.regions()).collect()
 }
 
-/// Each time, every other region reads and writes, with a client library and with Redis commands.
+/// Simulates `times` outages. In each, all other regions read and write, through a client library
+/// and through Redis commands.
 pub async fn measure(
     cluster: &mut Cluster,
     trips: &RoundTrips,
@@ -60,7 +61,7 @@ pub async fn measure(
                 calls.push(asked.map(move |it| it.is_ok_and(succeeded)).boxed());
             }
         }
-        // At any moment between two heartbeats.
+        // Start the outage at a random point between two heartbeats.
         sleep(WARMUP + Duration::from_millis(random_seed()? % 1_000)).await;
         silenced.iter().try_for_each(|node| cluster.process(*node).freeze())?;
         let begun = Instant::now();

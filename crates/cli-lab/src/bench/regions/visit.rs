@@ -1,4 +1,4 @@
-//! One call of every kind, one after the other. Each answer is checked.
+//! Makes one call of every kind in sequence, and verifies each response.
 
 use std::time::Duration;
 
@@ -31,11 +31,11 @@ pub const CALLS: [&str; 13] = [
     "script, own key",
     "script, shared key",
 ];
-/// What a rate limiter does.
+/// A typical rate limiter's script.
 const COUNT: &str =
     "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 60000) return n";
 
-/// The node of a region.
+/// The clients for one region's node.
 pub struct Region {
     pub tenant: Tenant,
     config: Config,
@@ -52,7 +52,7 @@ impl Region {
         Ok(RedisConnection::log_in(&self.config, &TenantId::new(TENANT)?).await?)
     }
 
-    /// Makes the [`CALLS`] for a user with this name, and returns their times.
+    /// Makes the [`CALLS`] for the user `name`, and returns their latencies.
     pub async fn visit(&self, name: &str) -> Result<Vec<Duration>> {
         let tenant = &self.tenant;
         let mut redis = self.redis().await?;

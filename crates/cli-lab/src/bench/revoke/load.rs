@@ -1,7 +1,7 @@
 //! The callers of `jeton bench revoke`, and what each records about its families.
 //!
-//! During the run they only record the answers. Which of them were right can be decided only when
-//! the revocation's position is known.
+//! During the run, callers only record responses. These can be verified only after the revocation's
+//! position is known.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::bench::nodes::{CLIENT, PATIENCE};
 
-/// After the revocation, one in this many rotations comes from inside.
+/// After the revocation, one in this many rotations comes from the revoked range.
 const MOVES_IN: usize = 4;
-/// Pause between two rotations of a probe.
+/// Delay between two rotations of a probe caller.
 const PROBE_REST: Duration = Duration::from_millis(10);
 
 /// Returns an address that is revoked.
@@ -34,11 +34,11 @@ pub fn outside(number: u32) -> String {
     format!("192.168.{c}.{d}")
 }
 
-/// The state of the run, which all callers follow.
+/// The state of the run, shared by all callers.
 #[derive(Debug)]
 pub struct Stage {
     began: Instant,
-    /// The revocation's position; 0 before it was answered.
+    /// The revocation's position, or 0 until it is acknowledged.
     revocation: AtomicU64,
     over: AtomicBool,
 }
@@ -75,18 +75,18 @@ impl Stage {
     }
 }
 
-/// A family, as its caller knows it.
+/// A caller's record of one family.
 #[derive(Debug)]
 pub struct Family {
     token: RefreshToken,
     rotations: u64,
     /// Position of the newest token.
     position: Position,
-    /// The position of the revocation, according to the refusals. It must always be the same.
+    /// The revocation's position as reported by refusals, which must all agree.
     revoked: Option<Position>,
-    /// How often the family was refused.
+    /// The number of refused rotations.
     pub refused: u64,
-    /// Whether the family was outside and rotated from inside after the revocation.
+    /// Whether the family moved into the revoked range after the revocation.
     pub moved_in: bool,
 }
 
@@ -103,7 +103,7 @@ impl Family {
         }
     }
 
-    /// Rotates the token once and records the answer. Returns whether it was rotated.
+    /// Rotates the token once, and records the response. Returns whether the rotation succeeded.
     async fn rotate(&mut self, tenant: &Tenant, ip: &str) -> Result<bool> {
         let context = RotateContext::new(CLIENT).ip(ip);
         match tenant.rotate(&self.token, context, PATIENCE).await? {
@@ -136,7 +136,7 @@ fn position_of(by: &RevokedBy) -> Result<Position> {
 /// A successful rotation.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
-    /// Time of the answer, since the run began.
+    /// When the response arrived, relative to the start of the run.
     pub at: Duration,
     /// Latency of the rotation.
     pub took: Duration,
@@ -151,7 +151,7 @@ pub struct Rotations {
     pub samples: Vec<Sample>,
 }
 
-/// Rotates families outside in turn, until the run ends.
+/// Rotates the families outside the revoked range round-robin, until the run ends.
 pub async fn rotate(
     tenant: Tenant,
     mut families: Vec<Family>,
@@ -176,7 +176,7 @@ pub async fn rotate(
     Ok(Rotations { families, samples })
 }
 
-/// Rotates families inside in turn, slowly, until the run ends.
+/// Slowly rotates the families inside the revoked range, until the run ends.
 pub async fn probe(
     tenant: Tenant,
     mut families: Vec<Family>,
@@ -194,8 +194,8 @@ pub async fn probe(
     Ok(families)
 }
 
-/// Presents a family from inside once more, from outside. Returns an error text if it was ever
-/// spared.
+/// Verifies that a matching family is refused, even from outside the revoked range. Returns an
+/// error message if it ever escaped the revocation.
 pub async fn saved(
     tenant: &Tenant,
     family: &Family,
@@ -215,8 +215,8 @@ pub async fn saved(
     })
 }
 
-/// Checks a family from outside once more. Returns an error text if it was ever revoked or set
-/// back.
+/// Verifies that a family outside the revoked range is active. Returns an error message if it was
+/// ever revoked or rolled back.
 pub async fn killed(tenant: &Tenant, family: &Family) -> Result<Option<String>> {
     let id = family.token.family();
     if let Some(position) = family.revoked {

@@ -11,7 +11,7 @@ use crate::bench::report::{as_f64, per, rounded};
 use jeton_cli_base::output::Printout;
 use jeton_cli_base::output::numbers::latency;
 
-/// How many wrong answers are printed one by one.
+/// The maximum number of errors to print.
 const PRINTED_MAX: usize = 10;
 
 /// When each step happened, since the run began.
@@ -21,7 +21,7 @@ pub struct Timeline {
     pub clock: Duration,
     /// The revocation was sent.
     pub asked: Duration,
-    /// The revocation was answered.
+    /// The revocation was acknowledged.
     pub answered: Duration,
     /// The sweep had ended.
     pub swept: Duration,
@@ -32,36 +32,36 @@ pub struct Timeline {
 /// The errors that the benchmark found.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Number of answers that reported a family as revoked.
+    /// Number of responses that reported a family as revoked.
     pub refused: u64,
-    /// Families from outside that rotated from inside after the revocation.
+    /// Families that moved into the revoked range after the revocation.
     pub moved_in: u64,
-    /// Families from inside that were rotated or validated after the revocation.
+    /// Matching families that were rotated or validated after the revocation.
     wrongly_saved: u64,
-    /// Families from outside that were refused or revoked.
+    /// Families outside the revoked range that were refused or revoked.
     wrongly_killed: u64,
-    /// The first errors, in words.
+    /// The messages of the first errors.
     pub wrong: Vec<String>,
     others: u64,
 }
 
 impl Findings {
-    /// Records the check of a family from inside.
+    /// Records the result for a family that must be revoked.
     pub fn saved(&mut self, wrong: Option<String>) {
         self.wrongly_saved += u64::from(wrong.is_some());
         self.keep(wrong);
     }
 
-    /// Records the check of a family from outside.
+    /// Records the result for a family that must be active.
     pub fn killed(&mut self, wrong: Option<String>) {
         self.wrongly_killed += u64::from(wrong.is_some());
         self.keep(wrong);
     }
 
     /// Records any other error.
-    pub fn wrong(&mut self, wrong: String) {
+    pub fn record_error(&mut self, error: String) {
         self.others += 1;
-        self.keep(Some(wrong));
+        self.keep(Some(error));
     }
 
     fn keep(&mut self, wrong: Option<String>) {
@@ -76,7 +76,7 @@ impl Findings {
     }
 }
 
-/// The rotations between two moments.
+/// Statistics of the rotations in a time window.
 struct Window {
     seconds: f64,
     rotations_per_s: f64,
@@ -88,7 +88,7 @@ struct Window {
 }
 
 impl Window {
-    /// Summarises `samples`, which must be in the order of their answers.
+    /// Summarises the window from `from` to `to`. `samples` must be sorted by completion time.
     fn of(samples: &[Sample], from: Duration, to: Duration) -> Result<Self> {
         let first = samples.partition_point(|sample| sample.at < from);
         let last = samples.partition_point(|sample| sample.at < to);
@@ -147,7 +147,7 @@ pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> 
     let families = result.inside.len() + result.outside.len();
     // Duration of the call itself.
     let revoke_ms = rounded((answered - asked).as_secs_f64() * 1_000.0);
-    // By the cluster's clock.
+    // The sweep is timed by the cluster's clock.
     let sweep_s = rounded(result.swept_in.as_secs_f64());
     let swept_per_s = per(as_f64(result.sweep.families), result.swept_in.as_secs_f64());
     let Findings { refused, moved_in, wrongly_saved, wrongly_killed, .. } = findings;
@@ -202,7 +202,7 @@ mod tests {
             "{\"seconds\":0.09,\"rotations_per_s\":33.3333,\"p50_us\":2,\"p99_us\":3,\
              \"max_us\":3,\"longest_gap_ms\":40.0}"
         );
-        // Silence at the beginning or end counts, too.
+        // A gap at the start or the end of the window counts too.
         let from = Duration::from_millis(61);
         let to = Duration::from_millis(200);
         assert_eq!(Window::of(&samples, from, to).unwrap().longest_gap_ms, 100.0);

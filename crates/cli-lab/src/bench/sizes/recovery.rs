@@ -9,15 +9,15 @@ use tokio::time::{Instant, sleep};
 use crate::bench::nodes::PATIENCE;
 use jeton_cli_base::output::say;
 
-/// Time limit. If a step takes longer, it has no figure.
+/// Timeout for a restart or a join. A step that times out has no result.
 const WITHIN: Duration = Duration::from_secs(180);
-/// How often to retry adding a node that may not listen yet.
+/// Delay between attempts to add a node that may not be listening yet.
 const POLL: Duration = Duration::from_millis(25);
 
-/// A new node that has caught up.
+/// The measurements of a new node's join.
 #[derive(Debug, Clone, Copy)]
 pub struct JoinReport {
-    /// Time from its start until it had caught up.
+    /// Time from the node's start until it had caught up.
     pub took: Duration,
     /// The node's peak memory; `None` if the system doesn't report it.
     pub peak_bytes: Option<u64>,
@@ -63,7 +63,7 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
     Ok(joined.then(|| JoinReport { took: began.elapsed(), peak_bytes }))
 }
 
-/// Returns whether the node serves before the deadline. If it ended by itself, that is an error.
+/// Waits for the node to be ready. Returns `false` at the deadline, and fails if the node exited.
 async fn is_ready(cluster: &mut Cluster, node: usize, deadline: Instant) -> Result<bool> {
     match cluster.wait_node_ready(node, deadline).await {
         Ok(()) => Ok(true),

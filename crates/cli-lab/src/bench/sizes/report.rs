@@ -1,4 +1,4 @@
-//! The results of `jeton bench sizes`, as text and as a drawing.
+//! The results of `jeton bench sizes`, as text and as a plot.
 
 use std::cmp::Ordering;
 
@@ -8,7 +8,7 @@ use crate::bench::report::{Figures, as_f64, per};
 use jeton_cli_base::output::numbers::grouped;
 use jeton_cli_base::output::{Json, Printout, or_dash};
 
-/// The results.
+/// The results for all sizes.
 #[derive(Debug)]
 pub struct SizesReport {
     /// One result for each size, in the requested order.
@@ -22,13 +22,13 @@ pub struct SizesReport {
 pub struct SizeReport {
     /// How many families were created.
     pub families: u64,
-    /// The creation of all families.
+    /// The measurement of creating all families.
     pub created: Figures,
-    /// While the last tenth of the families was created.
+    /// The creation rate during the last tenth of the families.
     pub created_last_tenth_per_s: f64,
     /// The measurements of rotations, at least one.
     pub turns: Vec<Figures>,
-    /// Those at a steady rate, if one was given.
+    /// The measurements at a steady rate, if `--rate` was given.
     pub steady_turns: Vec<Figures>,
     /// The nodes' memory and disk.
     pub footprint: Footprint,
@@ -44,7 +44,7 @@ fn mebibytes(bytes: u64) -> f64 {
     as_f64(bytes) / as_f64(1 << 20)
 }
 
-/// Returns a figure's median. For an even number, that is the upper one of the middle two.
+/// Returns a metric's median over `rounds`. For an even count, returns the upper middle value.
 fn median<T: Copy + Default + PartialOrd>(turns: &[Figures], figure: fn(&Figures) -> T) -> T {
     let mut sorted: Vec<T> = turns.iter().map(figure).collect();
     sorted.sort_by(|one, other| one.partial_cmp(other).unwrap_or(Ordering::Equal));
@@ -66,7 +66,7 @@ impl SizeReport {
         ))
     }
 
-    /// Counts files in all measurements together, by the node that finished the fewest.
+    /// Sums each node's file count over all rounds, and returns the smallest sum.
     fn fewest(&self, counts: fn(&Figures) -> &Vec<u32>) -> u32 {
         let nodes = self.turns.first().map_or(0, |turn| counts(turn).len());
         let of = |node: usize| self.turns.iter().map(|turn| counts(turn)[node]).sum();

@@ -18,7 +18,7 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::exit::Usage;
 
-/// The text before a line's code.
+/// The text that precedes a line's MAC.
 const CODE: &[u8] = b",\"jeton.code\":\"";
 /// The beginning of an encrypted line.
 const SEALED: &[u8] = b"{\"jeton.sealed\":";
@@ -43,7 +43,7 @@ impl fmt::Display for LogSource {
     }
 }
 
-/// Returns the files, or all members if there are none.
+/// Returns `files` as log sources, or all members if `files` is empty.
 pub async fn of(
     connection: &Connection,
     admin: &Admin,
@@ -58,7 +58,8 @@ pub async fn of(
 }
 
 impl LogSource {
-    /// Calls back with each line, without its end, and its number, starting at 1.
+    /// Calls `on_line` with the 1-based number and the text of each non-empty line, without its
+    /// line ending.
     pub async fn lines(
         &self,
         connection: &Connection,
@@ -93,7 +94,7 @@ impl LogSource {
             Self::Member(_, address) => {
                 let admin = connect::client(&connection.only(address)).await?.admin();
                 let mut parts = match admin.audit_log(connection.timeout).await {
-                    // The node was just reached, and the caller names it. Only the reason is new.
+                    // Keep only the reason: the caller's message already names the node.
                     Err(Error::Unavailable { why }) => {
                         bail!("{}", why.split_once(": ").map_or(&*why, |(_, reason)| reason))
                     }
@@ -117,13 +118,13 @@ impl LogSource {
     }
 }
 
-/// The parts of a line that the check needs.
+/// The fields of an audit line that verification needs.
 pub struct ParsedLine {
     pub line: AuditLine,
     pub sequence: Option<u64>,
-    /// The code of the line before.
+    /// The MAC of the previous line.
     pub after: Option<Mac>,
-    /// The lines up to this one were removed because of their age.
+    /// The last sequence number that retention has removed, if this line records a removal.
     pub removed: Option<u64>,
 }
 
@@ -144,7 +145,7 @@ struct Ends {
 }
 
 impl ParsedLine {
-    /// Parses a line. Returns `None` if no node can have written it.
+    /// Parses an audit line. Returns `None` if it is malformed.
     pub fn of(line: &[u8]) -> Option<Self> {
         let at = line.windows(CODE.len()).rposition(|part| part == CODE)?;
         let code = line[at + CODE.len()..].strip_suffix(b"\"}")?;
@@ -153,7 +154,7 @@ impl ParsedLine {
         let chain = hex::decode_array(&ends.chain).map(ChainId)?;
         let line = AuditLine { chain, sha256: Sha256::digest(&line[..at]).into(), code };
         let after = ends.after.and_then(|after| hex::decode_array(&after)).map(Mac);
-        // Nodes refuse calls with this method name, so only they write such successful lines.
+        // Callers can't forge this line, because nodes refuse calls with this method name.
         let removes = ends.action.as_deref() == Some("RemoveAuditLines")
             && ends.outcome.as_deref() == Some("success");
         let removed = ends.count.filter(|last| removes && Some(*last) < ends.sequence);
