@@ -1,5 +1,5 @@
-//! What the cluster stores about its callers: identities, OAuth clients, the names in members'
-//! certificates, the progress of the audit logs, and where their checks are answered.
+//! Administrative state of the cluster: identities, OAuth clients, the names in members'
+//! certificates, the progress of the audit logs, and the setting for local checks.
 
 pub mod audit;
 pub mod identity;

@@ -8,7 +8,7 @@
 //! | 1 | its fields in order | if no field of a later level is set |
 //! | 2 | the same, then all fields that were added later | by rows, up to level 8 |
 //! | 3 | the number of fields, then the fields | if a field of level 9 or later is set |
-//! | 4 | as in 3, with short numbers | by families that were created or rotated from level 13 on |
+//! | 4 | as in 3, with varints | by families that were created or rotated from level 13 on |
 //!
 //! Form 3 omits fields at the end that have their default value.
 //!
@@ -45,7 +45,7 @@ use plain::{Plain, Reader, Writer};
 /// The number of the first form. A value without content consists of this byte alone.
 pub const FORMAT: u8 = Form::First as u8;
 
-/// The number of the fourth form, which only plain layouts have.
+/// The number of form 4, which uses varints. Only plain layouts have it.
 pub(crate) const BRIEF: u8 = 4;
 
 /// The form of an encoded value.
@@ -63,7 +63,7 @@ impl Form {
     }
 }
 
-/// The encoding of single numbers.
+/// The bincode configuration for primitive numbers.
 const NUMBERS: bincode::config::Configuration = bincode::config::standard();
 
 /// Why a value can't be encoded or decoded.
@@ -106,7 +106,7 @@ pub enum DecodeError {
         /// The version found.
         found: u8,
     },
-    /// There are more bytes than such a value may have.
+    /// The input exceeds the size limit.
     #[error("{len} bytes: the limit is {max}")]
     TooLarge {
         /// The number of bytes.
@@ -119,10 +119,10 @@ pub enum DecodeError {
         "it contains a field or variant that this release doesn't know: a newer release wrote it"
     )]
     Unknown,
-    /// The bytes are not such a value.
+    /// The bytes are not a valid value of the expected type.
     #[error("not a value of this kind")]
     Malformed(#[source] FormError),
-    /// The bytes are not such a row.
+    /// The bytes are not a valid row in the plain layout.
     #[error("not a row of this kind")]
     Plain(#[source] PlainError),
     /// There are more bytes after the value.
@@ -170,19 +170,19 @@ fn whole<T>(value: T, excess: usize) -> Result<T, DecodeError> {
     }
 }
 
-/// What a command requires: space in an entry, and a level.
+/// The space in an entry and the level that a command requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs {
-    /// Its current size in bytes. This may grow by a few bytes: for its age, and for the field
-    /// counts of form 3 if another command of the entry needs that form. Batches leave room for
-    /// both.
+    /// The command's encoded size. It may grow by a few bytes: for the request's age, and for the
+    /// field counts of form 3 if another command of the entry needs that form. Batches reserve
+    /// space for both.
     pub bytes: usize,
     /// The level that must be in force before the command may be proposed.
     pub level: Level,
 }
 
 impl Needs {
-    /// The requirements of a command.
+    /// Computes the requirements of a command.
     #[must_use]
     pub fn of(command: &Command) -> Self {
         let written = write::write::<Count>(command, 0);
@@ -191,8 +191,8 @@ impl Needs {
     }
 }
 
-// The generic functions are compiled again in every crate that calls them. For the large types,
-// other crates call the following ones.
+// Generic functions are monomorphized in every crate that calls them. To save build time, other
+// crates use the following wrappers for the large types.
 
 /// Encodes a command that a follower forwards to the leader.
 #[must_use]
@@ -252,7 +252,7 @@ pub(crate) fn read_row<T: DeserializeOwned>(
 }
 
 /// Reads and decodes up to `rows_max` rows between two keys. Each value comes with the name that
-/// `named` finds in its key. Rows without a name are omitted.
+/// `parse_key` extracts from its key. Rows without a name are omitted.
 pub(crate) fn read_rows<N, T: DeserializeOwned>(
     tables: &dyn ReadTables,
     range: KeyRange,

@@ -56,7 +56,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// The rows of a tenant, as they are now.
+    /// Returns a view of a tenant's rows at the current time.
     pub(crate) fn rows_of<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a> {
         tenant.rows(self.tables, self.now)
     }
@@ -97,12 +97,13 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// A revocation by this command.
+    /// Returns a revocation with this command's position and time.
     pub(crate) fn kills(&self, cause: RevocationCause, reason: Option<Arc<str>>) -> RevokedBy {
         RevokedBy { cause, position: self.position, at: self.now, reason }
     }
 
-    /// With a wrong `old`, the digest would no longer match the rows. Debug builds compare it.
+    /// Asserts in debug builds that `old` is the row's value. A wrong value would corrupt the
+    /// digest.
     fn check_old(&self, key: &[u8], old: Option<&Bytes>) {
         if cfg!(debug_assertions)
             && let Ok(have) = unmetered(self.tables, |tables| tables.get(key))
@@ -111,7 +112,7 @@ impl Context<'_> {
         }
     }
 
-    /// Returns the tenant. Decodes it only once.
+    /// Returns a tenant from the cache, and loads it on a miss.
     pub(crate) fn tenant(&mut self, id: &TenantId) -> RowsResult<Option<Arc<Tenant>>> {
         if let Some(tenant) = self.tenants.get(id) {
             return Ok(Some(Arc::clone(tenant)));
@@ -123,7 +124,7 @@ impl Context<'_> {
         Ok(Some(tenant))
     }
 
-    /// Raises an event.
+    /// Emits an event, and queues the corresponding change for watchers.
     pub(crate) fn event(&mut self, tenant: &TenantId, family: Option<FamilyId>, kind: EventKind) {
         let position = self.position;
         let at = self.now;
@@ -132,7 +133,8 @@ impl Context<'_> {
         self.replies.event(Event { position, at, tenant: tenant.clone(), family, kind, erases });
     }
 
-    /// The reply for a rule's result. What the rule wrote stays, even if it refused the command.
+    /// Converts a rule's outcome to a reply. The rule's writes persist even if it refused the
+    /// command.
     pub(crate) fn answer(&self, ruled: Outcome) -> RowsResult<Reply> {
         Ok(match ruled {
             Ok(done) => self.reply(Ok(done)),
@@ -140,7 +142,7 @@ impl Context<'_> {
         })
     }
 
-    /// The reply of this command.
+    /// Returns a reply with this command's position and time.
     pub(crate) fn reply(&self, outcome: Result<Done, Refusal>) -> Reply {
         Reply { position: self.position, at: self.now, outcome }
     }

@@ -7,8 +7,8 @@ use crate::tables::TablesError;
 /// The result of a rule.
 pub(crate) type Outcome = Result<Done, Error>;
 
-/// A refusal or a failure. `?` passes on both. The code that creates the reply separates them with
-/// [`Error::refusal`].
+/// A refusal or a storage failure. `?` propagates both. The code that creates the reply separates
+/// them with [`Error::refusal`].
 ///
 /// An error undoes nothing: rows that were already written stay. So a rule that refuses must only
 /// write what its refusal should leave behind.

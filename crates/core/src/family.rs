@@ -41,7 +41,7 @@ pub(crate) struct LoadedFamily {
     /// The row's bytes before any change.
     pub(crate) bytes: Bytes,
     pub(crate) row: Box<FamilyRow>,
-    /// What revoked it; if nothing did, what suspends it.
+    /// The family's revocation or, if there is none, its suspension.
     pub(crate) revoked: Option<RevokedBy>,
 }
 
@@ -50,7 +50,7 @@ impl LoadedFamily {
         liveness(self.row.expires_at, self.row.idle_expires_at, self.revoked.as_ref(), now, at)
     }
 
-    /// The family without its suspension.
+    /// Returns the family with any suspension ignored.
     pub(crate) fn without_suspension(self) -> Self {
         Self { revoked: self.revoked.filter(RevokedBy::is_for_ever), ..self }
     }
@@ -89,8 +89,8 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
     Ok(Some(LoadedFamily { key, bytes, row, revoked }))
 }
 
-/// Returns what revoked a family or one of its roots, however long ago. An expiry does not count,
-/// but a revocation before the expiry does.
+/// Returns the revocation of a family or of one of its roots, however old. An expiry does not
+/// count, but a revocation before the expiry does.
 pub(crate) fn killed(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
     let mut killed = None;
     let mut next = Some((family, None));
@@ -102,7 +102,7 @@ pub(crate) fn killed(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Optio
             break;
         };
         let row = read(rows.tenant, family, &bytes)?;
-        // If it was created later, it is a different family with the same id.
+        // A parent that is newer than its child is a different family with the same id.
         if bound_at.is_some_and(|bound_at| row.created > bound_at) {
             break;
         }
@@ -116,7 +116,7 @@ pub(crate) fn killed(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Optio
     Ok(killed)
 }
 
-/// Returns what revoked or suspended a family; `None` if it is active or does not exist.
+/// Returns a family's revocation or suspension; `None` if the family is active or does not exist.
 pub(crate) fn dead_by(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
     Ok(load(rows, family)?.and_then(|loaded| loaded.revoked))
 }

@@ -6,7 +6,7 @@
 //! ```text
 //!  Entry { stamp, commands } ──► machine::apply ──► replies and events
 //!                                     │
-//!                request (name, age, memory)
+//!                request (id, age, reply cache)
 //!                                     │
 //!                         transact: several of these, or none
 //!                                     │
@@ -30,13 +30,13 @@
 pub mod planted;
 pub mod release;
 
-// Access to rows and what it costs.
+// Row access and metering.
 pub mod tables;
 
 // The errors of rules and reads.
 pub mod error;
 
-// How it is stored.
+// Encoding and key layout.
 pub mod codec;
 mod rows;
 
@@ -49,14 +49,14 @@ mod revocation;
 mod session;
 mod tenant;
 
-// The rules that build on those.
+// The rules that build on the previous layer.
 mod admin;
 mod lock;
 pub mod redis;
 mod signals;
 mod transact;
 
-// Work on the rows of all kinds.
+// Maintenance across all kinds of rows.
 mod maintenance;
 
 // The entry points for writes and for reads.

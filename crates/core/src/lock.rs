@@ -34,7 +34,7 @@ use crate::tables::{ReadTables, RowsResult};
 
 pub(crate) use row::{Landed, LockRow, Waiter};
 
-/// Whether the lock is still held with this fence. Transactions compare it so that a late holder
+/// Whether the lock is still held with this fence. Transactions check this so that a stale holder
 /// changes nothing.
 pub(crate) fn held(
     tables: &dyn ReadTables,

@@ -57,31 +57,31 @@ impl Default for Machine {
 }
 
 impl Machine {
-    /// A machine with an empty state.
+    /// Creates a machine with an empty state.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A machine with saved counters: `meta` must have been saved together with the rows.
+    /// Creates a machine from saved counters. `meta` must have been saved together with the rows.
     #[must_use]
     pub fn restore(meta: &Meta) -> Self {
         Self { meta: meta.clone(), tenants: TenantCache::new(), known: Level::KNOWN, level: None }
     }
 
-    /// The same machine, but as a release that supports levels up to `known`.
+    /// Makes the machine act as a release that supports levels up to `supported_level`.
     #[must_use]
     pub fn knowing(self, known: Level) -> Self {
         Self { known, ..self }
     }
 
-    /// The counters.
+    /// Returns the machine's counters.
     #[must_use]
     pub fn meta(&self) -> &Meta {
         &self.meta
     }
 
-    /// The level in force; `None` until the first entry is applied.
+    /// Returns the level in force, or `None` until the first entry is applied.
     #[must_use]
     pub fn level(&self) -> Option<Level> {
         self.level
@@ -172,7 +172,8 @@ impl Machine {
         let mut ctx = self.ctx(tables, replies);
         let reply = apply_command(&mut ctx, command)?;
         feed::record(&mut ctx)?;
-        (self.level, self.meta.clock) = (Some(ctx.level), ctx.now);
+        self.level = Some(ctx.level);
+        self.meta.clock = ctx.now;
         Ok(reply)
     }
 
@@ -262,8 +263,8 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         (Operation::Acquire(command), Some(_)) => {
             return acquire::acquire(ctx, id, name, operation, command);
         }
-        // Every renewal is evaluated again: an old reply says nothing about the lease's current
-        // state.
+        // Every renewal is evaluated again, because a cached reply wouldn't reflect the lease's
+        // current state.
         (Operation::Renew(command), Some(_)) => {
             let ruled = hold::renew(ctx, id, command);
             return ctx.answer(ruled);

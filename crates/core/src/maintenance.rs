@@ -1,5 +1,5 @@
-//! Work on the rows of all kinds: backups, corrections of the clock, inspection, personal data, and
-//! the sweep. [`dispatch`] selects what each of these does with a row of a given kind.
+//! Maintenance across all kinds of rows: backups, clock correction, inspection, personal data, and
+//! the sweep. [`dispatch`] selects each task's handler for a kind of row.
 
 pub mod backup;
 pub(crate) mod clock_correction;

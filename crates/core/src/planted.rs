@@ -1,7 +1,7 @@
-//! Faults that tests plant on purpose, to see whether their checks find them.
+//! Fault injection: bugs that tests plant on purpose, to verify that their checks detect them.
 //!
-//! Only the simulation plants them, in a debug build or with the feature `planted-faults`. In a
-//! release build the compiler removes the code that would commit them.
+//! Only the simulation plants faults, in a debug build or with the feature `planted-faults`. In a
+//! release build the compiler removes the faulty code.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -21,7 +21,7 @@ macro_rules! faults {
 }
 
 faults! {
-    /// The log reports entries as durable without a sync.
+    /// The write-ahead log reports entries as durable without an fsync.
     LostSync,
     /// The log reports entries as durable before they are written.
     EarlyConfirmation,
@@ -31,9 +31,9 @@ faults! {
     UnconfirmedRead,
     /// Leases end by the leader's wall clock.
     WallTimeLease,
-    /// The leader applies another time than its followers.
+    /// The leader applies entries with a different timestamp than its followers.
     DivergentReplica,
-    /// Only a leader whose port is closed is replaced soon.
+    /// Fast failover happens only if the leader's port is closed.
     LateElection,
     /// Each rotation extends the grace of all earlier tokens.
     SlidingGrace,
@@ -41,7 +41,7 @@ faults! {
     SecondSuccessor,
     /// A revocation spares what was created shortly before it.
     LenientCutoff,
-    /// Replies are not remembered, so a repeated request is carried out again.
+    /// Replies are not cached, so a retried request is executed again.
     ForgottenReply,
     /// A record is replaced whatever its version is.
     BlindPut,
@@ -55,25 +55,25 @@ faults! {
     MissedNotice,
     /// A family remembers the requests of its last four rotations only.
     ForgottenRotation,
-    /// A node that stood still treats the requests in its sockets as new.
+    /// A node that has stalled treats the requests in its socket buffers as new.
     UnnoticedStandstill,
-    /// A standstill doesn't count against the deadlines of writes.
+    /// A stall doesn't count against the deadlines of writes.
     LateWrite,
-    /// A follower takes its own vote and the leader's for a majority of any number of voters.
+    /// A follower treats its own vote and the leader's as a quorum, whatever the number of voters.
     UncountedVotes,
-    /// A follower applies an entry that the leader has promised, before it has synced it.
+    /// A follower applies an entry that the leader has promised before its own fsync completes.
     UnsyncedPromise,
-    /// Reads name the leader's commit index, and ignore its promises.
+    /// Reads use the leader's commit index, and ignore its promises.
     IgnoredPromise,
-    /// A leader that is deposed just after its election leaves the next one to the timers.
+    /// A leader that is deposed just after its election waits for the election timeout.
     IdleWinner,
-    /// An end waits for a silent member as if all clocks ran equally fast.
+    /// An invalidation waits for an unresponsive member without allowing for clock drift.
     ShortWait,
-    /// A login that evicts another one doesn't count as an end.
+    /// A login that evicts another login doesn't count as an invalidation.
     UnlistedEnd,
-    /// Ends don't wait for a member that was just removed, and still answers checks.
+    /// Invalidations don't wait for a member that was just removed but still serves local checks.
     ForgottenMember,
-    /// Ends stop waiting as soon as local checks are turned off.
+    /// Invalidations stop waiting as soon as local checks are turned off.
     ForgottenSetting,
     /// The grace runs during an outage.
     UnnoticedOutage,
@@ -84,10 +84,10 @@ faults! {
 static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);
 
 impl Fault {
-    /// Whether this build contains the code that commits the faults.
+    /// Whether this build supports fault injection.
     pub const CAN_BE_PLANTED: bool = cfg!(any(debug_assertions, feature = "planted-faults"));
 
-    /// Whether the code must commit this fault now.
+    /// Whether this fault is currently injected.
     #[inline]
     #[must_use]
     pub fn is_planted(self) -> bool {

@@ -1,5 +1,5 @@
-//! Reads: they compute answers from rows at one moment, and change nothing. The caller first waits
-//! for the read barrier of its choice.
+//! Read-only queries on the rows at one moment. The caller first waits for the read barrier of its
+//! choice.
 //!
 //! `now` is the later of the machine's clock and the stamp of a confirmed read index. So a read may
 //! report an expiry earlier than apply does, by at most the clocks' bound, but never later.
@@ -51,32 +51,31 @@ pub use match_walk::MatchWalk;
 /// The result of evaluating a rotation as a read.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RotationRead {
-    /// The final reply. It needs no change.
+    /// The final reply. No log entry is needed.
     Settled(Reply),
     /// The rotation changes rows or raises an event: propose the command, and return apply's reply.
     Enter,
-    /// The token counts as stolen. That needs an entry, too.
+    /// The token counts as stolen. The command must be proposed to record the reuse.
     Reuse,
 }
 
 /// A cache of decoded tenants, because every rotation needs its tenant.
 #[derive(Debug, Default)]
 pub struct DecodedTenants {
-    /// By id: the row, and the tenant decoded from it. At most [`limits::TENANTS_MAX`].
+    /// Each tenant's encoded row and decoded form. Holds at most [`limits::TENANTS_MAX`] entries.
     seen: BTreeMap<TenantId, (Bytes, KnownTenant)>,
 }
 
-/// A tenant at the moment when it was read.
+/// A snapshot of a decoded tenant.
 #[derive(Debug, Clone)]
 pub struct KnownTenant(pub(crate) Arc<Tenant>);
 
 impl DecodedTenants {
-    /// Returns the tenant in `tables`; `None` if there is none. It decodes the row again only if
-    /// the row was written since. Whenever a predicate begins or ends, its number in this row
-    /// changes too.
+    /// Returns a tenant, or `None` if it doesn't exist. Decodes the tenant's row again only if it
+    /// has been rewritten, which also happens whenever a predicate begins or ends.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// [`TablesError`] if the rows can't be read.
     pub fn get(
         &mut self,
         tables: &dyn ReadTables,
@@ -95,7 +94,7 @@ impl DecodedTenants {
     }
 }
 
-/// Returns a family. An inactive one contains the cause.
+/// Returns a family. If the family is inactive, the view contains the cause.
 ///
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]; or with [`Refusal::NotFound`] if the family never
@@ -113,8 +112,8 @@ pub fn family(
     Ok(family::view(family, loaded.ok_or(Refusal::NotFound)?, now))
 }
 
-/// Returns a family however long ago it ended, as long as its row exists. An inactive one contains
-/// the cause.
+/// Returns a family however long ago it ended, as long as its row exists. If the family is
+/// inactive, the view contains the cause.
 ///
 /// # Errors
 /// As [`family`].
@@ -138,7 +137,7 @@ pub fn past_family(
 /// Returns the subject of a session, as long as its row exists.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn subject_of_session(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -149,7 +148,7 @@ pub fn subject_of_session(
 }
 
 /// Returns the family of a token, as [`family`] does, whether or not the token is its head. The
-/// caller has verified the mac of a native token.
+/// caller has verified the MAC of a native token.
 ///
 /// # Errors
 /// As [`family`].
@@ -184,7 +183,7 @@ pub fn client_of(
 /// for a family that ended long ago, until the sweep removes it.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn may_know(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -194,7 +193,7 @@ pub fn may_know(
 }
 
 /// Checks whether this client could rotate a token now: whether it is active in terms of RFC 7662.
-/// This changes nothing, and never reports theft. The caller has verified the mac. `client` and
+/// This changes nothing, and never reports theft. The caller has verified the MAC. `client` and
 /// `binding` are compared if they are given.
 ///
 /// # Errors
@@ -350,7 +349,7 @@ pub fn record_kind(
 /// [`limits::RECORD_KINDS_MAX`]. The last value is whether the kind is declared to hold logins.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn record_kinds(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -375,7 +374,7 @@ fn open_kind(
     Ok(known)
 }
 
-/// Checks whether access tokens are still usable. The answers have the order of `tokens`, which may
+/// Checks whether access tokens are still usable. The results have the order of `tokens`, which may
 /// contain at most [`limits::ACCESS_CHECKS_MAX`].
 ///
 /// # Errors
@@ -403,7 +402,7 @@ pub fn check_access(
 /// Returns a tenant as operators may see it; `None` if there is none.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn tenant(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -415,7 +414,7 @@ pub fn tenant(
 /// bytes.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn tenants(
     tables: &dyn ReadTables,
     after: Option<&TenantId>,
@@ -431,7 +430,7 @@ pub fn tenants(
 /// Returns whether any tenant has a family, a session, a record or a Redis key.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn has_logins(tables: &dyn ReadTables) -> Result<bool, TablesError> {
     use keys::kind::{FAMILY, RECORD, REDIS_KEY, SESSION};
     has_any(tables, &[FAMILY, SESSION, RECORD, REDIS_KEY])
@@ -440,7 +439,7 @@ pub fn has_logins(tables: &dyn ReadTables) -> Result<bool, TablesError> {
 /// Returns whether a tenant was ever created.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn was_used(tables: &dyn ReadTables) -> Result<bool, TablesError> {
     has_any(tables, &[keys::kind::TENANT, keys::kind::DELETED_TENANT])
 }
@@ -455,10 +454,10 @@ fn has_any(tables: &dyn ReadTables, kinds: &[u8]) -> Result<bool, TablesError> {
 }
 
 /// Evaluates a rotation by the same rule as apply, without changing anything. The caller has
-/// verified the token's mac, and has read the tenant from the same `tables`.
+/// verified the token's MAC, and has read the tenant from the same `tables`.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn try_rotation(
     tables: &dyn ReadTables,
     meta: &Meta,

@@ -46,15 +46,15 @@ pub(crate) struct LoadedRecord {
     /// The row's bytes before any change.
     pub(crate) bytes: Bytes,
     pub(crate) row: RecordRow,
-    /// Whether it was deleted or cut, or has a revoked root.
+    /// Whether the record was deleted or cut, or has a revoked root.
     gone: bool,
-    /// Whether it was cut.
+    /// Whether `DeleteRecords` has cut one of the record's index keys.
     cut: bool,
-    /// What suspends one of its roots, if nothing else hides the record.
+    /// The suspension of one of the record's roots, unless a root is revoked.
     suspended: Option<RevokedBy>,
-    /// Whether nothing of it needs to be remembered any more.
+    /// Whether the record's retention has ended.
     forgotten: bool,
-    /// Whether it came from a backup, so that it may have been consumed since.
+    /// Whether the record came from a backup, so that it may have been consumed since.
     uncertain: bool,
 }
 
@@ -64,18 +64,18 @@ impl LoadedRecord {
         Some(&self.row).filter(|row| row.consumed_at.is_some() && !self.forgotten)
     }
 
-    /// Returns the row if there is a record to delete.
+    /// Returns the row if the record exists, even if a suspension hides it.
     pub(crate) fn there(&self, now: UnixMs) -> Option<&RecordRow> {
         let hidden = self.row.expired(now) && !self.row.keep;
         Some(&self.row).filter(|_| !self.gone && !self.forgotten && !hidden)
     }
 
-    /// Returns the row if reads may return it.
+    /// Returns the row if it is visible to reads.
     pub(crate) fn shown(&self, now: UnixMs) -> Option<&RecordRow> {
         self.there(now).filter(|_| self.suspended.is_none())
     }
 
-    /// Whether there is an active record, or one with a revoked root that replies may mention.
+    /// Whether the record is neither deleted nor expired. Its roots may be revoked.
     pub(crate) fn known(&self, now: UnixMs) -> bool {
         let there = !self.row.deleted && !self.cut && !self.forgotten;
         there && !self.row.expired(now)
@@ -87,7 +87,7 @@ impl LoadedRecord {
         created.is_none_or(|created| created == self.row.created)
     }
 
-    /// Returns what suspends the record.
+    /// Returns the suspension that hides the record, if any.
     pub(crate) fn suspended(&self, now: UnixMs) -> Option<&RevokedBy> {
         self.there(now).and(self.suspended.as_ref())
     }
@@ -129,7 +129,7 @@ pub(crate) fn load(
     Ok(Some(LoadedRecord { bytes, row, gone, cut, suspended, forgotten, uncertain }))
 }
 
-/// Returns what revoked or suspended a root of the record under `key`, if the record exists.
+/// Returns the revocation or suspension of a root of the record under `key`, if the record exists.
 pub(crate) fn dead_by(
     rows: TenantRows<'_>,
     kind: &RecordKind,

@@ -1,4 +1,4 @@
-//! Operators' calls, and following the leader.
+//! Tests of admin calls and leader discovery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +17,21 @@ use super::node::{Act, FakeNode, config, failure, rotated, token};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// What operators' calls find.
+/// The admin services of a fake node.
 #[derive(Clone, Default)]
 pub struct FakeAdmin(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     status: pb::GetStatusResponse,
-    /// Failed with, one a call, before anything is answered.
+    /// Failures to return, one per call, before any call succeeds.
     failures: Vec<Failure>,
     created: Vec<pb::CreateTenantRequest>,
     added: Vec<pb::AddMemberRequest>,
     timeouts: Vec<Option<String>>,
-    /// How often the status was asked for.
+    /// The number of status requests served.
     asked: usize,
-    /// Changes of members are refused, and this address of the leader is named.
+    /// If set, membership changes fail with `NOT_LEADER` and this address as the leader hint.
     leader: Option<String>,
 }
 
@@ -44,7 +44,7 @@ impl FakeAdmin {
         TenantServiceServer::new(self.clone())
     }
 
-    /// Says from now on that node 2 leads, at `leader`.
+    /// Makes the status report node 2 as the leader, with the address of `leader`.
     pub fn names_leader(&self, leader: &FakeNode) {
         let member = pb::Member {
             node_id: 2,
@@ -58,17 +58,17 @@ impl FakeAdmin {
         state.status.members.push(member);
     }
 
-    /// Refuses changes of members from now on, and names the leader at this address.
+    /// Makes membership changes fail with a leader hint for this address.
     pub fn follows(&self, leader: impl ToString) {
         self.0.lock().leader = Some(leader.to_string());
     }
 
-    /// The changes of members that it was sent, refused ones included.
+    /// Returns the number of membership changes received, including refused ones.
     pub fn changes(&self) -> usize {
         self.0.lock().added.len()
     }
 
-    /// How often its status was asked for.
+    /// Returns the number of status requests served.
     pub fn asked(&self) -> usize {
         self.0.lock().asked
     }
@@ -302,7 +302,8 @@ async fn what_exists_already_is_refused_with_its_code() {
 
 #[tokio::test]
 async fn a_status_says_who_leads() {
-    let (node, leader) = (node().await, node().await);
+    let leader = node().await;
+    let node = node().await;
     node.admin.names_leader(&leader);
     let status = node.client().await.admin().status(SOON).await.unwrap();
     assert_eq!((status.node_id, status.leader_id), (1, Some(2)));

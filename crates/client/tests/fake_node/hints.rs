@@ -1,4 +1,4 @@
-//! Failures that name the leader's address.
+//! Tests of leader hints: failures that contain the leader's address.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tonic::Code;
 use super::node::{Act, FakeNode, config, failure, port, rotated, rotation, token};
 
 const SOON: Duration = Duration::from_secs(20);
-/// A pause longer than any call: an operation that is repeated all the same didn't wait for it.
+/// A retry delay longer than any call's timeout, so a retry proves that the client skipped it.
 const FOR_EVER: Duration = Duration::from_secs(3_600);
 
 async fn leader() -> FakeNode {
     FakeNode::start(|operation| Act::Answer(rotated(operation))).await
 }
 
-/// A node that proposes nothing, requests a long pause, and names another node as the leader.
+/// Starts a node that fails every operation with a long retry delay and a hint for `leader`.
 async fn follower_of(leader: impl ToString) -> FakeNode {
     let leader = leader.to_string();
     FakeNode::start(move |_| {
@@ -27,7 +27,7 @@ async fn follower_of(leader: impl ToString) -> FakeNode {
     .await
 }
 
-/// An address at which no process listens.
+/// Returns an address on which no process listens.
 fn dead() -> SocketAddr {
     port().local_addr().unwrap()
 }
@@ -37,9 +37,9 @@ async fn rotate(client: &Client) -> Result<Rotation, Error> {
     acme.rotate(&token(4), RotateContext::new("web"), SOON).await
 }
 
-/// A client whose first attempt goes to `first`; it is configured with `others`, too.
+/// Connects a client to `first` and `others` so that its first attempt goes to `first`.
 async fn beginning_at(first: &FakeNode, others: &[&FakeNode]) -> Client {
-    // Which endpoint is tried first is drawn from the seed.
+    // The seed determines which endpoint is tried first.
     for seed in 0..64 {
         let config = config([first].into_iter().chain(others.iter().copied()))
             .entropy(std::sync::Arc::new(jeton_client::SeededEntropy::new(seed)));
@@ -109,7 +109,7 @@ async fn a_foreign_address_is_not_gone_to() {
     follower.admin.names_leader(&member);
     let error = rotate(&follower.client().await).await.unwrap_err();
     assert!(!error.outcome_unknown(), "{error}");
-    assert_eq!(follower.admin.asked(), 1, "nobody vouches for it");
+    assert_eq!(follower.admin.asked(), 1, "the hint is checked against the status");
     assert!(foreign.operations().is_empty());
 }
 
@@ -140,7 +140,7 @@ async fn what_is_no_address_and_the_node_s_own_are_passed_over() {
     })
     .await;
     rotate(&itself.client().await).await.unwrap_err();
-    assert_eq!(itself.operations().len(), 1, "its pause is kept");
+    assert_eq!(itself.operations().len(), 1, "the retry delay is honoured");
 }
 
 #[tokio::test]
@@ -159,7 +159,7 @@ async fn two_nodes_that_name_each_other_are_not_asked_in_a_loop() {
     let Error::DeadlineExceeded { attempts, outcome_unknown, .. } = error else {
         panic!("{error}")
     };
-    // The second attempt waits for the requested pause, which is longer than the time left.
+    // The second attempt must wait for the retry delay, which exceeds the remaining time.
     assert_eq!((attempts, outcome_unknown), (2, false));
     assert_eq!((one.operations().len(), other.operations().len()), (1, 1));
 }
@@ -180,7 +180,7 @@ async fn a_third_node_is_found_behind_two_that_name_each_other() {
     let client = beginning_at(&nodes[0], &[&nodes[1], &good]).await;
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
     let asked = nodes[0].operations().len() + nodes[1].operations().len();
-    // One attempt, three hops, and each once more at most when the endpoints are tried in turn.
+    // One attempt and three redirects, plus at most one attempt per node from round-robin.
     assert!((4..=6).contains(&asked), "{asked}");
 }
 
@@ -228,7 +228,7 @@ async fn a_change_of_members_finds_the_leader_and_the_next_one_goes_there() {
     }
     assert_eq!((follower.admin.changes(), leader.admin.changes()), (1, 3));
     admin.status(SOON).await.unwrap();
-    assert_eq!((follower.admin.asked(), leader.admin.asked()), (2, 0), "others stay");
+    assert_eq!((follower.admin.asked(), leader.admin.asked()), (2, 0), "status is not routed");
 }
 
 #[tokio::test]
@@ -272,6 +272,6 @@ async fn who_prefers_the_leader_stays_where_a_failure_pointed() {
     for _ in 0..4 {
         assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
     }
-    assert!(follower.operations().len() <= 1, "the scout may have been there first");
+    assert!(follower.operations().len() <= 1, "leader discovery may have finished first");
     assert_eq!(leader.operations().len(), 4);
 }

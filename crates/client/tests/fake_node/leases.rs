@@ -1,4 +1,4 @@
-//! What a holder knows about its lease, while the cluster misbehaves.
+//! Tests of how the client tracks and renews leases while the cluster misbehaves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::node::{Act, FakeNode};
 
-/// Far beyond what any of this takes.
+/// A timeout far longer than any call in these tests takes.
 const SOON: Duration = Duration::from_secs(20);
 
 fn grant(fence: u64, ttl_ms: u64, waited: bool) -> Act {
@@ -43,7 +43,7 @@ async fn held(node: &FakeNode, ttl: Duration) -> Lease {
     lease
 }
 
-/// Waits until the node was sent what is looked for.
+/// Waits until the operations that the node has received satisfy `condition`.
 async fn sent(node: &FakeNode, found: impl Fn(&[v1::Operation]) -> bool) {
     let until = Instant::now() + SOON;
     while !found(&node.operations()) {
@@ -64,7 +64,7 @@ fn renewals(operations: &[v1::Operation]) -> Vec<&v1::RenewRequest> {
 #[tokio::test]
 async fn a_lease_is_over_for_its_holder_before_it_is_for_the_cluster() {
     let ttl = Duration::from_millis(600);
-    // When the cluster knew of it at the earliest, and nothing of it afterwards.
+    // The earliest time at which the cluster's lease can start. No renewal succeeds afterwards.
     let arrived = Arc::new(Mutex::new(None));
     let known = Arc::clone(&arrived);
     let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
@@ -118,7 +118,7 @@ async fn all_leases_of_a_client_are_renewed_together() {
     assert_eq!(renewals(&node.operations())[0].leases.len(), 20, "one command for all");
     let until = Instant::now() + SOON;
     while leases.iter().zip(&first).any(|(lease, first)| lease.until() <= *first) {
-        assert!(Instant::now() < until, "each has moved on");
+        assert!(Instant::now() < until, "a lease was not extended");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     assert!(leases.iter().all(Lease::is_held));

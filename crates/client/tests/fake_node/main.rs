@@ -1,5 +1,5 @@
-//! The client against a node that misbehaves on command: what it repeats, under which request id,
-//! and which error callers get.
+//! Tests the client against a node with scripted failures: which calls it retries, with which
+//! request id, and which error callers get.
 
 #![allow(clippy::unwrap_used, reason = "a test that fails may say so by panicking")]
 

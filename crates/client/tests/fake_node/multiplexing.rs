@@ -1,4 +1,4 @@
-//! What is outstanding at once travels together.
+//! Tests that concurrent calls are batched into shared pipeline messages.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(20);
 async fn a_hundred_concurrent_rotations_share_a_few_messages() {
     let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
     let acme = node.acme().await;
-    // Tasks of their own, as a server's handlers are.
+    // Each call runs in its own task, like a server's request handlers.
     let calls = (0..100).map(|generation| {
         let acme = acme.clone();
         tokio::spawn(async move {
@@ -80,7 +80,7 @@ async fn large_records_are_spread_over_messages_too() {
     .await;
     let acme = node.acme().await;
     let value = bytes::Bytes::from(vec![7; 64 * 1024]);
-    // Together more than any node takes in one message.
+    // Together, these calls exceed a node's message size limit.
     let calls = (0..128_u8).map(|key| {
         acme.put_record(NewRecord::new("code", digest([key])).value(value.clone()), SOON)
     });
@@ -106,7 +106,7 @@ async fn many_attributes_are_spread_over_messages_too() {
         .fold(NewFamily::new("alice", "web").family(FamilyId([3; 16])), |new, place| {
             new.attribute(&format!("{place:064}"), &value)
         });
-    // Together more than any node takes in one message.
+    // Together, these calls exceed a node's message size limit.
     let calls = (0..1_000).map(|_| acme.create_family(new.clone(), SOON));
     join_all(calls).await.into_iter().for_each(|answer| {
         answer.unwrap();
@@ -116,7 +116,7 @@ async fn many_attributes_are_spread_over_messages_too() {
 
 #[tokio::test]
 async fn a_call_that_is_given_up_disturbs_no_other() {
-    // Answers come in pairs, so the first call's answer comes after its caller has gone.
+    // The first call gets no response, so it is still pending when its caller cancels it.
     let mut calls = 0;
     let node = FakeNode::start(move |operation| {
         calls += 1;
@@ -153,7 +153,7 @@ async fn a_value_beyond_its_limit_never_leaves() {
 async fn a_message_that_is_too_large_for_a_node_ends_the_largest_operation_alone() {
     let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
     let acme = node.acme().await;
-    // All within their own limits, and together more than a node takes in one message.
+    // Each value is within its limit, but together they exceed a node's message size limit.
     let put =
         |key: u8| Step::put_record(NewRecord::new("code", digest([key])).value(vec![7; 65_536]));
     let large = (0..32).fold(acme.transact(), |all, key| all.then(put(key)).otherwise(put(key)));
@@ -166,6 +166,6 @@ async fn a_message_that_is_too_large_for_a_node_ends_the_largest_operation_alone
     let Err(Error::Failed { reason, outcome_unknown, .. }) = &large else { panic!("{large:?}") };
     assert_eq!((reason.as_str(), *outcome_unknown), ("TOO_LARGE", false));
     for answer in small {
-        assert!(matches!(answer.unwrap(), Rotation::Rotated(_)), "it goes again");
+        assert!(matches!(answer.unwrap(), Rotation::Rotated(_)), "small calls are retried");
     }
 }

@@ -1,4 +1,4 @@
-//! A node in this process that records its requests, and answers as the test defines.
+//! An in-process fake node that records its requests and responds according to a script.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -28,14 +28,14 @@ use tonic::{Code, Status, Streaming};
 use super::admin::FakeAdmin;
 use super::watching::Stuck;
 
-/// What to do with an operation.
+/// The fake node's reaction to an operation.
 #[expect(clippy::large_enum_variant, reason = "a test has few of them")]
 pub enum Act {
     Answer(Response),
     Fail(Failure),
-    /// Never answer it.
+    /// Never respond.
     Swallow,
-    /// Break the stream instead of answering.
+    /// Break the stream instead of responding.
     Break,
 }
 
@@ -50,7 +50,7 @@ struct Shared {
     down: watch::Sender<bool>,
 }
 
-/// A node on a port of this machine, gone with its runtime.
+/// A fake node on a loopback port. It stops when its runtime shuts down.
 #[derive(Clone)]
 pub struct FakeNode {
     pub address: SocketAddr,
@@ -59,12 +59,12 @@ pub struct FakeNode {
 }
 
 impl FakeNode {
-    /// A node that answers each operation as `script` defines.
+    /// Starts a node that handles each operation with `script`.
     pub async fn start(script: impl FnMut(&v1::Operation) -> Act + Send + 'static) -> Self {
         Self::listening(port(), script).await
     }
 
-    /// A node whose script knows the node's own address.
+    /// Starts a node whose script also receives the node's own address.
     pub async fn start_with(
         script: impl Fn(SocketAddr, &v1::Operation) -> Act + Send + 'static,
     ) -> Self {
@@ -73,7 +73,7 @@ impl FakeNode {
         Self::listening(port, move |operation| script(own, operation)).await
     }
 
-    /// A node at a port that was opened before, so that other nodes can name it.
+    /// Starts a node on an already bound port, so that other nodes can know its address in advance.
     pub async fn listening(
         port: std::net::TcpListener,
         script: impl FnMut(&v1::Operation) -> Act + Send + 'static,
@@ -101,45 +101,45 @@ impl FakeNode {
         node
     }
 
-    /// A client of this node alone, with randomness that is the same in every run.
+    /// Returns a client that is connected only to this node and uses a fixed random seed.
     pub async fn client(&self) -> Client {
         Client::connect(config([self])).await.unwrap()
     }
 
-    /// The tenant `acme` through a client of this node alone.
+    /// Returns the tenant `acme` of a client that is connected only to this node.
     pub async fn acme(&self) -> Tenant {
         self.client().await.tenant("acme").unwrap()
     }
 
-    /// Breaks every stream, and takes no more.
+    /// Breaks all open streams and refuses new ones.
     pub fn go_down(&self) {
         self.shared.refusing.store(true, Ordering::SeqCst);
         self.shared.down.send_replace(true);
     }
 
-    /// Takes no more streams, since others have all its connections.
+    /// Refuses new streams, as if the node had reached its connection limit.
     pub fn fill(&self) {
         self.shared.full.store(true, Ordering::SeqCst);
     }
 
-    /// Everything that it was sent.
+    /// Returns all operations received so far.
     pub fn operations(&self) -> Vec<v1::Operation> {
         self.shared.operations.lock().clone()
     }
 
-    /// How many operations each message held.
+    /// Returns the number of operations in each received message.
     pub fn messages(&self) -> Vec<usize> {
         self.shared.messages.lock().clone()
     }
 
-    /// Judges one operation by the script.
+    /// Records an operation and returns the script's action for it.
     pub fn act(&self, operation: v1::Operation) -> Act {
         let act = (self.shared.script.lock())(&operation);
         self.shared.operations.lock().push(operation);
         act
     }
 
-    /// Answers a message; `None` breaks the stream.
+    /// Returns the response to a message, or `None` to break the stream.
     fn answer(&self, message: v1::PipelineRequest) -> Option<v1::PipelineResponse> {
         self.shared.messages.lock().push(message.operations.len());
         let mut results = Vec::new();
@@ -161,12 +161,12 @@ impl FakeNode {
     }
 }
 
-/// A free port of this machine.
+/// Binds a free loopback port.
 pub fn port() -> std::net::TcpListener {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
-/// A client's configuration for some nodes, with randomness that is the same in every run.
+/// Returns a client configuration for `nodes`, with a fixed random seed.
 pub fn config<'a>(nodes: impl IntoIterator<Item = &'a FakeNode>) -> Config {
     Config::new(nodes.into_iter().map(|node| node.address.to_string()))
         .entropy(Arc::new(SeededEntropy::new(1)))
@@ -203,7 +203,7 @@ impl PipelineService for FakeNode {
                 };
                 let message = match message {
                     Some(Ok(message)) => message,
-                    // As a node does with a message that it can't take.
+                    // Like a real node, end the stream with the error of an unreadable message.
                     Some(Err(status)) => {
                         return answers.send(Err(status)).await.unwrap_or_default();
                     }
@@ -222,7 +222,7 @@ impl PipelineService for FakeNode {
     }
 }
 
-/// A token of `acme` as it might have been issued.
+/// Returns a well-formed refresh token of the tenant `acme`.
 pub fn token(generation: u64) -> RefreshToken {
     let native = NativeToken {
         kid: Kid(1),
@@ -235,7 +235,7 @@ pub fn token(generation: u64) -> RefreshToken {
     native.format().expose().parse().unwrap()
 }
 
-/// What a cluster adds to a secret.
+/// Returns the fields that a cluster contributes to a new token.
 pub fn issued(generation: u64) -> v1::IssuedToken {
     v1::IssuedToken {
         family_id: Bytes::from_static(&[3; 16]),
@@ -247,7 +247,7 @@ pub fn issued(generation: u64) -> v1::IssuedToken {
     }
 }
 
-/// The rotation in an operation.
+/// Returns the rotate request in `operation`. Panics for any other request.
 pub fn rotation(operation: &v1::Operation) -> &v1::RotateRequest {
     match &operation.request {
         Some(Request::Rotate(rotate)) => rotate,
@@ -255,13 +255,13 @@ pub fn rotation(operation: &v1::Operation) -> &v1::RotateRequest {
     }
 }
 
-/// The answer of a node that rotates any token.
+/// Returns a successful response to the rotate request in `operation`.
 pub fn rotated(operation: &v1::Operation) -> Response {
     let presented = rotation(operation).token.as_ref().unwrap().generation;
     rotate_response(v1::rotate_response::Outcome::Rotated(issued(presented + 1)))
 }
 
-/// An answer to a rotation.
+/// Returns a rotate response with the given outcome.
 pub fn rotate_response(outcome: v1::rotate_response::Outcome) -> Response {
     Response::Rotate(v1::RotateResponse {
         position: 4096,
@@ -270,7 +270,7 @@ pub fn rotate_response(outcome: v1::rotate_response::Outcome) -> Response {
     })
 }
 
-/// A failure with this code.
+/// Returns a failure with the given code and reason.
 pub fn failure(code: Code, reason: &'static str) -> Failure {
     Failure::new(code, reason, "as the test wants it")
 }

@@ -1,4 +1,4 @@
-//! The errors that callers get when there is no answer.
+//! Tests of the errors that callers get when a call fails.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tonic::Code;
 use super::node::{Act, FakeNode, config, failure, rotate_response, rotated, token};
 
 const SOON: Duration = Duration::from_secs(20);
-/// For calls that are to end by their deadline.
+/// The timeout of calls that are expected to time out.
 const SHORT: Duration = Duration::from_millis(500);
 
 async fn rotate(node: &FakeNode, deadline: Duration) -> Result<Rotation, Error> {
@@ -27,7 +27,7 @@ async fn no_answer_to_a_read_leaves_nothing_unknown() {
     assert!(matches!(error, Error::DeadlineExceeded { outcome_unknown: false, .. }), "{error}");
 }
 
-/// Fails as `script` defines for the number of the call, from 1 on.
+/// Starts a node that passes the number of each call, counted from 1, to `script`.
 async fn failing(script: impl Fn(u32) -> Act + Send + 'static) -> FakeNode {
     let mut calls = 0;
     FakeNode::start(move |_| {
@@ -41,7 +41,7 @@ fn not_executed() -> Failure {
     failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed()
 }
 
-/// A pause longer than any call's deadline.
+/// Returns an action that fails with a retry delay longer than any call's timeout.
 fn for_ever(failure: Failure) -> Act {
     Act::Fail(failure.retry_after(Duration::from_secs(3_600)))
 }
@@ -216,7 +216,7 @@ async fn where_nobody_listens_nothing_happened() {
     drop(port);
     let error = Client::connect(Config::new([&address])).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
-    assert!(error.to_string().contains(&address), "it says who was tried: {error}");
+    assert!(error.to_string().contains(&address), "the address is missing: {error}");
     assert!(!error.outcome_unknown());
 }
 

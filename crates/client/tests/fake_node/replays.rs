@@ -1,4 +1,4 @@
-//! One successor for all who present the same token.
+//! Tests that all callers that present the same token get the same successor.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::node::{Act, FakeNode, issued, rotate_response, rotated, rotation, tok
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A node that rotates each token once, and replays that from then on.
+/// Returns a script that rotates each token once, and replays that rotation afterwards.
 fn replaying() -> impl FnMut(&v1::Operation) -> Act + Send + 'static {
     let mut seals = HashMap::new();
     move |operation| {
@@ -35,7 +35,7 @@ async fn a_replay_of_this_calls_own_rotation_is_its_rotation() {
     let node = FakeNode::start(move |operation| {
         calls += 1;
         let act = replay(operation);
-        // It rotates, but the answer is lost.
+        // The first call rotates the token, but its response is lost.
         if calls == 1 { Act::Break } else { act }
     })
     .await;

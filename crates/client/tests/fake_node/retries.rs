@@ -1,4 +1,4 @@
-//! What a repetition keeps, and what it changes.
+//! Tests of which request fields a retry preserves, and which it updates.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use tonic::Code;
 
 use super::node::{Act, FakeNode, failure, issued, rotated, rotation, token};
 
-/// Far beyond what any of this takes.
+/// A timeout far longer than any call in these tests takes.
 const SOON: Duration = Duration::from_secs(20);
 
-/// Does `first` to the first operation, and lets `then` answer the others.
+/// Returns a script that handles the first operation with `first`, and all others with `then`.
 fn first_then(
     first: impl Fn() -> Act + Send + 'static,
     then: impl Fn(&v1::Operation) -> Response + Send + 'static,

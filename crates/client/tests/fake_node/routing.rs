@@ -1,4 +1,4 @@
-//! Which node the client calls, and when it changes to another one.
+//! Tests of node selection and failover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -80,7 +80,7 @@ async fn quick_failures_give_a_silent_node_no_more_time() {
     const ATTEMPT: Duration = Duration::from_millis(100);
     let busy = || {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed();
-        // The pause is no part of the attempt.
+        // The retry delay doesn't count towards the attempt's timeout.
         Act::Fail(failure.retry_after(ATTEMPT))
     };
     let asked = Arc::new(AtomicUsize::new(0));
@@ -99,7 +99,7 @@ async fn quick_failures_give_a_silent_node_no_more_time() {
 
 #[tokio::test]
 async fn a_node_that_runs_out_of_time_gets_more() {
-    // Nodes report that before the attempt has to end.
+    // Nodes report an exceeded deadline before the client's attempt times out.
     let node = FakeNode::start(|operation| match operation.deadline_ms {
         ..1_000 => Act::Fail(failure(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED)),
         _ => Act::Answer(rotated(operation)),

@@ -1,4 +1,4 @@
-//! Transactions against a node that breaks, and one whose answers don't fit.
+//! Tests of transactions with broken streams and mismatched responses.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
     let Some(v1::transact_operation::Operation::Rotate(rotate)) = &first.then[1].operation else {
         panic!("the second step is a rotation")
     };
-    assert!(rotate.tenant.is_empty() && rotate.request.is_none(), "the transaction's are meant");
+    assert!(rotate.tenant.is_empty() && rotate.request.is_none(), "steps inherit both fields");
     assert!(!rotate.successor.as_ref().unwrap().seal.is_empty(), "sealed for siblings");
 }
 

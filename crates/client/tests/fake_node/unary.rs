@@ -1,4 +1,4 @@
-//! The fake node's calls of their own, and the client in unary mode.
+//! The fake node's unary service, and tests of the client in unary mode.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -19,7 +19,7 @@ use super::node::{Act, FakeNode, config, failure, rotated, rotation, token};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// The node's unary calls.
+/// Serves the unary calls of a fake node.
 #[derive(Clone)]
 pub struct Unary(pub FakeNode);
 

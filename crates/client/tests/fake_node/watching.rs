@@ -1,4 +1,4 @@
-//! Watches and views at a node that fails while they begin, and on a machine that is suspended.
+//! Tests of watches and views when a watch fails to start, or the client's host is suspended.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -89,7 +89,7 @@ async fn a_refused_watch_names_the_reason_and_keeps_no_node_busy() {
     let probe_every = Duration::from_millis(10);
     let silence_max = Duration::from_secs(10);
     let mut watcher = tenant.watch(Begin::Now, probe_every, silence_max);
-    // It pauses for at least 25, 50, 100, 200 and then 400 ms.
+    // The watcher backs off for at least 25, 50, 100, 200 and then 400 ms.
     let notice = tokio::time::timeout(Duration::from_secs(1), watcher.next()).await;
     assert!(notice.is_err(), "{notice:?}");
     assert!((1..10).contains(&REFUSED.load(Ordering::Relaxed)), "{REFUSED:?}");

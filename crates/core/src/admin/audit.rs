@@ -2,12 +2,12 @@
 //! a loss of the newest lines, or of a whole log together with its node, is always noticed.
 //!
 //! ```text
-//!  line ─ SHA-256 ─▶ digest ─ HMAC-SHA256 with the chain's key, 16 bytes ─▶ code at its end
+//!  line ─ SHA-256 ─▶ digest ─ HMAC-SHA256 with the chain's key, 16 bytes ─▶ MAC at its end
 //!  [AUDIT] 0 0 chain        the chain: its node, its key, and its last line that the cluster knows
 //! ```
 //!
-//! Each line contains the code of the line before it. Without the key, it is impossible to change
-//! or insert a line.
+//! Each line contains the MAC of the previous line. Without the key, it is impossible to change or
+//! insert a line.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,42 +25,42 @@ use crate::token::mac::hmac;
 
 pub use crate::command::admin::audit::{ChainId, NoteAudit};
 
-/// Separates these codes from any other use of the same key.
+/// The domain separator, which distinguishes audit MACs from any other use of the same key.
 const DOMAIN: &[u8] = b"jeton/audit/1";
 
-/// Returns the code of the line with this SHA-256.
+/// Returns the MAC of an audit line, given the line's SHA-256.
 #[must_use]
 pub fn code(key: &KeyMaterial, line: &[u8; 32]) -> Mac {
     Mac(first_bytes(&hmac(key, &[DOMAIN, line])))
 }
 
-/// A chain as the cluster stores it.
+/// The stored state of an audit log's MAC chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     /// The node that writes the chain.
     pub node: u64,
-    /// Its key.
+    /// The chain's HMAC key.
     pub key: KeyMaterial,
-    /// Number of its last line that was reported to the cluster. The first line has number 1.
+    /// The sequence number of the last line reported to the cluster, starting at 1.
     pub sequence: u64,
-    /// The code of that line.
+    /// The MAC of the last reported line.
     pub code: Mac,
-    /// When the cluster received that report.
+    /// When the cluster received the last report.
     pub at: UnixMs,
 }
 
 /// Returns all chains, in the order of their ids.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn chains(tables: &dyn ReadTables) -> Result<Vec<(ChainId, Chain)>, TablesError> {
     read_rows(tables, keys::all(kind::AUDIT), limits::AUDIT_CHAINS_MAX, keys::audit_chain_of)
 }
 
-/// Returns one chain.
+/// Returns the audit chain with this id, if it exists.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<Chain>, TablesError> {
     read_row(tables, &keys::audit_chain(id))
 }
@@ -73,7 +73,7 @@ pub(crate) fn note(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
     let NoteAudit { node, key, sequence, code } = command;
     let id = ChainId::of(key);
     match chain(ctx.tables, id)? {
-        // A repeated or late report: the number never decreases.
+        // Ignore a duplicate or late report: the sequence number never decreases.
         Some(known) if known.sequence >= *sequence => return Ok(Done::AuditNoted),
         None if chains(ctx.tables)?.len() >= limits::AUDIT_CHAINS_MAX => {
             return Err(Refusal::limit("AUDIT_CHAINS_MAX", limits::AUDIT_CHAINS_MAX).into());

@@ -27,7 +27,7 @@ pub use crate::command::admin::identity::{
 /// Returns all identities, by name.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn identities(
     tables: &dyn ReadTables,
 ) -> Result<Vec<(IdentityName, KeptIdentity)>, TablesError> {
@@ -37,7 +37,7 @@ pub fn identities(
 /// Returns the identity with this name.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn of(
     tables: &dyn ReadTables,
     name: &IdentityName,
@@ -48,7 +48,7 @@ pub fn of(
 /// Returns how often identities were changed.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn changes(tables: &dyn ReadTables) -> Result<u64, TablesError> {
     Ok(read_row(tables, &keys::identity_changes())?.unwrap_or_default())
 }
@@ -76,7 +76,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     Ok(Done::IdentitySet { version: command.identity.as_ref().map_or(0, |_| version + 1) })
 }
 
-/// Takes all roles in a tenant from their identities.
+/// Removes the roles in a tenant from all identities.
 pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
         if identity.grants.extract_if(.., |it| it.tenant.as_ref() == Some(id)).count() > 0 {

@@ -1,7 +1,8 @@
-//! The cluster's setting for local checks. While it is on, a node may say from its own rows that a
-//! token or session is active. In return, [replies that report an end](end_of) wait for all nodes.
+//! The cluster's setting for local checks. While it is on, a node may report from its own rows that
+//! a token or session is active. In return, [replies that report an
+//! invalidation](invalidation_position) wait for all nodes.
 //!
-//! No rule depends on the setting. It is a row so that it has a place in the order of the log.
+//! No rule depends on the setting. It is stored as a row so that the log orders its changes.
 
 mod ends;
 
@@ -19,10 +20,10 @@ use crate::tables::{ReadTables, TablesError};
 
 pub use ends::end_of;
 
-/// What nodes check locally.
+/// Selects the checks that nodes serve from their local state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LocalCheckSetting {
-    /// Whether they check anything locally.
+    /// Whether local checks are enabled.
     pub is_on: bool,
     /// The kinds of records that hold access tokens or sessions, in all tenants. Sorted.
     pub kinds: Vec<RecordKind>,
@@ -31,15 +32,15 @@ pub struct LocalCheckSetting {
 }
 
 impl LocalCheckSetting {
-    /// Returns the setting of a state.
+    /// Reads the setting from `tables`.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// [`TablesError`] if the rows can't be read.
     pub fn of(tables: &dyn ReadTables) -> Result<Self, TablesError> {
         Ok(read_row(tables, &keys::local_checks())?.unwrap_or_default())
     }
 
-    /// Whether it covers the records of a kind or, without one, access tokens and sessions.
+    /// Whether local checks cover the records of `kind` or, for `None`, access tokens and sessions.
     #[must_use]
     pub fn covers(&self, kind: Option<&RecordKind>) -> bool {
         self.is_on && kind.is_none_or(|kind| self.kinds.contains(kind))

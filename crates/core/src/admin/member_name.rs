@@ -17,7 +17,7 @@ pub use crate::command::admin::member_name::NameMember;
 /// Returns the names of all members that have one.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn member_names(tables: &dyn ReadTables) -> Result<BTreeMap<u64, Arc<str>>, TablesError> {
     let all = keys::all(kind::MEMBER_NAME);
     Ok(read_rows(tables, all, limits::MEMBERS_MAX, keys::member_of)?.into_iter().collect())

@@ -24,13 +24,13 @@ pub use crate::command::admin::oauth_client::{
 /// A stored client with its tenant and id.
 pub type Client = (TenantId, ClientId, KeptOauthClient);
 
-/// The most clients in one read.
+/// The maximum number of clients per page.
 pub const PAGE: usize = 64;
 
 /// Returns a client of a tenant.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn of(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -39,11 +39,11 @@ pub fn of(
     read_row(tables, &keys::oauth_client(tenant, id))
 }
 
-/// Returns the next clients after `after`, sorted by id, then by tenant. With `id`, only clients
-/// with that id. If there are fewer than [`PAGE`], these are the last ones.
+/// Returns the clients after `after`, sorted by id, then by tenant. If `id` is set, returns only
+/// clients with that id. A page with fewer than [`PAGE_SIZE`] clients is the last.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn page(
     tables: &dyn ReadTables,
     id: Option<&ClientId>,
@@ -93,7 +93,7 @@ pub(crate) fn count_removal(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     ctx.write(key.to_vec(), &before.saturating_sub(1))
 }
 
-/// Counts one more client, if the limit allows it.
+/// Increments the client count. Fails if it would exceed the limit.
 fn count_new(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = keys::oauth_client_count();
     let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();

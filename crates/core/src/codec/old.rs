@@ -1,19 +1,19 @@
 //! Rules that only apply to the first forms of stored values. Add nothing here.
 //!
 //! Releases before level 9 could not add a field to a structure. They wrote newer fields after
-//! everything else, and gave operations with such fields a second number.
+//! everything else, and gave operations with such fields an alternate tag.
 //!
 //! The names in this file are those that serde reports. The enumerations pin their names with
 //! `#[serde(rename)]`. A variant or a field that is named here needs the same if you rename it.
 
-/// Variants of an enumeration with two numbers: the normal one, and one that is used if a newer
-/// field is set.
+/// The variants of an enum that have two tags: the normal one, and an alternate that is used if a
+/// newer field is set.
 pub(super) struct Doubled {
     first: u32,
     variants: &'static [&'static str],
 }
 
-/// The variants of an enumeration with a second number.
+/// Returns the variants of an enum that have an alternate tag.
 pub(super) fn doubled(enumeration: &str) -> Doubled {
     const COMMANDS: &[&str] =
         &["CreateFamily", "CreateSession", "TouchSession", "PutRecord", "Consume"];
@@ -30,18 +30,19 @@ impl Doubled {
         self.variants.len() as u32
     }
 
-    /// The number of a variant, from its index. Second numbers are skipped.
+    /// Returns the normal tag of the variant at `index`, skipping the range of alternate tags.
     pub(super) fn number(&self, place: u32) -> u32 {
         if place < self.first { place } else { place + self.len() }
     }
 
-    /// The second number of a variant, if it has one.
+    /// Returns the alternate tag of a variant, if it has one.
     pub(super) fn second(&self, variant: &str) -> Option<u8> {
         let at = self.variants.iter().position(|doubled| *doubled == variant)?;
         Some((self.first as usize + at) as u8)
     }
 
-    /// Returns the index of a variant in `all`, and whether `number` is its second number.
+    /// Returns the index in `all` of the variant with this tag, and whether the tag is its
+    /// alternate.
     pub(super) fn place(&self, number: u32, all: &[&str]) -> Option<(u32, bool)> {
         let place = match number.checked_sub(self.first) {
             None => number,

@@ -1,14 +1,14 @@
-//! Receives encoded bytes: either keeps them, or only counts them.
+//! Sinks for encoded bytes: a buffer, and a counter that only measures the size.
 
 /// Receives the bytes of a value.
 pub(super) trait Output: Default {
-    /// A place between two bytes. The default is the beginning.
+    /// An offset in the output. The default is the beginning.
     type Mark: Copy + Default;
 
-    /// An output with room for most values, so that it rarely grows.
+    /// Creates an output with enough capacity for most values.
     fn roomy() -> Self;
 
-    /// The current end.
+    /// Returns a mark for the current end of the output.
     fn end(&self) -> Self::Mark;
 
     fn push(&mut self, byte: u8);
@@ -18,13 +18,13 @@ pub(super) trait Output: Default {
     /// Adds what `other` has received since a mark.
     fn append(&mut self, other: &Self, since: Self::Mark);
 
-    /// Replaces the byte after a mark. Not all bytes behind it are zero.
+    /// Replaces the byte at a mark. At least one later byte must be nonzero.
     fn replace(&mut self, at: Self::Mark, byte: u8);
 
     /// Removes everything after a mark.
     fn truncate(&mut self, at: Self::Mark);
 
-    /// The number of bytes since a mark, if all of them are zero.
+    /// Returns the number of bytes since a mark, if all of them are zero.
     fn zeros(&self, since: Self::Mark) -> Option<usize>;
 }
 
@@ -65,11 +65,11 @@ impl Output for Vec<u8> {
     }
 }
 
-/// Counts bytes.
+/// An output that counts bytes without storing them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Count {
     pub(super) bytes: usize,
-    /// How often a byte other than zero was received.
+    /// The number of writes that contained a nonzero byte.
     content: usize,
 }
 

@@ -11,8 +11,8 @@
 //!   structures   their fields in order
 //! ```
 //!
-//! In the *brief* variant, numbers of eight bytes are written like lengths. An instant or a
-//! position is the difference to the one before it, with its sign in the lowest bit.
+//! In the *compact* variant, 64-bit numbers are LEB128 varints. A timestamp or a position is stored
+//! as the zigzag-encoded delta from the previous one.
 //!
 //! One list of fields defines both directions ([`plain!`]), so they can't differ. Decoding makes
 //! the same checks as with serde: identifiers, UTF-8, and lengths that exceed the remaining bytes.
@@ -29,7 +29,7 @@ use crate::ids::{
     SecretDigest, SessionId, SubjectId, UnixMs,
 };
 
-/// Why bytes are not a value.
+/// An error in decoding a plain layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}, {left} bytes before the end")]
 pub struct PlainError {
@@ -37,14 +37,14 @@ pub struct PlainError {
     left: usize,
 }
 
-/// The last instant and the last position in a brief value.
+/// The previous timestamp and position, from which the compact variant computes deltas.
 #[derive(Clone, Copy, Default)]
 struct Last {
     instant: u64,
     position: u64,
 }
 
-/// The bytes of a value so far.
+/// A buffer for encoding a value in the plain layout.
 pub(crate) struct Writer {
     pub(crate) bytes: Vec<u8>,
     brief: Option<Last>,
@@ -64,7 +64,7 @@ impl Writer {
     }
 }
 
-/// The remaining bytes to read.
+/// A cursor for decoding a value in the plain layout.
 pub(crate) struct Reader<'a> {
     pub(crate) rest: &'a [u8],
     brief: Option<Last>,
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        Err(self.wrong("a number without an end"))
+        Err(self.wrong("unterminated varint"))
     }
 
     fn len(&mut self) -> Result<usize, PlainError> {
@@ -125,7 +125,7 @@ pub(crate) trait Plain: Sized {
     fn write(&self, to: &mut Writer);
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError>;
 
-    /// Passes over a value, if possible without an allocation.
+    /// Skips a value, if possible without allocating.
     fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
         Self::read(from).map(drop)
     }
@@ -187,14 +187,14 @@ macro_rules! differences {
     ($($name:ident from $last:ident),*) => {$(
         impl Plain for $name {
             fn write(&self, to: &mut Writer) {
-                let Some(last) = &mut to.brief else { return self.0.write(to) };
+                let Some(last) = &mut to.compact else { return self.0.write(to) };
                 let step = self.0.wrapping_sub(std::mem::replace(&mut last.$last, self.0));
                 to.leb128((step << 1) ^ (step >> 63).wrapping_neg());
             }
 
             fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
                 let number = u64::read(from)?;
-                let Some(last) = &mut from.brief else { return Ok(Self(number)) };
+                let Some(last) = &mut from.compact else { return Ok(Self(number)) };
                 last.$last = last.$last.wrapping_add((number >> 1) ^ (number & 1).wrapping_neg());
                 Ok(Self(last.$last))
             }
@@ -227,7 +227,7 @@ macro_rules! names {
 
             fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
                 let text = from.text()?;
-                Self::new(text).map_err(|_| from.wrong("text that is no identifier"))
+                Self::new(text).map_err(|_| from.error("invalid identifier"))
             }
         }
     )*};
@@ -292,7 +292,7 @@ impl<T: Plain> Plain for Option<T> {
         match from.array()? {
             [0] => Ok(None),
             [1] => T::read(from).map(Some),
-            _ => Err(from.wrong("an option that is neither there nor not")),
+            _ => Err(from.wrong("invalid option tag")),
         }
     }
 
@@ -434,13 +434,13 @@ mod tests {
         let read = |bytes: &[u8]| Option::<ClientId>::read(&mut Reader::new(bytes, false));
         let says = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
         assert_eq!(read(&[1, 1, b'a']).unwrap().unwrap().as_str(), "a");
-        let neither = "an option that is neither there nor not, 1 bytes before the end";
+        let neither = "invalid option tag, 1 bytes before the end";
         assert_eq!(says(&[2, 1]), neither);
         assert_eq!(says(&[1, 1, 0xff]), "text that is not UTF-8, 0 bytes before the end");
-        assert_eq!(says(&[1, 1, b'\n']), "text that is no identifier, 0 bytes before the end");
-        assert_eq!(says(&[1, 0]), "text that is no identifier, 0 bytes before the end");
+        assert_eq!(says(&[1, 1, b'\n']), "invalid identifier, 0 bytes before the end");
+        assert_eq!(says(&[1, 0]), "invalid identifier, 0 bytes before the end");
         let endless = [1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
-        assert_eq!(says(&endless), "a number without an end, 1 bytes before the end");
+        assert_eq!(says(&endless), "unterminated varint, 1 bytes before the end");
         let huge = Vec::<u64>::read(&mut Reader::new(&[0xff, 0xff, 0xff, 0x7f, 0, 0], false));
         assert_eq!(huge.unwrap_err().to_string(), "it is cut off, 2 bytes before the end");
     }

@@ -7,8 +7,8 @@ use super::since::{FIRST_FORM, later_fields};
 use super::{Form, FormError, NUMBERS, old};
 use crate::command::level::Level;
 
-/// The most nested lists. Replies contain replies, but none of our values has more than a few
-/// levels.
+/// The maximum nesting depth of lists. Replies contain replies, but no valid value is more than a
+/// few levels deep.
 const LISTS_MAX: u32 = 16;
 
 /// The bytes of a missing field: all zeros, its default value.
@@ -32,7 +32,7 @@ struct Reader<'de> {
     /// In the first forms: the fields that were added later, if any of them is set.
     later: Option<&'de [u8]>,
     counted: bool,
-    /// The number of open lists.
+    /// The current nesting depth of lists.
     lists: u32,
 }
 
@@ -51,8 +51,8 @@ impl<'de> Reader<'de> {
         Ok(bytes)
     }
 
-    /// A length. Each element has at least one byte, so a length that exceeds the remaining bytes
-    /// is an error.
+    /// Reads a length. Each element has at least one byte, so a length that exceeds the remaining
+    /// bytes is an error.
     fn len(&mut self) -> Result<usize, FormError> {
         let len = usize::try_from(self.number::<u64>()?).unwrap_or(usize::MAX);
         if len > self.at.len() {
@@ -206,7 +206,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, FormError> {
-        Err(FormError::Said("bytes don't say what they are".to_owned()))
+        Err(FormError::Said("the format is not self-describing".to_owned()))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -238,7 +238,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     }
 }
 
-/// The fields of a structure, in whatever form.
+/// Decodes the fields of a structure in any form.
 struct Fields<'a, 'de> {
     reader: &'a mut Reader<'de>,
     structure: &'static str,
@@ -290,7 +290,7 @@ struct Variant<'a, 'de> {
     reader: &'a mut Reader<'de>,
     name: &'static str,
     place: u32,
-    /// Whether the input has the variant's second number, which means that newer fields are set.
+    /// Whether the input has the variant's alternate tag, which means that newer fields are set.
     grown: bool,
 }
 

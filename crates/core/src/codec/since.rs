@@ -1,14 +1,14 @@
-//! Fields that were added to a structure later, each with the level from which on it may be set. To
-//! add a field to stored data, add it at the end of its structure, and here.
+//! Lists the fields that were added to a structure later, each with the first level that allows it.
+//! To add a field to stored data, append it to its structure, and list it here.
 //!
-//! Its default value must mean the same as its absence: `None`, `false`, zero, empty.
+//! A new field's default value must mean the same as its absence: `None`, `false`, zero, empty.
 //!
 //! The codec finds a structure in this list by the name that serde reports. Each listed structure
 //! pins that name with `#[serde(rename)]`, so that renaming its type can't change stored bytes.
 
 use crate::command::level::Level;
 
-/// The last level whose fields the first forms can encode.
+/// The highest level whose fields forms 1 and 2 can encode.
 pub(super) const FIRST_FORM: Level = Level::OF_SIGNALS;
 
 macro_rules! since {

@@ -16,7 +16,7 @@ pub(super) struct Written<O> {
     pub(super) level: Level,
 }
 
-/// Encodes a value after `head` empty bytes, in the first form that is sufficient.
+/// Encodes a value after `header_len` zero bytes, in the lowest form that can represent it.
 pub(super) fn write<O: Output>(value: &(impl Serialize + ?Sized), head: usize) -> Written<O> {
     let mut writer = Writer::<O>::new(head, false);
     let mut said = value.serialize(&mut writer);
@@ -26,32 +26,31 @@ pub(super) fn write<O: Output>(value: &(impl Serialize + ?Sized), head: usize) -
     }
     said.expect("our types hold nothing that can't be written");
     let Writer { mut bytes, later, counted, level } = writer;
-    let form = match counted {
-        true => Form::Counted,
-        false if says_nothing(&later) => Form::First,
-        false => {
-            bytes.append(&later, O::Mark::default());
-            Form::Grown
-        }
+    let form = if counted {
+        Form::Counted
+    } else if says_nothing(&later) {
+        Form::First
+    } else {
+        bytes.append(&later, O::Mark::default());
+        Form::Grown
     };
     Written { form, bytes, level }
 }
 
 struct Writer<O> {
     bytes: O,
-    /// In the first forms: fields that were added later, until the end of the value that they
-    /// belong to.
+    /// In forms 1 and 2, buffers the fields that were added later until the enclosing value ends.
     later: O,
     counted: bool,
     level: Level,
 }
 
-/// The default value of a field consists of zeros only.
+/// Returns whether all bytes are zero, which is the encoding of a default value.
 fn says_nothing(bytes: &impl Output) -> bool {
     bytes.zeros(Default::default()).is_some()
 }
 
-/// Passes bincode's numbers on.
+/// Adapts an [`Output`] to bincode's writer trait.
 struct Numbers<'a, O>(&'a mut O);
 
 impl<O: Output> bincode::enc::write::Writer for Numbers<'_, O> {
@@ -256,7 +255,7 @@ struct Fields<'a, O: Output> {
     writer: &'a mut Writer<O>,
     structure: &'static str,
     later: &'static [(&'static str, Level)],
-    /// In form 3: the place of the byte with the number of fields.
+    /// In form 3, the offset of the byte that holds the field count.
     count_at: O::Mark,
     fields: u8,
     /// The end of the last field that is set.
@@ -278,7 +277,7 @@ impl<O: Output> Fields<'_, O> {
             return Ok(());
         }
         let says_something = writer.bytes.zeros(at).is_none();
-        if let (true, Some((_, level))) = (says_something, since) {
+        if says_something && let Some((_, level)) = since {
             writer.level = writer.level.max(*level);
         }
         if writer.counted {

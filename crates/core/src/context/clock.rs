@@ -4,7 +4,7 @@
 //! either no node was running (or all were suspended), or all hosts started with wrong clocks. The
 //! machine can't know which. So its clock follows the stamp, and a row records the jump:
 //!
-//! - for [`DOUBTED`], sweeps remove nothing;
+//! - for [`JUMP_DOUBT_PERIOD`], sweeps remove nothing;
 //! - until the next jump, the clock can be set back, but not further than without the jump. So
 //!   revocations and deletions also reach what has only expired because of the jump;
 //! - replies from before the jump are remembered as if they were new.
@@ -24,13 +24,14 @@ use crate::rows::keys::{self, kind};
 use crate::tables::{self, ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRow;
 
-/// How long after a jump no expired row is removed.
+/// How long sweeps keep expired rows after a clock jump.
 pub const DOUBTED: DurationMs = DurationMs::from_secs(10 * 60);
 
-/// Longer than any interval between two entries of a running cluster.
+/// A larger gap between two entries counts as a clock jump. A running cluster never reaches it.
 const GAP_MIN: DurationMs = DurationMs::from_secs(60);
 
-/// If a jump is undone within this time after [`DOUBTED`], nothing that has ended returns.
+/// If a jump is undone within this time after [`JUMP_DOUBT_PERIOD`], nothing that has ended becomes
+/// valid again.
 pub(crate) const LATE_CORRECTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// The last jump of the clock.
@@ -42,7 +43,7 @@ pub struct Jump {
     pub to: UnixMs,
     /// Position of the first entry after the jump.
     pub since: Position,
-    /// Until then, no expired row is removed.
+    /// Sweeps remove no expired rows before this time.
     pub doubted_until: UnixMs,
 }
 
@@ -50,23 +51,24 @@ impl Jump {
     /// Returns the last jump, if there was one since the cluster began to record them.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below can't answer.
+    /// [`TablesError`] if the rows can't be read.
     pub fn last(tables: &dyn ReadTables) -> Result<Option<Self>, TablesError> {
         Ok(read_row(tables, &keys::clock_jump())?.filter(|jump: &Self| !jump.is_undone()))
     }
 
-    /// Setting the clock back leaves a jump over no time, since the position of that command.
+    /// Whether the clock was set back, which is stored as a zero-length jump at that command's
+    /// position.
     fn is_undone(&self) -> bool {
         self.from == self.to
     }
 
-    /// What the clock would show without the jump.
+    /// Returns the time that the clock would show without the jump.
     #[must_use]
     pub fn without(&self, now: UnixMs) -> UnixMs {
         self.from.plus(now.since(self.to))
     }
 
-    /// The size of the jump; zero for the first clock of a new state.
+    /// Returns the size of the jump, or zero for the initial clock of a new state.
     #[must_use]
     pub fn span(&self) -> DurationMs {
         if self.from == UnixMs(0) { DurationMs(0) } else { self.to.since(self.from) }
@@ -79,24 +81,24 @@ impl Jump {
         self.span() > DurationMs(0) && now < self.doubted_until
     }
 
-    /// Until when a reply from `at` must be remembered because of the jump, or of a smaller one
-    /// after it. A request's age doesn't jump, so the time for retries begins again.
+    /// Returns how long a reply from `at` must stay cached because of this jump or a smaller one
+    /// after it. A request's age doesn't jump, so the retry window restarts.
     pub(crate) fn keeps_reply(&self, at: UnixMs) -> Option<UnixMs> {
         let jumped_to = self.doubted_until.minus(DOUBTED);
         (at < jumped_to).then(|| jumped_to.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
     }
 }
 
-/// The time that has certainly been reached, even if the last jump is undone.
+/// Returns the time that has certainly been reached, even if the last jump is undone.
 ///
 /// # Errors
-/// [`TablesError`] if the store below can't answer.
+/// [`TablesError`] if the rows can't be read.
 pub fn surely(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
     let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
     Ok(jump.map_or(now, |jump| jump.without(now)))
 }
 
-/// The same, if it differs from `now` and the level has rules for that.
+/// Returns [`certain_time`] if it is before `now` and the level supports doubted jumps.
 pub(crate) fn without_doubted_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -105,8 +107,8 @@ pub(crate) fn without_doubted_jump(
     Ok((then < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(then))
 }
 
-/// The time without the last jump, if that jump is recent. What had not expired by then must still
-/// be ended, in case the jump is undone.
+/// Returns the time without the last jump, if that jump is recent. Logins that had not expired by
+/// then must still be revoked, in case the jump is undone.
 pub(crate) fn without_recent_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -118,20 +120,21 @@ pub(crate) fn without_recent_jump(
     Ok(jump.map(|jump| jump.without(now)))
 }
 
-/// Whether a row must outlast a recent jump, because its removal would let a token or proof return.
+/// Whether a row must outlast a recent jump, because its removal would make a token or proof valid
+/// again.
 pub(crate) fn outlasts_jump(level: Level, key: &[u8]) -> bool {
     level >= Level::OF_LATE_CLOCK_CORRECTION
         && matches!(key[0], kind::DENIED | kind::SEEN | kind::FEED)
 }
 
-/// Whether something that refuses until `end` is in force. A doubted jump does not end it.
+/// Whether a denial that expires at `end` is still in force. A doubted jump does not expire it.
 pub(crate) fn lasts(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
     Ok(now < end
         || level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && surely(tables, now)? < end)
 }
 
-/// The earliest time to which the clock can be set back. What had not expired by then may become
-/// active again, so revocations and deletions must still reach it.
+/// Returns the earliest time to which the clock can be set back. Rows that had not expired by then
+/// may become active again, so revocations and deletions must still cover them.
 pub(crate) fn earliest(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     if ctx.level < Level::OF_DOUBTED_JUMPS {
         return Ok(ctx.now);
@@ -177,7 +180,7 @@ pub(crate) fn note_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
     note(ctx, Jump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now })
 }
 
-/// The position at which the clock was set back, if it has not jumped since.
+/// Returns the position at which the clock was set back, if it has not jumped since.
 pub(crate) fn set_back_at(tables: &dyn ReadTables) -> RowsResult<Option<Position>> {
     Ok(read_row(tables, &keys::clock_jump())?.filter(Jump::is_undone).map(|jump| jump.since))
 }

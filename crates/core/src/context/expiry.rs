@@ -74,19 +74,19 @@ pub(crate) fn lead(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsRes
     Ok(())
 }
 
-/// Removes an entry that may lead to a row of any kind. `value` is its current value.
+/// Removes an index entry that may point to a row of any kind. `value` is its current value.
 pub(crate) fn remove(ctx: &mut Context<'_>, entry: &[u8], value: &Bytes) -> RowsResult<()> {
     ctx.delete(entry, value);
     subject_index::update(ctx, entry, NameDigest::in_expiry(entry).as_slice(), &[])
 }
 
-/// The result of a visit.
+/// The action that the sweep takes after visiting a row.
 pub(crate) enum VisitResult {
     /// Remove the row, which has expired.
     Remove,
     /// Visit the row again at this time. If there is a new value, write it.
     Later(UnixMs, Option<Vec<u8>>),
-    /// This many dependent rows were removed. Remove the row itself, too, unless `next` is set.
+    /// Dependent rows were removed. Remove the row itself, too, unless `next` is set.
     Bulk {
         /// Number of removed dependent rows.
         rows: u32,
@@ -96,7 +96,7 @@ pub(crate) enum VisitResult {
 }
 
 impl VisitResult {
-    /// For a row that expires at `end`.
+    /// Returns `Remove` if `end` has passed, and otherwise schedules a visit at `end`.
     pub(crate) fn at(end: UnixMs, now: UnixMs) -> Self {
         if now >= end { Self::Remove } else { Self::Later(end, None) }
     }

@@ -27,7 +27,7 @@ pub use crate::command::level::{BeyondLevel, Level};
 /// Returns the level in force in a state.
 ///
 /// # Errors
-/// [`TablesError`] if the store below can't answer.
+/// [`TablesError`] if the rows can't be read.
 pub fn in_force(tables: &dyn ReadTables) -> Result<Level, TablesError> {
     Ok(read_row(tables, &keys::level())?.unwrap_or(Level::FIRST))
 }

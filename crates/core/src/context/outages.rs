@@ -1,8 +1,8 @@
 //! Records when the cluster didn't serve, so that this time doesn't count against a grace.
 //!
-//! A leader writes an empty entry after each idle [`PULSE`], and appends nothing once it has been
-//! without a majority for an election timeout. So a longer gap between two stamps is an outage. The
-//! first entry after the gap records it, before its own commands are applied.
+//! An idle leader writes an empty entry every [`IDLE_ENTRY_INTERVAL`], and appends nothing once it
+//! has been without a majority for an election timeout. So a longer gap between two stamps is an
+//! outage. The first entry after the gap records it, before its own commands are applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,19 +14,19 @@ use crate::planted::Fault;
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 
-/// How long a leader waits for other entries before it writes one only to show that it serves.
+/// The interval at which an idle leader writes an empty entry to show that it is serving.
 pub const PULSE: DurationMs = DurationMs::from_secs(1);
 
-/// A longer gap between two stamps is an outage. It leaves room for a pulse that is late.
+/// A longer gap between two stamps is an outage. The value allows for a late idle entry.
 const GAP_MAX: DurationMs = DurationMs::from_secs(3);
 
-/// How long a node that stood still may decline writes after it runs again.
+/// How long a node may reject writes after it resumes from a stall.
 pub const RECOVERY: DurationMs = DurationMs::from_secs(2);
 
-/// How many interruptions one row remembers.
+/// The maximum number of interruptions in one row.
 const INTERRUPTIONS_MAX: usize = 64;
 
-/// A time in which no refresh could succeed.
+/// A period in which no refresh could succeed.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Interruption {
     pub(crate) from: UnixMs,
@@ -41,7 +41,7 @@ pub(crate) struct Interruptions {
 }
 
 impl Interruptions {
-    /// Adds an interruption that has just ended. If there is no room, it forgets the oldest.
+    /// Adds an interruption that has just ended. Evicts the oldest if the list is full.
     pub(crate) fn push(&mut self, ended: Interruption) {
         match self.periods.last_mut() {
             Some(last) if last.to == ended.from => last.to = ended.to,
@@ -52,7 +52,7 @@ impl Interruptions {
         }
     }
 
-    /// Passes all instants to a correction of the clock. Returns whether it has changed any.
+    /// Applies a clock correction to all timestamps. Returns whether any of them changed.
     pub(crate) fn correct(&mut self, correct: impl Fn(&mut UnixMs) -> bool) -> bool {
         let mut has_changed = false;
         for period in &mut self.periods {

@@ -8,7 +8,7 @@
 //! | row of the feed | each subject in its changes |
 //! | finished predicate, access token in a status list | its subject |
 //! | family | its subject, but only after it has left the indexes of families |
-//! | entry of the expiry index | the subject in the key that it leads to |
+//! | entry of the expiry index | the subject in the key that it points to |
 //!
 //! An entry is written and removed by the same command as its row, so a crash never separates them.
 //! A row that is rewritten with the same names costs nothing here, and neither does a rotation.
@@ -47,8 +47,8 @@ pub(crate) fn update(
     Ok(())
 }
 
-/// The subject of rows whose subject was erased.
+/// Returns the placeholder that replaces an erased subject in rows.
 #[must_use]
 pub fn nobody() -> SubjectId {
-    SubjectId::new("(erased)").expect("a good name")
+    SubjectId::new("(erased)").expect("the placeholder is a valid subject id")
 }

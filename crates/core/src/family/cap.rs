@@ -34,7 +34,7 @@ use crate::tenant::TenantRows;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roster {
     members: Vec<(Position, FamilyId)>,
-    /// There were too many members to store. The next cap on this key rebuilds the roster.
+    /// Whether the roster overflowed. The next cap on this key rebuilds it.
     given_up: bool,
 }
 
@@ -43,19 +43,19 @@ enum Member {
     Lives(LoadedFamily),
     /// Expired, but so recently that a waiting request could still rotate it.
     Lingers(LoadedFamily),
-    /// Expired by a jump of the clock. It doesn't count, but will again if the jump is undone.
+    /// Expired only because of a clock jump. The family counts again if the jump is undone.
     Doubted,
     Dead,
 }
 
-/// A roster as it was read or built.
+/// A roster with the key and old value needed to write it back.
 struct LoadedRoster {
     key: Vec<u8>,
     old: Option<Bytes>,
     roster: Roster,
 }
 
-/// The changes that make room for a new family: decided, but not written yet.
+/// The evictions and roster updates that a new family requires, before they are written.
 #[derive(Default)]
 pub(crate) struct Room {
     rosters: Vec<LoadedRoster>,
@@ -74,8 +74,7 @@ fn names(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
     }
 }
 
-/// Checks whether there is room for a new family, and which families must be evicted for it.
-/// Changes nothing.
+/// Checks a new family against its cap, and selects the families to evict. Writes nothing.
 pub(crate) fn plan_room(rows: TenantRows<'_>, command: &CreateFamily) -> Result<Room, Error> {
     let mut room = Room::default();
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
@@ -156,7 +155,7 @@ fn member_at(rows: TenantRows<'_>, created: Position, family: FamilyId) -> RowsR
     })
 }
 
-/// Checks one cap. Keeps the remaining families in the roster, and adds the others to `room`.
+/// Enforces one cap. Keeps the surviving families in the roster, and adds the others to `plan`.
 fn make_room(
     rows: TenantRows<'_>,
     cap: FamilyCap,
@@ -167,7 +166,7 @@ fn make_room(
     if read.roster.members.len() < max {
         return Ok(());
     }
-    // The newest ones stay. Their rows are dropped at once, since together they may be large.
+    // Keep the newest families, but drop their decoded rows at once to limit memory use.
     let mut staying = Vec::new();
     let mut evicted = Vec::new();
     let mut ended = Vec::new();
@@ -203,7 +202,7 @@ fn make_room(
     Ok(())
 }
 
-/// Refuses the creation if its budget is spent, or has no room for this work.
+/// Refuses the creation if its remaining budget doesn't cover `work`.
 fn afford(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     match rows.tables.budget() {
         Some(budget) if budget.is_spent() || work > budget.left() => {
@@ -213,7 +212,7 @@ fn afford(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     }
 }
 
-/// Removes inactive members, as far as the budget lasts. A roster may contain inactive ones.
+/// Removes inactive members until the budget is spent. Leaving some in the roster is harmless.
 fn strike_dead(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut staying = Vec::new();
     for named in &roster.members {

@@ -1,4 +1,4 @@
-//! The grace doesn't run while no caller can retry: during an outage or a suspension.
+//! Pauses the grace during outages and suspensions, when no caller can retry.
 //!
 //! A grace that was running when such an interruption began starts again at its end, because
 //! callers need time to notice that end. However many interruptions follow, a spent token is
@@ -8,8 +8,8 @@
 //!   rotation ──10 s──┤ outage ├──25 s──┤ suspension ├──25 s──┤ theft       (a grace of 30 s)
 //! ```
 //!
-//! This applies only to the head's direct predecessor, and only while the head is unused. Families'
-//! rows know nothing of it, and the rotation of a head never reads the interruptions.
+//! This applies only to the head's direct predecessor, and only while the head is unused. Family
+//! rows don't store interruptions, and the rotation of a head never reads them.
 
 use super::FamilyRow;
 use crate::command::Suspendable;
@@ -26,7 +26,7 @@ use crate::tenant::TenantRows;
 /// lifetime of the seal. Without an interruption, that is the time of the rotation.
 pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> RowsResult<UnixMs> {
     let rotated_at = row.head.made_at;
-    // Below the level, a command must count the same work as in older releases.
+    // Reading the level is unmetered, so that a command costs the same as in older releases.
     if !rotated_at.passed(row.grace.time(), rows.now)
         || unmetered(rows.tables, level::in_force)? < Level::OF_INTERRUPTED_GRACE
     {
@@ -34,7 +34,8 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
     }
     let mut interruptions = outages::latest(rows.tables)?.periods;
     let mut suspended = suspensions(rows, family, row)?;
-    // A rotation is also judged by the time without a doubted jump, which is then no outage.
+    // A rotation is also evaluated at the time without a doubted jump, when the jump is not an
+    // outage.
     interruptions.retain(|period| rotated_at < period.to && period.to <= rows.now);
     suspended.retain(|period| period.to <= rows.now);
     for outage in &mut interruptions {
@@ -44,8 +45,8 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
     Ok(start_after(rotated_at, row.grace.time(), interruptions))
 }
 
-/// How much longer an outage counts for a short grace, which would otherwise pass while a node
-/// still declines writes. A grace of twice [`outages::RECOVERY`] needs no allowance.
+/// Returns the time to add to an outage for a short grace, which would otherwise end while a node
+/// still rejects writes. A grace of twice [`outages::STALL_RECOVERY_PERIOD`] needs none.
 fn recovery_allowance(grace: DurationMs) -> DurationMs {
     let recovery_ms = outages::RECOVERY.0;
     DurationMs((2 * recovery_ms).saturating_sub(grace.0).min(recovery_ms))
@@ -66,7 +67,7 @@ pub(super) fn erase_old_seal(
     Ok(is_old)
 }
 
-/// The recent suspensions of everything that the family depends on, including its parents.
+/// Returns the recent suspensions of the family and all its roots, including its parents.
 fn suspensions(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -85,7 +86,7 @@ fn suspensions(
     Ok(periods)
 }
 
-/// The recent suspensions of one family, its subject and its client.
+/// Returns the recent suspensions of one family, its subject and its client.
 fn own_suspensions(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -100,7 +101,7 @@ fn own_suspensions(
     Ok(periods)
 }
 
-/// The instant from which a grace counts after these interruptions, which may overlap.
+/// Returns the effective start of a grace after `interruptions`, which may overlap.
 fn start_after(
     rotated_at: UnixMs,
     grace: DurationMs,

@@ -1,11 +1,11 @@
-//! Imports: a token of another store is refused if a logout has come after it was issued.
+//! Imports: a token from another store is refused if a logout happened after it was issued.
 //!
 //! Such a token has no position, so its time is compared with those of the revocations. It may also
 //! have been presented for revocation before the store knew it. [`UnknownTokens`] remembers that,
 //! in the entry of the revocation, so a crash never loses it.
 //!
-//! Usually an unknown token costs no log entry. Nodes make an exception only while a tenant
-//! [is moving in](is_moving_in).
+//! Usually an unknown token costs no log entry. Nodes make an exception only while a tenant [is
+//! importing tokens](is_importing).
 
 use serde::{Deserialize, Serialize};
 
@@ -23,19 +23,20 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRows;
 
-/// Digests in one row. A tenant has at most 65,536 rows, so made-up tokens can't fill the store.
+/// The maximum number of digests per row. A tenant has at most 65,536 rows, so forged tokens can't
+/// fill the store.
 const DIGESTS_MAX: usize = 8;
 
-/// The group without digests, whose time is that of the tenant's last import, to within an hour.
+/// The reserved group that stores the time of the tenant's last import, accurate to an hour.
 const LAST_IMPORT: u64 = u64::MAX;
 const NOTED_EVERY: DurationMs = DurationMs::from_secs(60 * 60);
 
-/// Opaque tokens that were unknown when they were revoked, and whose digests begin alike.
+/// Opaque tokens that were unknown when they were revoked, and whose digests share a prefix.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UnknownTokens {
     /// Newest first.
     digests: Vec<SecretDigest>,
-    /// When the newest one was revoked.
+    /// When the newest token was revoked.
     pub(crate) at: UnixMs,
 }
 
@@ -53,12 +54,12 @@ impl UnknownTokens {
 /// more.
 ///
 /// # Errors
-/// [`TablesError`] if the store below can't answer.
+/// [`TablesError`] if the rows can't be read.
 pub fn is_moving_in(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
     Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT))?.is_some())
 }
 
-/// Notes that the tenant has imported a token.
+/// Records that the tenant has imported a token.
 pub(super) fn note(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     let key = keys::unknown_tokens(id, LAST_IMPORT);
     let last: Option<UnknownTokens> = read_row(ctx.tables, &key)?;
@@ -88,7 +89,7 @@ pub(super) fn remember_revoked(
     expiry::put(ctx, key, old.as_ref(), &row, row.ends_at())
 }
 
-/// Returns what would have revoked a new family if the store had created it at `issued_at`.
+/// Returns the revocation that would apply to a new family had it been created at `issued_at`.
 pub(super) fn revoked_since(
     rows: TenantRows<'_>,
     family: FamilyId,

@@ -2,7 +2,7 @@
 //!
 //! The entries are written in the same command as the family's own row. They are removed with it,
 //! or as soon as the family has been inactive for longer than the retention; since reads no longer
-//! return it then, this changes no answer. Rotations write no index entry. A separate row counts
+//! return it then, this changes no reply. Rotations write no index entry. A separate row counts
 //! the tenant's family rows, including those of ended families.
 
 use super::FamilyRow;
@@ -16,7 +16,7 @@ use crate::revocation::exchange;
 use crate::rows::keys::{self, index};
 use crate::tables::{ReadTables, RowsResult};
 
-/// The keys of the indexes that contain a family.
+/// Returns the key prefixes of the indexes that contain a family.
 fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
     let subject = row.subject.as_str();
     let client = row.client.as_str();
@@ -104,7 +104,7 @@ fn name(row: &FamilyRow) -> Option<NameDigest> {
     (row.subject != subject_index::nobody()).then(|| NameDigest::of_subject(&row.subject))
 }
 
-/// Counts a new family row. Returns whether the tenant now exceeds its soft quota.
+/// Increments the tenant's family count. Returns whether the tenant now exceeds its soft quota.
 pub(crate) fn count_new(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -118,7 +118,7 @@ pub(crate) fn count_new(
     Ok(quota != 0 && kept > quota)
 }
 
-/// Counts a removed family row.
+/// Decrements the tenant's family count.
 pub(crate) fn count_gone(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     count(ctx, id, |kept| kept.saturating_sub(1)).map(drop)
 }

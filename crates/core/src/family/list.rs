@@ -22,7 +22,7 @@ use super::{FamilyRow, FamilyView};
 
 pub use jeton_types::read::{FamilyCursor, FamilyQuery};
 
-/// The smallest index that contains all matches. `None` if no root is named.
+/// Returns the smallest index that contains all matches, or `None` if the query names no root.
 fn smallest_index(query: &FamilyQuery, id: &TenantId) -> Option<Vec<u8>> {
     if let Some(grant) = &query.grant {
         return Some(keys::family_index(id, keys::index::GRANT, &[grant.as_str()]));
@@ -42,17 +42,17 @@ fn matches(query: &FamilyQuery, row: &FamilyRow) -> bool {
         && query.attributes.iter().all(asked)
 }
 
-/// One part of a listing.
+/// One page of a family listing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FamilySlice {
     /// The matching families, in the order of creation, without their payloads.
     pub families: Vec<FamilyView>,
-    /// Where to continue; `None` at the end of the listing.
+    /// The cursor of the next page; `None` at the end of the listing.
     pub next: Option<FamilyCursor>,
 }
 
-/// Returns up to `most` active families from the smallest index, and whether there may be more. It
-/// skips ended families, at most about ten times as many, and stops when the budget is spent.
+/// Returns up to `limit` active families from the smallest index, and whether there may be more.
+/// Skips up to about ten times as many ended families, and stops when the budget is spent.
 pub(crate) fn open(
     rows: TenantRows<'_>,
     query: &FamilyQuery,

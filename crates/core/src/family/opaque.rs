@@ -2,15 +2,15 @@
 //! digest of their text.
 //!
 //! ```text
-//!  digest ──► (family, life, generation)        one row a token: finds a presented token's family
-//!  (family, life, generation) ──► digest        one row a token: finds the digests to remove
+//!  digest ──► (family, created, generation)        one row a token: finds a presented token's family
+//!  (family, created, generation) ──► digest        one row a token: finds the digests to remove
 //! ```
 //!
 //! These rows are separate from the family's row, which stays as small as for native tokens. A
-//! native token proves itself by its mac for ever. An opaque token is only recognized as long as
-//! its row exists. The store keeps the head, the newest `ancestors_max` generations before it, and
-//! the aliases of the head and of its predecessor. Each rotation adds one generation and removes
-//! one.
+//! native token can always be authenticated by its MAC. An opaque token is only recognized as long
+//! as its row exists. The store keeps the head, the newest `ancestors_max` generations before it,
+//! and the aliases of the head and of its predecessor. Each rotation adds one generation and
+//! removes one.
 //!
 //! **Aliases** are for frameworks that mint a token before the store replies, and can't return the
 //! winner's token. Within grace, a loser's own successor may count as the winner's. It has the same
@@ -18,8 +18,8 @@
 //! generation, whichever token was rotated. The rotation after that removes them.
 //!
 //! A new family may use the id of a forgotten one before the sweep has removed the old digests. So
-//! each digest belongs to a *life* of the id, named by the position of the family's creation.
-//! Digests of an earlier life are no longer accepted.
+//! each digest belongs to an *incarnation* of the id, identified by the position of the family's
+//! creation. Digests of an earlier incarnation are no longer accepted.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,10 +36,10 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
-/// The key number of opaque tokens, which have no mac.
+/// The key id of opaque tokens, which have no MAC.
 pub(crate) const NO_KEY: Kid = Kid(0);
 
-/// The row that a digest leads to.
+/// Maps the digest of an opaque token to its family and generation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Ancestor {
     pub(crate) family: FamilyId,
@@ -53,7 +53,7 @@ pub(crate) struct Ancestor {
 }
 
 impl Ancestor {
-    /// Whether it is the newest token of this family, or an alias of it.
+    /// Whether this token is the head of `family`, or an alias of the head.
     pub(crate) fn is_head_of(&self, family: FamilyId, row: &FamilyRow) -> bool {
         let head = (family, row.created, row.head.generation);
         (self.family, self.created, self.generation) == head
@@ -78,9 +78,9 @@ pub(crate) fn find(
     }
     let chain = row.opaque.as_ref().expect("only families of opaque tokens have digests");
     let Some(gap) = row.head.generation.0.checked_sub(ancestor.generation.0) else {
-        panic!("a digest of a generation that never was");
+        panic!("a digest is newer than its family's head");
     };
-    assert!(gap <= u64::from(chain.ancestors_max), "a rotation forgot to forget");
+    assert!(gap <= u64::from(chain.ancestors_max), "a rotation left an obsolete digest");
     Ok(Some((ancestor, loaded)))
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn follow(
     chain.aliases = 0;
     let oldest = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
     if forgotten_aliases > 0 {
-        // Those aliases belong to the generation that is now second in the ring.
+        // The obsolete aliases belong to the generation that is now second in the ring.
         let kept = row.ring.get(1).map(|spent| spent.digest);
         let generation = Generation(head.generation.0 - 2);
         forget_generation(ctx, id, family, created, generation, kept)?;
@@ -183,7 +183,7 @@ fn forget_generation(
     Ok(())
 }
 
-/// Removes a link and its digest, unless the digest now belongs to another life.
+/// Removes a link and its digest, unless the digest now belongs to another family or incarnation.
 fn forget(
     ctx: &mut Context<'_>,
     id: &TenantId,

@@ -1,4 +1,4 @@
-//! Called by the sweep for a family: removes what no answer contains any more.
+//! Garbage collection of families: the sweep removes data that no reply can contain any more.
 
 use bytes::Bytes;
 
@@ -35,7 +35,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
-/// Removes data that no answer contains any more. Returns whether it removed anything.
+/// Removes data that no reply can contain any more. Returns whether it removed anything.
 fn tidy(row: &mut FamilyRow, now: UnixMs) -> bool {
     let mut changed = trail::erase_old(row, now);
     if row.ends_at().passed(limits::RETENTION, now) {
@@ -47,7 +47,7 @@ fn tidy(row: &mut FamilyRow, now: UnixMs) -> bool {
     changed
 }
 
-/// When the sweep should visit the family again. Always later than `now`.
+/// Returns when the sweep should visit the family again, which is always after `now`.
 pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
     let mut due = row.forgotten_at();
     let ended = row.ends_at() <= now;
@@ -57,8 +57,8 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         due = due.min(if now < usual_end { usual_end } else { now.plus(limits::SEAL_VISIT_EVERY) });
     }
     if !ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
-        // A rotation may add a seal at any time, without an entry in the expiry index. And the
-        // first use of the successor ends a seal that waits for it.
+        // A rotation may add a seal at any time, without an entry in the expiry index. And if the
+        // grace lasts until the successor is used, that use ends the seal.
         due = due.min(now.plus(limits::SEAL_VISIT_EVERY));
     }
     if ended && !row.ends_at().passed(limits::RETENTION, now) {

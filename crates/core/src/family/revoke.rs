@@ -30,9 +30,9 @@ pub(crate) fn kill(
     ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
 }
 
-/// Marks a family that has already ended with one of its roots, so that views learn of it. A view
-/// knows no parents, and an access token need not name its session or device. Nobody else is told
-/// again.
+/// Marks a family that has already ended with one of its roots, and notifies views. Views don't
+/// track parents, and an access token need not name its session or device. Other consumers get no
+/// second notification.
 pub(crate) fn tell_views(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -95,7 +95,7 @@ pub(crate) fn revoke_token(
     }
     match loaded.row.place(&token) {
         ChainPlace::Head | ChainPlace::Ring(_) => {}
-        // A mac proves nothing if its key is compromised, and the digest is not in the row.
+        // A MAC proves nothing if its key is compromised, and the digest is not in the row.
         ChainPlace::Older | ChainPlace::Foreign if tenant.is_compromised(token.kid) => {
             return Ok(Done::NothingToRevoke);
         }
@@ -112,7 +112,7 @@ pub(crate) fn revoke_token(
     end(ctx, tenant, then, family, loaded, by)
 }
 
-/// Revokes a family that was read as of `then`: see [`outliving::revocable`].
+/// Revokes a family that was read at the time `as_of`: see [`outliving::revocable`].
 fn end(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -130,9 +130,9 @@ fn end(
     Ok(Done::Revoked { already })
 }
 
-/// Whether there is something left to revoke. A suspension can end, a revocation can't. An expired
-/// family must also be revoked, because a request that began before the expiry may still use it,
-/// and its access tokens may live longer. The same if its session or its parent has expired.
+/// Whether a family still needs to be revoked. A suspended family does, because it may be resumed.
+/// So does a family that has expired, alone or with its session or parent: a request that began
+/// before the expiry may still use it, and its access tokens may outlive it.
 pub(crate) fn is_left(
     rows: TenantRows<'_>,
     level: Level,

@@ -40,12 +40,12 @@ use crate::tenant::{Tenant, TenantRows};
 pub(crate) struct Presentation<'a> {
     pub(crate) command: &'a Rotate,
     pub(crate) request: RequestName,
-    /// The clock.
+    /// The state machine's current time.
     pub(crate) now: UnixMs,
 }
 
 impl Presentation<'_> {
-    /// When the token was first presented.
+    /// Returns when the token was first presented.
     fn at(&self) -> UnixMs {
         self.now.minus(self.request.age)
     }
@@ -54,13 +54,13 @@ impl Presentation<'_> {
 /// A presentation with all rows that were read for it.
 pub(crate) struct RotationCase {
     pub(crate) loaded: LoadedFamily,
-    /// The presented token, with its place in the chain.
+    /// The presented token, resolved to its family and generation.
     pub(crate) token: PresentedToken,
     /// The existing token with the successor's digest, if any. Only looked up for opaque tokens.
     taken: Option<Ancestor>,
     /// Whether the token is older than the ring, and this same request rotated it.
     is_late_copy: bool,
-    /// From when the token's grace counts, if it is the head's direct predecessor.
+    /// The start of the token's grace, if the token is the head's direct predecessor.
     grace_start: UnixMs,
 }
 
@@ -84,34 +84,34 @@ impl RotationCase {
     }
 }
 
-/// The decision about a presentation. Its comments name the rows of the table.
+/// The outcome of evaluating a presented token. Row numbers refer to the rotation table.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum RotationDecision {
-    /// Rows 1 to 3, or an invalid request.
+    /// Rows 1 to 3: the family is unknown, revoked or expired. Also used for invalid requests.
     Refused(Refusal),
-    /// Row 4.
+    /// Row 4: the token belongs to another client.
     ClientMismatch,
-    /// Row 4.
+    /// Row 4: the caller didn't prove a key that the family is bound to.
     BindingMismatch,
-    /// Row 5.
+    /// Row 5: the token is authentic, but not part of the stored chain.
     Integrity,
-    /// Row 6, but faster than the limit.
+    /// Row 6: the token is the head, but the family has exceeded its rate limit.
     RateLimited { retry_after: DurationMs },
-    /// Row 6.
+    /// Row 6: the token is the head, and is rotated.
     Rotate,
-    /// Rows 7 and 8: the same reply as before, with this seal.
+    /// Rows 7 and 8: repeat the reply of the original rotation, with this seal.
     Replay(Bytes, OriginMatch),
     /// Row 8: the loser's own successor becomes an alias of the winner's.
     Adopt(OriginMatch),
-    /// Row 8 again: the successor has been an alias since this position.
+    /// Row 8, retried: the successor already became an alias at the position `since`.
     Adopted { since: Position, at: UnixMs, origin_match: OriginMatch },
-    /// Rows 7 and 9.
+    /// Rows 7 and 9: the token is spent and gets no successor, but doesn't count as stolen.
     Superseded { older_than_ring: bool },
-    /// Row 10.
+    /// Row 10: a spent token was presented after its grace.
     Reuse(Reuse),
 }
 
-/// Evaluates the table. The numbers are its rows.
+/// Evaluates the rotation table. The numbered comments refer to its rows.
 pub(crate) fn apply_table(
     case: &RotationCase,
     tenant: &Tenant,
@@ -172,7 +172,9 @@ pub(crate) fn apply_table(
             return RotationDecision::Rotate;
         }
         // 8: a sibling presented the token; it gets the same successor.
-        if let (Some(seal), true, false) = (seal, within_grace, settled)
+        if let Some(seal) = seal
+            && within_grace
+            && !settled
             && let Some(decision) = share(case, shown, spent, seal)
         {
             return decision;
@@ -182,7 +184,7 @@ pub(crate) fn apply_table(
             return RotationDecision::Superseded { older_than_ring: false };
         }
     } else if case.is_late_copy {
-        // 7: the same for a token that has left the ring.
+        // 7: a retry whose token has already left the ring.
         return RotationDecision::Superseded { older_than_ring: false };
     } else if row.ring.last().is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), at))
     {
@@ -193,8 +195,8 @@ pub(crate) fn apply_table(
     RotationDecision::Reuse(reuse(case, tenant, shown, ring))
 }
 
-/// Row 8: what a sibling receives from a rotation. `None` if the successor was not sealed for the
-/// sibling's token.
+/// Row 8: decides how a sibling shares in a rotation. Returns `None` if the successor was not
+/// sealed for the sibling's token.
 fn share(
     case: &RotationCase,
     shown: &Presentation<'_>,
@@ -229,8 +231,8 @@ pub(crate) fn proves(bound: &Binding, proved: &Binding) -> bool {
     jkt && (bound.x5t_s256.is_none() || bound.x5t_s256 == proved.x5t_s256)
 }
 
-/// Whether this request is the one that rotated `spent`. The row remembers that as long as any
-/// other reply. After that, a captured request is treated like any other.
+/// Whether this request rotated `spent`. Retries are recognized for as long as replies are cached.
+/// After that, a captured request is treated like any other.
 fn is_retry(spent: &Spent, shown: &Presentation<'_>) -> bool {
     spent.request == shown.request.id && !spent.rotated_at.passed(REMEMBERED, shown.now)
 }
@@ -265,8 +267,9 @@ fn reuse(
     }
 }
 
-/// The rotation limit: the generic cell rate algorithm (ITU-T I.371) in whole milliseconds. Returns
-/// the next arrival time if a rotation is allowed now, or else how long to wait.
+/// Applies the rate limit, using the generic cell rate algorithm (ITU-T I.371) in whole
+/// milliseconds. Returns the next arrival time if a rotation is allowed now, or else the retry
+/// delay.
 fn allowance(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, DurationMs> {
     let settings = &tenant.settings;
     let Some(interval) = 1_000_u64.checked_div(u64::from(settings.rotations_per_s)) else {
@@ -289,7 +292,7 @@ pub(crate) fn decide(
         return Ok((None, RotationDecision::Refused(wrong.into())));
     }
     let decided = decide_at(rows, shown)?;
-    // A family that only seems expired is active again if the clock is set back. Theft ends it.
+    // A family that expired by a clock jump may become active again, so reuse must still revoke it.
     let has_expired = match &decided.1 {
         RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) => true,
         RotationDecision::Refused(Refusal::Revoked(by)) => by.is_by_clock(),
@@ -331,7 +334,7 @@ fn decide_at(
     Ok((Some(case), decision))
 }
 
-/// Returns the reply to a verdict. `plain` creates a reply at the current position.
+/// Builds the reply for a decision. `new_reply` creates a reply at the current position.
 pub(crate) fn answer(
     case: Option<&RotationCase>,
     decision: RotationDecision,
@@ -390,7 +393,7 @@ pub(crate) fn rotate(
     Ok(answer(case.as_ref(), decision, |outcome| ctx.reply(outcome)))
 }
 
-/// Writes the changes of a verdict and raises its events.
+/// Writes the changes of a decision and emits its events.
 fn carry_out(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -453,7 +456,7 @@ fn advance(
     let RotationCase { loaded, token, .. } = case;
     let row = &mut loaded.row;
     let now = ctx.now;
-    assert_eq!(loaded.revoked, None, "a dead family can't rotate");
+    assert_eq!(loaded.revoked, None, "a revoked family can't rotate");
     let before = row.head.generation;
     let pause = now.since(row.head.made_at);
     if let Ok(arrival) = allowance(row.arrival, tenant, now) {
@@ -500,7 +503,7 @@ fn adopt(
     case: &mut RotationCase,
 ) -> RowsResult<()> {
     let RotationCase { loaded, token, .. } = case;
-    assert_eq!(loaded.revoked, None, "nothing of a dead family is adopted");
+    assert_eq!(loaded.revoked, None, "a revoked family can't adopt a token");
     let family = token.family;
     let head = loaded.row.head.generation;
     opaque::remember(ctx, id, family, loaded.row.created, head, shown.command.successor)?;
@@ -512,7 +515,7 @@ fn adopt(
     Ok(())
 }
 
-/// Whether a verdict needs an entry in the log, because it changes rows or raises an event.
+/// Whether a decision needs a log entry, because it changes rows or emits an event.
 pub(crate) fn needs_entry(decision: &RotationDecision) -> bool {
     match decision {
         RotationDecision::ClientMismatch

@@ -1,5 +1,5 @@
-//! The fields of a family: its row, how [`new`] makes it, and what [`view`] shows of it. The row's
-//! size is bounded, however often it is rotated.
+//! The row of a family, with its constructor ([`new`]) and its public form ([`view`]). The row's
+//! size is bounded, however often the family is rotated.
 //!
 //! ```text
 //!   head (generation g) ◄── ring[0] (g−1) ◄── ring[1] (g−2) ◄── ring[2] ◄── ring[3] (g−4)
@@ -42,17 +42,17 @@ pub(crate) struct FamilyRow {
     pub(crate) head: Head,
     /// Predecessors of the head, newest first, at most [`limits::RING_LEN`].
     pub(crate) ring: Vec<Spent>,
-    /// When it expires if it isn't rotated before; never after `expires_at`.
+    /// When the family expires unless it is rotated first; never after `expires_at`.
     pub(crate) idle_expires_at: UnixMs,
-    /// Theoretical arrival time of the rotation limit (GCRA, ITU-T I.371).
+    /// The rate limiter's theoretical arrival time (GCRA, ITU-T I.371).
     pub(crate) arrival: UnixMs,
-    /// The address that was last seen.
+    /// The client's last known IP address.
     pub(crate) ip: Option<Arc<str>>,
-    /// Its own revocation. Cutoffs are looked up separately.
+    /// The revocation of the family itself. Cutoffs are looked up separately.
     pub(crate) dead: Option<RevokedBy>,
-    /// Its own suspension. Those of its roots are looked up separately.
+    /// The suspension of the family itself. Suspensions of its roots are looked up separately.
     pub(crate) suspended: Option<Suspended>,
-    /// Only for a family of opaque tokens.
+    /// The state of the digest chain; `None` for a family of native tokens.
     pub(crate) opaque: Option<Chain>,
     /// Counts updates, not rotations.
     pub(crate) version: u64,
@@ -61,7 +61,7 @@ pub(crate) struct FamilyRow {
     pub(crate) subject: SubjectId,
     pub(crate) client: ClientId,
     pub(crate) device: Option<DeviceId>,
-    /// The session that it is bound to. The family ends with it at the latest.
+    /// The session that the family is bound to, and can't outlive.
     pub(crate) session: Option<SessionId>,
     pub(crate) binding: Binding,
     pub(crate) created: Position,
@@ -77,7 +77,7 @@ pub(crate) struct FamilyRow {
     pub(crate) attributes: Vec<(Arc<str>, Arc<str>)>,
     pub(crate) payload: Bytes,
     pub(crate) links: Links,
-    /// Whether it is stored with short numbers, which earlier releases can't read.
+    /// Whether the row uses the compact encoding, which earlier releases can't read.
     #[serde(skip)]
     pub(crate) is_brief: bool,
 }
@@ -87,19 +87,20 @@ pub(crate) struct FamilyRow {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "Links")]
 pub(crate) struct Links {
-    /// The grant that it belongs to.
+    /// The grant that the family belongs to.
     pub(crate) grant: Option<GrantId>,
     /// The family whose token was exchanged for this one.
     pub(crate) parent: Option<FamilyId>,
-    /// The newest marks of its [trail](super::trail).
+    /// The newest marks of the family's [trail](super::trail).
     #[serde(default)]
     pub(crate) trail: Bytes,
 }
 
-/// How much of a chain of opaque tokens is kept, apart from the head and the ring.
+/// The retention limit and alias counts of a chain of opaque tokens.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Chain {
-    /// Generations before the head: the tenant's setting when the family was created.
+    /// The number of generations kept before the head: the tenant's setting at the family's
+    /// creation.
     pub(crate) ancestors_max: u32,
     /// Number of aliases of the head.
     pub(crate) aliases: u16,
@@ -112,13 +113,13 @@ pub(crate) struct Chain {
 pub(crate) struct Head {
     pub(crate) generation: Generation,
     pub(crate) digest: SecretDigest,
-    /// Key of its mac; [`super::opaque::NO_KEY`] if it has none.
+    /// The id of the token's MAC key; [`super::opaque::NO_KEY`] for an opaque token.
     pub(crate) kid: Kid,
-    /// Position of the command that created it.
+    /// Position of the command that issued the token.
     pub(crate) position: Position,
-    /// When it was created.
+    /// When the token was issued.
     pub(crate) made_at: UnixMs,
-    /// When `Touch` confirmed that the client received it.
+    /// When `Touch` confirmed that the client received the token.
     pub(crate) confirmed_at: Option<UnixMs>,
     /// The token itself, sealed for the holder of its predecessor; empty if the caller provided no
     /// seal. Erased when no reply can contain it any more.
@@ -130,7 +131,7 @@ pub(crate) struct Head {
 pub(crate) struct Spent {
     /// Digest of the token that was presented, which may be an alias of its generation.
     pub(crate) digest: SecretDigest,
-    /// The request that rotated it.
+    /// The id of the request that rotated the token.
     pub(crate) request: RequestId,
     pub(crate) rotated_at: UnixMs,
 }
@@ -168,16 +169,16 @@ plain!(Binding { jkt, x5t_s256 });
 plain!(Chain { ancestors_max, aliases, spent_aliases });
 rare!(RevokedBy, Suspended);
 
-/// The place of a presented token in the chain.
+/// The location of a presented token in its family's chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChainPlace {
-    /// Newer than the head, or with a different secret than the row contains for its place.
+    /// Newer than the head, or with a different secret than the row stores for its generation.
     Foreign,
     /// The head itself.
     Head,
     /// In the ring of the last predecessors, with this index.
     Ring(usize),
-    /// Older than the ring: only its mac proves that it is genuine.
+    /// Older than the ring, so only the MAC authenticates the token.
     Older,
 }
 
@@ -193,8 +194,8 @@ impl FamilyRow {
         Ok(Self { links, is_brief: bytes[0] == BRIEF, ..row })
     }
 
-    /// The idle expiry in a stored row, if the family has rotated, and has no revocation or
-    /// suspension of its own. This reads only the beginning of the row.
+    /// Returns the idle expiry of an encoded row, if the family has rotated and is not itself
+    /// revoked or suspended. Decodes only the beginning of the row.
     pub(crate) fn prolonged_until(bytes: &[u8]) -> Result<Option<UnixMs>, PlainError> {
         let Some((form, body)) = bytes.split_first() else { return Ok(None) };
         let from = &mut Reader::new(body, *form == BRIEF);
@@ -217,14 +218,14 @@ impl FamilyRow {
         assert!(self.ring.is_sorted_by(|new, old| new.rotated_at >= old.rotated_at));
         assert!(self.idle_expires_at <= self.expires_at, "idle outlives the family");
         assert!(self.created <= self.updated, "it was created before it was updated");
-        assert!(self.origin <= self.created, "an origin can't come after what it made");
+        assert!(self.origin <= self.created, "the origin is after the creation");
         assert!(self.authenticated_at.is_none_or(|at| self.origin <= at), "an origin is oldest");
-        assert!(self.head.seal.is_none() || !self.ring.is_empty(), "a seal for nobody");
+        assert!(self.head.seal.is_none() || !self.ring.is_empty(), "a seal needs a predecessor");
         let aliases = self.opaque.as_ref().map_or(0, |chain| chain.aliases);
-        assert!(aliases <= limits::ALIASES_MAX, "more aliases than may be");
+        assert!(aliases <= limits::ALIASES_MAX, "too many aliases");
     }
 
-    /// The roots that it depends on.
+    /// Returns the roots that the family depends on.
     pub(crate) fn roots(&self, itself: FamilyId) -> Roots<'_> {
         Roots {
             itself: RootsOwner::Family(itself),
@@ -241,8 +242,8 @@ impl FamilyRow {
         }
     }
 
-    /// The fields that revocations compare. A rotation changes the address, an update the
-    /// attributes.
+    /// Returns the fields that predicates match. A rotation may change the address, and an update
+    /// may change the attributes.
     pub(crate) fn facts(&self) -> MatchedFields<'_> {
         MatchedFields {
             subject: &self.subject,
@@ -256,7 +257,7 @@ impl FamilyRow {
         }
     }
 
-    /// The reply of the creation or rotation that made the head.
+    /// Returns the reply of the creation or rotation that issued the head.
     pub(super) fn head_reply(&self, family: FamilyId) -> Rotated {
         Rotated {
             family,
@@ -267,8 +268,8 @@ impl FamilyRow {
         }
     }
 
-    /// Returns the place of `token` in the chain. Digests are compared in constant time. An opaque
-    /// token was looked up by its digest, so its generation is already certain.
+    /// Locates `token` in the chain. Digests are compared in constant time. An opaque token was
+    /// looked up by its digest, so its generation is already verified.
     pub(crate) fn place(&self, token: &PresentedToken) -> ChainPlace {
         let known = self.opaque.is_some();
         let Some(gap) = self.head.generation.0.checked_sub(token.generation.0) else {
@@ -285,13 +286,13 @@ impl FamilyRow {
         }
     }
 
-    /// The head's seal, as long as a reply may contain it. The grace counts from `grace_start`.
+    /// Returns the head's seal if a reply may still contain it. The grace counts from
+    /// `grace_start`.
     pub(crate) fn answerable_seal(&self, grace_start: UnixMs, now: UnixMs) -> Option<&Bytes> {
         self.head.seal.as_ref().filter(|_| now < self.seal_ends_at(grace_start))
     }
 
-    /// From when on no reply may contain the head's seal. A request that waited longer than that is
-    /// answered with `Superseded`.
+    /// Returns when the head's seal expires. A request that arrives later gets `Superseded`.
     pub(super) fn seal_ends_at(&self, grace_start: UnixMs) -> UnixMs {
         let time = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
         let window = if self.grace.is_until_used() {
@@ -307,12 +308,12 @@ impl FamilyRow {
 
     /// Marks the family as revoked, and erases its seal.
     pub(crate) fn die(&mut self, by: RevokedBy) {
-        assert!(self.dead.is_none(), "a family dies once");
+        assert!(self.dead.is_none(), "the family is already revoked");
         self.dead = Some(by);
         self.head.seal = None;
     }
 
-    /// An event of this login, from the device and the address that are known.
+    /// Builds a login event with the family's stored device and address.
     pub(crate) fn event(
         &self,
         ctx: &Context<'_>,
@@ -332,7 +333,7 @@ impl FamilyRow {
         }
     }
 
-    /// Raises such an event.
+    /// Emits a login event for the family.
     pub(crate) fn note(
         &self,
         ctx: &mut Context<'_>,
@@ -344,18 +345,18 @@ impl FamilyRow {
         ctx.replies.login(tenant, &self.subject, event);
     }
 
-    /// When nothing remains of the family. Its id may then be used again.
+    /// Returns when the family's retention ends. Its id may then be used again.
     pub(crate) fn forgotten_at(&self) -> UnixMs {
         self.expires_at.plus(limits::RETENTION)
     }
 
-    /// When it ended or will expire. Cutoffs are not considered, because they can move.
+    /// Returns when the family ended or will expire. Ignores cutoffs, because they can move.
     pub(crate) fn ends_at(&self) -> UnixMs {
         self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
     }
 }
 
-/// The row of a new family. `session` is the one that it is bound to.
+/// Builds the row of a new family, which is bound to `session` if one is given.
 pub(super) fn new(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -419,7 +420,7 @@ pub(super) fn new(
     }
 }
 
-/// Shows a family, with what revoked it or suspends it.
+/// Returns the public view of a family, including its revocation or suspension.
 pub(crate) fn view(family: FamilyId, loaded: LoadedFamily, now: UnixMs) -> FamilyView {
     let dead = loaded.liveness(now, now).refusal();
     let row = loaded.row;

@@ -31,9 +31,9 @@ use crate::tables::RowsResult;
 use crate::tables::digest::bytes_digest;
 use crate::tenant::TenantRows;
 
-/// Generations of one page.
+/// The number of generations per page.
 const PAGE_LEN: u64 = 16;
-/// Bytes of a mark: four of the hash, and four of the milliseconds until the next rotation.
+/// The size of a mark: four bytes of hash, and four for the milliseconds until the next rotation.
 const MARK_BYTES: usize = 8;
 
 /// The marks of the last generations of a page, oldest first.
@@ -49,7 +49,8 @@ impl TrailPage {
         self.followed_at.plus(REMEMBERED)
     }
 
-    /// The hash of the request and the time of the rotation `behind` generations before the last.
+    /// Returns the request hash and time of the rotation `offset` generations before the page's
+    /// last.
     fn rotation(&self, behind: usize) -> Option<([u8; 4], UnixMs)> {
         let marks = self.marks.as_chunks::<MARK_BYTES>().0.iter().rev();
         let mut rotations = marks.scan(self.followed_at, |at, &[a, b, c, d, pause @ ..]| {
@@ -64,7 +65,7 @@ fn hash(request: RequestId) -> [u8; 4] {
     (bytes_digest(&request.0) as u32).to_le_bytes()
 }
 
-/// The generation that left the ring last; `None` if none has.
+/// Returns the newest generation that has left the ring, if any.
 fn newest(row: &FamilyRow) -> Option<u64> {
     row.head.generation.0.checked_sub(limits::RING_LEN as u64 + 1)
 }
@@ -82,7 +83,7 @@ pub(super) fn extend(
     if ctx.level < Level::OF_ROTATION_TRAILS || left.rotated_at.passed(REMEMBERED, ctx.now) {
         return Ok(());
     }
-    // Shorter than `REMEMBERED`, so it fits.
+    // The interval is shorter than the retention of replies, so it fits in 32 bits.
     let pause = next.rotated_at.since(left.rotated_at).0 as u32;
     let marks = Bytes::from([&earlier[..], &hash(left.request), &pause.to_le_bytes()].concat());
     if generation % PAGE_LEN < PAGE_LEN - 1 {
@@ -94,7 +95,7 @@ pub(super) fn extend(
     expiry::write(ctx, key, &page, page.forgotten_at())
 }
 
-/// Whether `request` rotated this generation lately. `false` for generations in the ring.
+/// Whether `request` recently rotated this generation. `false` for generations in the ring.
 pub(super) fn contains(
     rows: TenantRows<'_>,
     family: FamilyId,

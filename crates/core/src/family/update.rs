@@ -20,7 +20,7 @@ pub(crate) fn update(
     loaded.liveness(ctx.now, at).alive()?;
     let row = &mut loaded.row;
     Refusal::check_version(Some(command.version), row.version)?;
-    // Before the grace changes: a longer one must not make an ended seal valid again.
+    // Erase an expired seal first, so that a longer grace can't make it valid again.
     super::grace::erase_old_seal(ctx.rows_of(tenant), command.family, row)?;
     row.version += 1;
     row.updated = ctx.position;

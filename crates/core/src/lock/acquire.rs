@@ -1,6 +1,6 @@
 //! `Acquire` and `Withdraw`: get a lock or a place in its queue, and give that up.
 //!
-//! | the request | the lock | answer |
+//! | the request | the lock | reply |
 //! |---|---|---|
 //! | got the lock, and still holds it | | `GRANTED`, the same |
 //! | got the lock, and lost it since | | `LOST` |
@@ -50,7 +50,7 @@ pub(crate) fn acquire(
     }
     let mut lock = LoadedLock::load(ctx, id, &command.lock)?;
     lock.settle(ctx)?;
-    // This may have granted the lock to this very request.
+    // Settling may have granted the lock to this request.
     let known = if was_seen { request::remembered(ctx.tables, id, name.id)? } else { None };
     if let Some(reply) = known
         && let Some(again) = answer_again(ctx, id, command, &mut lock, reply)?
@@ -65,7 +65,7 @@ pub(crate) fn acquire(
     Ok(reply)
 }
 
-/// The reply to a request that was seen before; `None` if nothing remains of it.
+/// Returns the reply to a retry, or `None` if the request is no longer in the queue.
 fn answer_again(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -93,7 +93,7 @@ fn answer_again(
     }
 }
 
-/// The reply to a request that neither waits for the lock nor holds it.
+/// Grants, queues or refuses a request that neither waits for the lock nor holds it.
 fn grant_or_queue(
     ctx: &mut Context<'_>,
     name: RequestName,
@@ -118,8 +118,8 @@ fn grant_or_queue(
     lock.queue(ctx, &waiter)
 }
 
-/// `Withdraw`. It can be repeated without harm, so its reply is not remembered. A node can propose
-/// it without a request id.
+/// Applies `Withdraw`. The command is idempotent, so its reply is not cached, and a node can
+/// propose it without a request id.
 pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &Withdraw) -> Outcome {
     if command.request.is_some() {
         admission::request(command.request.as_ref())?;

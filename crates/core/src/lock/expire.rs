@@ -18,7 +18,7 @@ use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::{limits, tenant};
 
-/// Visits what is due, at most `rows_max` entries, in the order in which they were due.
+/// Processes up to `rows_max` due entries of the lease index, earliest first.
 pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let behind = LeaseMs(ctx.lease_now.0.saturating_add(1));
@@ -61,7 +61,7 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     Ok(Done::Swept { visited, reclaimed, more })
 }
 
-/// If the lock was renewed, it is visited again later.
+/// Expires a lease, or reschedules the visit if it was renewed. Returns whether the lease ended.
 fn visit_lock(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -73,7 +73,7 @@ fn visit_lock(
     let now = ctx.lease_now;
     let ended = match &mut lock.row.held {
         Some(held) if held.expires > now => {
-            assert_eq!(held.visit, at, "a lock knows when it is looked at");
+            assert_eq!(held.visit, at, "the lock disagrees with the lease index");
             held.visit = held.expires;
             let due = held.expires;
             unschedule(ctx, at, key);
@@ -87,7 +87,7 @@ fn visit_lock(
     Ok(ended)
 }
 
-/// Ends a wait. The caller gets the current result, which may be the lock itself.
+/// Ends a wait that has timed out. The waiter gets a refusal, or the lock if it is free.
 fn visit_waiter(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -121,10 +121,10 @@ fn visit_result(ctx: &mut Context<'_>, at: LeaseMs, key: &[u8]) -> RowsResult<bo
     Ok(true)
 }
 
-/// Returns when lease time ends the next lease, wait or result; `None` if there is none.
+/// Returns the lease time at which the next lease, wait or result is due, if there is one.
 ///
 /// # Errors
-/// If the store below failed.
+/// If the rows can't be read.
 pub fn next_lease_due(tables: &dyn ReadTables) -> RowsResult<Option<LeaseMs>> {
     let (from, to) = keys::all(kind::LEASE_DUE);
     let first = tables.scan(&from, &to, 1)?;

@@ -12,8 +12,8 @@ use crate::ids::TenantId;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys;
 
-/// Each lease lasts for its ttl from now on. A late copy of the request can extend a lease, but
-/// never shorten it.
+/// Extends each lease to its TTL from now. A delayed duplicate of the request can extend a lease,
+/// but never shorten it.
 pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Outcome {
     command.check()?;
     let mut lost = Vec::new();

@@ -21,12 +21,12 @@ pub(crate) struct Held {
     pub(crate) fence: Fence,
     pub(crate) ttl: DurationMs,
     pub(crate) expires: LeaseMs,
-    /// When the index by lease time leads to this lock: never after `expires`. Renewals don't
-    /// change it; the visit does.
+    /// When the lock's entry in the lease index is due: never after `expires`. Only the visit moves
+    /// it; renewals don't.
     pub(crate) visit: LeaseMs,
     /// Id of the request that got the lock.
     pub(crate) request: RequestId,
-    /// Position of the latest attempt of that request.
+    /// Position of the latest attempt of the acquiring request.
     pub(crate) asked: Position,
 }
 
@@ -36,9 +36,9 @@ pub(crate) struct Waiter {
     pub(crate) holder: HolderId,
     pub(crate) ttl: DurationMs,
     pub(crate) request: RequestId,
-    /// Position of the latest attempt of its request.
+    /// Position of the latest attempt of the waiter's request.
     pub(crate) asked: Position,
-    /// When its wait ends. Its entry in the index by lease time has the same instant.
+    /// When the wait times out. The waiter's entry in the lease index is due at the same time.
     pub(crate) deadline: LeaseMs,
 }
 
@@ -47,13 +47,12 @@ pub(crate) struct Waiter {
 pub(crate) struct Landed {
     pub(crate) fence: Fence,
     pub(crate) sealed: Bytes,
-    /// Until when the result is available. Its entry in the index by lease time has the same
-    /// instant.
+    /// When the result expires. Its entry in the lease index is due at the same time.
     pub(crate) expires: LeaseMs,
 }
 
 impl Held {
-    /// The state of the lease at `now`; `None` once it has ended.
+    /// Returns the state of the lease at `now`, or `None` if it has expired.
     pub(crate) fn view(&self, now: LeaseMs) -> Option<HeldView> {
         (self.expires > now).then(|| HeldView {
             holder: self.holder.clone(),
@@ -63,7 +62,7 @@ impl Held {
         })
     }
 
-    /// The refusal for other callers.
+    /// Returns the refusal for other callers that try to acquire the lock.
     pub(crate) fn refusal(&self, now: LeaseMs) -> Refusal {
         Refusal::Held { holder: self.holder.clone(), remaining: self.expires.since(now) }
     }

@@ -1,5 +1,5 @@
-//! A lock while a command changes it: releases, grants and queues. Its row is written once, at the
-//! end.
+//! State transitions of a lock: release, grant and enqueue. A command writes the lock's row once,
+//! at the end.
 
 use bytes::Bytes;
 
@@ -15,8 +15,8 @@ use crate::request;
 use crate::rows::keys;
 use crate::tables::{Pages, RowsResult};
 
-/// Number of waiters in one read. Waiters whose time has run out stay until their own expiry is
-/// visited.
+/// The number of waiters per scan. Waiters that have timed out stay queued until their expiry is
+/// processed.
 const WAITERS_PAGE: usize = 32;
 
 /// A lock that a command is changing. Its row is written once, at the end.
@@ -68,16 +68,16 @@ impl<'a> LoadedLock<'a> {
         }
     }
 
-    /// Notifies callers that wait for a result of a change.
+    /// Notifies the callers that wait for a flight's result that the lock has changed.
     pub(super) fn changed(&self, ctx: &mut Context<'_>) {
         let tenant = self.id.clone();
         let lock = self.name.clone();
         ctx.replies.lease(LeaseNotice::Changed { tenant, lock });
     }
 
-    /// Grants the lock to a caller that asks now, or has `waited` for it. The lock must be free.
+    /// Grants the lock, which must be free. `waited` is whether the caller was queued.
     pub(super) fn grant(&mut self, ctx: &mut Context<'_>, to: Waiter, waited: bool) -> Reply {
-        assert!(self.row.held.is_none(), "a lock that is held is granted to nobody");
+        assert!(self.row.held.is_none(), "only a free lock can be granted");
         assert!(
             self.granted.is_none(),
             "one command grants a lock once: its position is the fence"
@@ -138,11 +138,11 @@ impl<'a> LoadedLock<'a> {
     ) {
         unschedule(ctx, waiter.deadline, key);
         ctx.delete(key, bytes);
-        assert!(self.row.waiters > 0, "a lock counts those who wait for it");
+        assert!(self.row.waiters > 0, "the waiter count is too low");
         self.row.waiters -= 1;
     }
 
-    /// Sends the reply to the caller that waited at the place under `key`.
+    /// Sends a reply to the waiter whose row has this key.
     pub(super) fn send_reply(&self, ctx: &mut Context<'_>, key: &[u8], reply: Reply) {
         if let Some((_, _, Some(place))) = keys::lock_of(key) {
             ctx.replies.lease(LeaseNotice::Settled { place, reply });

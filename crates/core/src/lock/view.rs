@@ -51,11 +51,12 @@ pub fn flight(
     Ok(held.map_or(Flight::Grounded, Flight::Flying))
 }
 
-/// Returns the result of an `Acquire` that was queued at `place`. `None` while it waits there, or
-/// if this node has not applied that position yet. For nodes that may have missed the notice.
+/// Returns the result of an `Acquire` that was queued at `queued_at`, for nodes that may have
+/// missed the notice. Returns `None` while the request waits, or if this node has not applied that
+/// position yet.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn settled(
     tables: &dyn ReadTables,
     meta: &Meta,

@@ -66,9 +66,9 @@ pub const PROOFS_LIVE: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// If there are more kinds of consumed records than this, all kinds count as consumed.
 const ONE_TIME_KINDS_MAX: usize = 256;
-/// Largest size of a header.
+/// The maximum size of an encoded header.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
-/// Number of tenants in one read.
+/// The number of rows per scan.
 const PAGE: usize = 64;
 
 /// The header of a backup, before its rows.
@@ -76,15 +76,15 @@ const PAGE: usize = 64;
 pub struct Header {
     /// The cluster that was backed up.
     pub cluster: ClusterId,
-    /// The node that wrote it.
+    /// The node that wrote the backup.
     pub node: u64,
     /// Counters of the state, including the rows that the backup omits.
     pub meta: Meta,
-    /// When it was made, by the wall clock of that node.
+    /// When the backup was taken, by the writing node's wall clock.
     pub made_at: UnixMs,
     /// Number of rows in the backup.
     pub rows: u64,
-    /// The release that wrote it.
+    /// The release that wrote the backup.
     pub release: String,
 }
 
@@ -121,14 +121,14 @@ pub(crate) fn unsealed(_: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesE
     }))
 }
 
-/// Keeps an index entry if the backup contains its row.
+/// Keeps an expiry index entry only if the backup contains its target row.
 pub(crate) fn led_to(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     let target = keys::expiry_target(key).and_then(|target| target.first());
     let is_out = target.is_some_and(|kind| dispatch::is_left_out(*kind));
     Ok((!is_out).then(|| value.clone()))
 }
 
-/// The content of a backup. Each row is added, and decoded, individually.
+/// A summary of a backup's content, built by decoding one row at a time.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// Number of rows by kind.
@@ -143,9 +143,9 @@ pub struct Survey {
     pub level: Level,
     /// API keys, certificate names, client secrets and streams, in the order of their rows.
     pub credentials: Vec<Credential>,
-    /// The kinds of records that can be consumed; `None`: too many, so all count as such.
+    /// Each tenant's kinds of one-time records. `None` means too many to list, so all kinds count.
     one_time: BTreeMap<TenantId, Option<BTreeSet<RecordKind>>>,
-    /// Number of records without an end, roots or a family.
+    /// The number of records without an expiry, roots or a family, by tenant and kind.
     lasting: BTreeMap<(TenantId, RecordKind), u64>,
 }
 
@@ -183,7 +183,7 @@ impl Survey {
 pub struct Plan {
     /// The base of the new cluster, above all indexes and bases that were ever used.
     pub base: u64,
-    /// The log index that the restore stands for.
+    /// The log index assigned to the restore.
     pub index: LogIndex,
     /// The current time by the wall clock.
     pub now: UnixMs,
@@ -191,7 +191,7 @@ pub struct Plan {
     pub proofs_until: UnixMs,
     /// Tenants for which the operator waives the cutoff.
     pub keep: BTreeSet<TenantId>,
-    /// Whether all [credentials](Survey::credentials) end.
+    /// Whether the restore revokes all [credentials](Survey::credentials).
     pub ends_credentials: bool,
 }
 
@@ -215,7 +215,7 @@ pub enum RestoreError {
         "this machine's clock is {behind_ms} ms behind the backup's: set it right and try again"
     )]
     ClockBehind {
-        /// The difference.
+        /// How far the clock is behind, in milliseconds.
         behind_ms: u64,
     },
     /// The operator named a tenant that the backup does not contain.
@@ -247,7 +247,7 @@ pub fn admit(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), Restor
     missing.map_or(Ok(()), |tenant| Err(RestoreError::NoTenant(tenant.clone())))
 }
 
-/// A restore sends no replies and events. Watchers receive it later, from the feed.
+/// Discards the replies and events of a restore. Watchers learn of the restore from the feed.
 struct NoReplies;
 
 impl Replies for NoReplies {

@@ -38,13 +38,13 @@ use crate::signals::issuer::Issuer;
 use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::{self, TenantRow};
 
-/// Number of rows in one read.
+/// The number of rows per scan.
 const PAGE: usize = 1_000;
 
-/// A row with corrected instants; `None` if they were correct already.
+/// A row with corrected timestamps; `None` if they were correct already.
 type CorrectedRow = RowsResult<Option<Vec<u8>>>;
 
-/// How far the clock is set back, and since when it was wrong.
+/// The parameters for undoing a clock jump.
 #[derive(Clone, Copy)]
 pub(crate) struct ClockCorrection {
     jump: Jump,
@@ -112,7 +112,7 @@ impl ClockCorrection {
         Ok(())
     }
 
-    /// Corrects an instant if it is wrong. Returns whether it was.
+    /// Shifts a timestamp back if it is at or after the jump. Returns whether it was shifted.
     pub(crate) fn instant(&self, at: &mut UnixMs) -> bool {
         let never_was = *at >= self.jump.to;
         if never_was {
@@ -125,12 +125,13 @@ impl ClockCorrection {
         at.is_some_and(|at| self.instant(at))
     }
 
-    /// Corrects an end that was set since the jump. An absolute one stays, unless it has passed.
+    /// Corrects an expiry that was set since the jump. An absolute expiry changes only if it has
+    /// passed.
     fn end(&self, at: &mut UnixMs, is_absolute: bool) -> bool {
         (!is_absolute || *at <= self.to.plus(self.by)) && self.instant(at)
     }
 
-    /// Whether something was created since the jump.
+    /// Whether a position is at or after the jump.
     pub(crate) fn made(&self, at: Position) -> bool {
         at >= self.jump.since
     }
@@ -138,7 +139,7 @@ impl ClockCorrection {
     /// Whether a row without instants, but with an entry in the expiry index, was created since the
     /// jump.
     fn made_without_instants(&self, key: &[u8]) -> bool {
-        // Older releases take every key of the same length for a chain.
+        // Older releases treat every key of the same length as a chain's key.
         let may_be_chain =
             key[0] == kind::ANCESTOR || self.level < Level::OF_EXACT_CLOCK_CORRECTION;
         matches!(
@@ -176,7 +177,7 @@ impl ClockCorrection {
         Ok(self.instants_of_session(&mut row).then(|| encode(&row)))
     }
 
-    /// Only the rows that lead from a digest have an instant.
+    /// Corrects a row of an opaque token. Only the rows keyed by digest contain a timestamp.
     pub(crate) fn ancestor(
         &self,
         _: &dyn ReadTables,
@@ -191,7 +192,7 @@ impl ClockCorrection {
         }
     }
 
-    /// An end by the client's own clock stays. The entry in the expiry index moves with the end.
+    /// Corrects a Redis key's expiry and due time. An expiry from the client's clock is preserved.
     pub(crate) fn redis_key(
         &self,
         _: &dyn ReadTables,
@@ -212,7 +213,7 @@ impl ClockCorrection {
         })
     }
 
-    /// Corrects the end of a key or of a field. It was set at `changed`, or before.
+    /// Corrects the expiry of a key or field, which was set at or before the position `changed`.
     fn key_end(&self, end: &mut KeyEnd, changed: Position) -> bool {
         let is_absolute =
             self.level >= Level::OF_EXACT_CLOCK_CORRECTION && end.set == Position::default();
@@ -223,7 +224,8 @@ impl ClockCorrection {
         row.sessions.iter_mut().fold(false, |moved, it| self.instant(&mut it.at) | moved)
     }
 
-    /// The row of the jump is replaced, so a reply from before it notes how long it must be kept.
+    /// Corrects a cached reply. The jump's row is replaced, so an older reply must store its own
+    /// retention deadline.
     pub(crate) fn reply(&self, row: &mut Remembered) -> bool {
         let kept = self
             .jump
@@ -240,7 +242,8 @@ impl ClockCorrection {
         // An access token that was issued before now expires by then, whichever clock was used.
         let last = self.to.plus(limits::ACCESS_TTL_MAX);
         if row.older_tokens_until > last {
-            (row.older_tokens_until, moved) = (last, true);
+            row.older_tokens_until = last;
+            moved = true;
         }
         moved
     }
@@ -270,7 +273,7 @@ impl ClockCorrection {
             && let Some(parent) = tables.get(&keys::family(&id, parent))?
         {
             let parent = FamilyRow::decode(&parent)?;
-            // A newer parent may have the end from an older root of its own.
+            // A parent created since the jump may have inherited its expiry from an older root.
             let has_it_from_older = |parent: &FamilyRow| -> RowsResult<bool> {
                 let looks =
                     self.level >= Level::OF_EXACT_CLOCK_CORRECTION && parent.created < row.created;
@@ -321,7 +324,7 @@ impl ClockCorrection {
         moved
     }
 
-    /// A record's expiry is also in its index entries.
+    /// Corrects a record and its index entries, which also contain its expiry.
     fn record(&self, ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
         let Some((id, kind, name)) = keys::record::record_of(key) else { return Ok(()) };
         let old: RecordRow = decode_row(bytes)?;
@@ -341,8 +344,8 @@ impl ClockCorrection {
         Ok(())
     }
 
-    /// Corrects the end that a caller gave and the last use separately. Either may be older than
-    /// the jump.
+    /// Corrects a record's caller-supplied expiry and its last use separately. Either may be older
+    /// than the jump.
     fn ends_of_record(&self, row: &mut RecordRow) {
         let mut renewal = row.last_renewal();
         self.perhaps(renewal.as_mut());
@@ -362,7 +365,7 @@ impl ClockCorrection {
     }
 }
 
-/// Returns the changed row; `None` if nothing changed.
+/// Decodes a row and applies `change`. Returns the new encoding, or `None` if nothing changed.
 pub(crate) fn change<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     change: impl FnOnce(&mut T) -> bool,
@@ -371,7 +374,7 @@ pub(crate) fn change<T: Serialize + DeserializeOwned>(
     Ok(change(&mut row).then(|| encode(&row)))
 }
 
-/// Visits all rows between two keys, but none of deleted tenants. A visit may change its row.
+/// Visits all rows in a range, except those of deleted tenants. `visit` may change its row.
 fn each(
     ctx: &mut Context<'_>,
     range: (Vec<u8>, Vec<u8>),

@@ -44,15 +44,15 @@ macro_rules! value {
         which::$which($key, $visitor)
     };
     ([own $type:ty] $key:ident $visitor:ident) => {
-        $visitor.at(<$type>::decode)
+        $visitor.visit(<$type>::decode)
     };
     ([$type:ty] $key:ident $visitor:ident) => {
-        $visitor.at(decode_row::<$type>)
+        $visitor.visit(decode_row::<$type>)
     };
 }
 
 macro_rules! clock {
-    ([stays $why:literal] $value:tt $correction:ident $row:tt) => {
+    ([stays $reason:literal] $value:tt $correction:ident $row:tt) => {
         Ok(None)
     };
     ([by $method:ident] $value:tt $correction:ident ($($argument:ident)*)) => {
@@ -67,17 +67,17 @@ macro_rules! clock {
     };
 }
 
-macro_rules! found {
+macro_rules! is_personal {
     ([nobody] ($($argument:ident)*)) => { Ok(false) };
     ([named $($position:tt)*] ($($argument:ident)*)) => { Ok(true) };
     ([shown $found:ident] ($($argument:ident)*)) => { personal::$found($($argument),*) };
     ([by $found:ident $left:ident] ($($argument:ident)*)) => { personal::$found($($argument),*) };
 }
 
-macro_rules! left {
+macro_rules! remainder {
     ([nobody] $value:tt ($($argument:ident)*)) => { Ok(Remainder::Unchanged) };
     ([shown $found:ident] $value:tt ($($argument:ident)*)) => { Ok(Remainder::Unchanged) };
-    ([named |$row:ident| $position:expr] [$type:ty] ($turn:ident $found:ident $cutoff:ident)) => {{
+    ([named |$row:ident| $position:expr] [$type:ty] ($ctx:ident $found:ident $cutoff:ident)) => {{
         let $row: $type = decode_row($found.bytes)?;
         Ok(if $position < $cutoff { Remainder::Nothing } else { Remainder::Unchanged })
     }};
@@ -86,7 +86,7 @@ macro_rules! left {
     };
 }
 
-macro_rules! kept {
+macro_rules! backup_value {
     ([kept] $key:ident $value:ident) => {
         Ok(Some($value.clone()))
     };
@@ -107,29 +107,29 @@ macro_rules! is_out {
     };
 }
 
-macro_rules! fate {
-    ([by $visit:path] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
-        $visit($turn, $key, $bytes)
+macro_rules! visit_due {
+    ([by $visit:path] $value:tt ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {
+        $visit($ctx, $key, $bytes)
     };
-    ([in_steps $visit:path] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
-        $visit($turn, $key, $rows_max)
+    ([in_steps $visit:path] $value:tt ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {
+        $visit($ctx, $key, $rows_max)
     };
     ([ends |$row:ident| $at:expr] [$type:ty]
-        ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {{
+        ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {{
         let $row: $type = decode_row($bytes)?;
-        Ok(VisitResult::at($at, $turn.now))
+        Ok(VisitResult::from_expiry($at, $ctx.now))
     }};
-    ([never] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
+    ([never] $value:tt ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {
         unreachable!("no row of kind {} is ever scheduled", $key[0])
     };
-    ([with_others] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
+    ([with_others] $value:tt ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {
         unreachable!("rows of kind {} are visited with others", $key[0])
     };
 }
 
 macro_rules! dispatch {
     ($(
-        $(#[$says:meta])* $number:literal $name:ident $called:ident $fields:tt $value:tt
+        $(#[$doc:meta])* $number:literal $name:ident $called:ident $fields:tt $value:tt
             clock $clock:tt person $person:tt backup $backup:tt due $due:tt
     )*) => {
         /// All kinds, in the order of their rows.
@@ -147,44 +147,44 @@ macro_rules! dispatch {
         pub(super) fn visit_row<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
             match key.first() {
                 $(Some(&kind::$name) => value!($value key visitor),)*
-                _ => visitor.at(|_| Err::<(), _>(TablesError(Box::new(UnknownKind)))),
+                _ => visitor.visit(|_| Err::<(), _>(TablesError(Box::new(UnknownKind)))),
             }
         }
 
         /// Returns the corrected row when the clock is set back; `None` if it does not change. Sets
-        /// `whole` to `false` if the row is older than the jump.
+        /// `is_new` to `false` if the row is older than the jump.
         pub(crate) fn correct(
             correction: &ClockCorrection,
             tables: &dyn ReadTables,
             key: &[u8],
             bytes: &Bytes,
-            whole: &mut bool,
+            is_new: &mut bool,
         ) -> RowsResult<Option<Vec<u8>>> {
             match key[0] {
-                $(kind::$name => clock!($clock $value correction (tables key bytes whole)),)*
+                $(kind::$name => clock!($clock $value correction (tables key bytes is_new)),)*
                 _ => Ok(None),
             }
         }
 
-        /// Whether a row contains data about a person.
+        /// Whether a row contains personal data of the subject.
         pub(crate) fn is_about(
             tables: &dyn ReadTables,
             row: Candidate<'_>,
         ) -> RowsResult<bool> {
             match row.key[0] {
-                $(kind::$name => found!($person (tables row)),)*
+                $(kind::$name => is_personal!($person (tables row)),)*
                 _ => Ok(false),
             }
         }
 
-        /// What remains of a row when a person is erased, as of a cutoff.
+        /// Erases the subject's data from a row, as of a cutoff, and returns what remains.
         pub(crate) fn erase(
             ctx: &mut Context<'_>,
             row: Candidate<'_>,
             cutoff: Position,
         ) -> RowsResult<Remainder> {
             match row.key[0] {
-                $(kind::$name => left!($person $value (ctx row cutoff)),)*
+                $(kind::$name => remainder!($person $value (ctx row cutoff)),)*
                 _ => Ok(Remainder::Unchanged),
             }
         }
@@ -192,7 +192,7 @@ macro_rules! dispatch {
         /// Returns the row for a backup; `None` if the backup omits it.
         pub(crate) fn keep(key: &[u8], value: &Bytes) -> RowsResult<Option<Bytes>> {
             match key.first() {
-                $(Some(&kind::$name) => kept!($backup key value),)*
+                $(Some(&kind::$name) => backup_value!($backup key value),)*
                 _ => Ok(Some(value.clone())),
             }
         }
@@ -207,26 +207,26 @@ macro_rules! dispatch {
 
         /// Decides what the sweep does with a row that is due. If the row must be removed, this
         /// removes its entries in the index by subject.
-        pub(crate) fn fate(
+        pub(crate) fn visit_due(
             ctx: &mut Context<'_>,
             key: &[u8],
             bytes: &Bytes,
             rows_max: u32,
         ) -> RowsResult<VisitResult> {
-            let fate = match key[0] {
-                $(kind::$name => fate!($due $value (ctx key bytes rows_max)),)*
+            let result = match key[0] {
+                $(kind::$name => visit_due!($due $value (ctx key bytes rows_max)),)*
                 other => unreachable!("no row of kind {other} is ever scheduled"),
             }?;
-            if let VisitResult::Remove = fate {
-                personal::unlist(ctx, key, bytes)?;
+            if let VisitResult::Remove = result {
+                personal::remove_from_index(ctx, key, bytes)?;
             }
-            Ok(fate)
+            Ok(result)
         }
     };
 }
 every_kind!(dispatch);
 
-/// Kinds whose type of row depends on the key.
+/// Selects the row type for the kinds in which it depends on the key.
 mod which {
     use super::{RowVisitor, decode_row, identity, keys, oauth_client};
     use crate::family::cap::Roster;

@@ -25,26 +25,27 @@ use crate::tables::TablesError;
 /// The name for all kinds that this release doesn't support.
 const OTHER: &str = "other";
 
-/// The names of all kinds, in the order of their rows.
+/// Returns the names of all kinds, in key order.
 pub fn kinds() -> impl Iterator<Item = &'static str> {
     KINDS.iter().map(|(_, name)| *name)
 }
 
-/// The name of a row's kind; `other` if this release doesn't support it.
+/// Returns the name of a row's kind, or `other` if this release doesn't support it.
 #[must_use]
 pub fn kind_name(key: &[u8]) -> &'static str {
     let named = KINDS.iter().find(|(kind, _)| key.first() == Some(kind));
     named.map_or(OTHER, |(_, name)| *name)
 }
 
-/// The range of all rows of a kind; `None` if there is no such kind.
+/// Returns the key range of all rows of a kind, or `None` if there is no such kind.
 #[must_use]
 pub fn range_of(kind: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let (kind, _) = KINDS.iter().find(|(_, name)| *name == kind)?;
     Some((vec![*kind], vec![kind + 1]))
 }
 
-/// The tenant of a row. For an entry of an index by due time, the tenant of the row it leads to.
+/// Returns the tenant of a row. For an expiry or lease index entry, returns the tenant of its
+/// target.
 #[must_use]
 pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
     let target = match key.first() {
@@ -70,9 +71,8 @@ pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
     visit_row(key, Check(value))
 }
 
-/// A row as one JSON object on one line: the fields of its key, its size, and its content (`row`)
-/// or why it can't be decoded (`damaged`). Secrets are omitted, as described at the top of this
-/// file.
+/// Formats a row as one line of JSON: the fields of its key, its size, and its content (`row`) or
+/// the decoding error (`damaged`). Byte values are replaced with their length, to hide secrets.
 #[must_use]
 pub fn json(key: &[u8], value: &Bytes) -> String {
     let mut line = Vec::new();
@@ -84,7 +84,7 @@ pub fn json(key: &[u8], value: &Bytes) -> String {
     }
 }
 
-/// The caller's opaque data in a row: a payload or a value.
+/// Returns the caller's opaque data in a row: a payload or a value.
 ///
 /// # Errors
 /// [`TablesError`] if this release did not write the row.
@@ -101,7 +101,7 @@ pub fn payload(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> 
     })
 }
 
-/// Prints the length of bytes instead of the bytes.
+/// A JSON formatter that replaces byte arrays with their length.
 struct Lengths;
 
 impl serde_json::ser::Formatter for Lengths {

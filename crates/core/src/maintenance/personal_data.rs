@@ -1,12 +1,12 @@
 //! Personal data: finds, returns and erases everything about a subject.
 //!
 //! ```text
-//!  place ─▶ sources, one after the other ─▶ rows that are about the subject ─▶ returned, or erased
+//!  cursor ─▶ each source in order ─▶ rows that are about the subject ─▶ returned, or erased
 //! ```
 //!
 //! An erasure begins with a cutoff: from its position on, nothing of the subject is active. The
 //! older rows are then erased in steps. Records are removed. Rows of families and sessions stay
-//! until their end, marked as revoked and without the subject's name. So the answers about them,
+//! until their end, marked as revoked and without the subject's name. So the replies about them,
 //! and about their access tokens, stay the same.
 //!
 //! Indexes lead to the subject's rows, so the work depends on these rows alone. Each step is one
@@ -46,28 +46,28 @@ use walk::SubjectWalk;
 pub use crate::command::personal_data::{EraseSubject, SubjectCursor};
 pub use crate::context::subject_index::nobody;
 
-/// The mark of an erased subject: what remains of it, and until when.
+/// Records a subject's erasure, and how long its cutoff must be retained.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "Erased")]
 pub(crate) struct ErasureMark {
     /// The cutoff that is removed with this mark.
     pub(crate) cutoff: Position,
     pub(crate) until: UnixMs,
-    /// Whether steps are missing. The cutoff then stays, as what it revokes may still be there.
+    /// Whether the erasure is unfinished. If so, the cutoff stays, because revoked rows may remain.
     pub(crate) open: bool,
 }
 
-/// A row, by its key.
+/// The key and value of a row with a subject's data.
 pub type SubjectRow = (Vec<u8>, Bytes);
 
-/// What the index entries of an erased row count in a step: they are read and removed with it.
+/// The bytes charged to a step for reading and removing the index entries of an erased row.
 const ENTRIES_BYTES: usize = 8 * 1024;
 
 /// Returns the next rows about a subject, and where to continue if there are more. It visits up to
 /// `rows_max` rows, so it may return none.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn page(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -122,7 +122,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     Ok(Done::SubjectErased { next, erased, until })
 }
 
-/// Erases the next rows that the indexes lead to. Returns their number, and where to continue.
+/// Erases the next rows found through the indexes. Returns their number and the next cursor.
 fn erase_indexed(
     ctx: &mut Context<'_>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
@@ -133,7 +133,7 @@ fn erase_indexed(
     let mut erased = 0;
     while let Some((key, bytes)) = &walk.next(ctx.tables, &step)? {
         if remove(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
-            // What is written in its place is not larger than the row.
+            // The replacement is never larger than the original row.
             step.count_bytes(bytes.len() + ENTRIES_BYTES);
             erased += 1;
         }
@@ -169,7 +169,7 @@ fn restate_suspension(
 /// it is erased.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn is_suspended(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -187,7 +187,7 @@ pub(crate) struct Candidate<'a> {
     pub(crate) bytes: &'a Bytes,
 }
 
-/// What remains of a row after an erasure.
+/// The result of erasing a subject's data from one row.
 pub(crate) enum Remainder {
     /// The whole row: it is newer than the cutoff, or expires soon.
     Unchanged,
@@ -226,7 +226,7 @@ pub type Erasure = ((TenantId, SubjectId), Position);
 /// Returns up to `rows_max` of the erasures that the store still remembers, after `after`.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// [`TablesError`] if the rows can't be read.
 pub fn erased(
     tables: &dyn ReadTables,
     after: Option<&Erasure>,
@@ -238,7 +238,7 @@ pub fn erased(
     Ok(marks.into_iter().map(|(whose, mark)| (whose, mark.cutoff)).collect())
 }
 
-/// The key of the cutoff that an erasure begins with.
+/// Returns the key of the cutoff that starts a subject's erasure.
 fn cutoff_of(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
     keys::cutoff(id, revocation::SUBJECT, [Some(subject.as_str()), None, None, None])
 }
@@ -260,7 +260,8 @@ pub(crate) fn visit(
         if found.position == cutoff && !open {
             ctx.delete(&key, &row)
         } else {
-            // It must stay, or a later one has replaced it: it needs an entry in the expiry index.
+            // The cutoff must stay, or a later one has replaced it, so it needs an expiry index
+            // entry.
             expiry::lead(ctx, &key, found.ends_at())?
         }
     }

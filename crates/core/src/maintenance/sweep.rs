@@ -1,8 +1,9 @@
-//! The sweep: reclaims rows that no answer depends on any more.
+//! The sweep: garbage collection of rows that no reply depends on any more.
 //!
-//! Every answer evaluates retention by the machine's clock. The sweep only removes what has already
-//! expired, so it changes no answer. The expiry index has exactly one entry for each row that can
-//! expire. It is created with the row, and only the sweep moves it: rotations never write one.
+//! Every reply evaluates retention by the machine's clock. The sweep only removes what has already
+//! expired, so it changes no reply. The expiry index has exactly one entry for each row that can
+//! expire. The entry is created with the row, and only the sweep moves it: rotations never write
+//! one.
 //!
 //! A sweep is a normal entry of the log. It visits a limited number of rows in the order in which
 //! they were due. It can be repeated: a crash leaves it either undone or done.
@@ -25,15 +26,15 @@ use crate::{limits, tenant};
 /// Returns when the next row is due for a visit of the sweep.
 ///
 /// # Errors
-/// If the store below failed.
+/// If the rows can't be read.
 pub fn next_expiry_due(tables: &dyn ReadTables) -> RowsResult<Option<UnixMs>> {
     let (from, to) = keys::all(kind::EXPIRY);
     let first = tables.scan(&from, &to, 1)?;
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| UnixMs(due)))
 }
 
-/// Decides about a row that is due. A row that must outlast a jump of the clock is judged by the
-/// time without that jump.
+/// Decides what to do with a row that is due. A row that must outlast a clock jump is evaluated at
+/// the time without that jump.
 fn visit_row(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -48,7 +49,7 @@ fn visit_row(
         ctx.now = without_jump;
     }
     let delay = now.since(ctx.now);
-    let result = dispatch::fate(ctx, key, row, rows_max);
+    let result = dispatch::visit_due(ctx, key, row, rows_max);
     ctx.now = now;
     Ok(match result? {
         VisitResult::Later(due, changed) if delay > DurationMs(0) => {

@@ -29,12 +29,14 @@ use crate::signals::tracked;
 use crate::tables::{Pages, RowsResult};
 use crate::tenant::{self, DeletedTenant, Restored, Tenant};
 
-/// Nodes act on these rows without a caller, so they go at once. Their number is limited.
+/// The kinds that the first command removes, because background tasks act on them. They have few
+/// rows.
 const REMOVED_FIRST: [u8; 5] =
     [kind::TENANT, kind::TENANT_KEYS, kind::PREDICATE, kind::ISSUER, kind::STREAM];
-/// Rows that are read at once. They may be large.
+/// The number of rows per scan. It is small because rows may be large.
 const PAGE_ROWS: usize = 16;
-/// Stands for an unknown number of a key. The limit on a tenant's keys keeps real ones far below.
+/// The last key id to assume if a deleted tenant didn't record one. Real ids stay far below it,
+/// because a tenant's keys are limited.
 const HIGHEST_OLD_KID: Kid = Kid(1 << 15);
 
 /// Begins a deletion, or continues it.
@@ -65,7 +67,7 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
     }
     let (last_kid, deleted_at) = mark.last_state.unwrap_or((HIGHEST_OLD_KID, ctx.now));
     let deleted_at = deleted_at.min(ctx.now);
-    // Nodes cache keys by their numbers, so no number may get a second key.
+    // Nodes cache keys by id, so an id must never be reused.
     let kid = last_kid.0.checked_add(1).map(Kid);
     let kid = kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
     tenant::insert(ctx, id, command, kid)?;
@@ -86,7 +88,7 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
     Ok(Done::TenantCreated)
 }
 
-/// Called by the sweep for the mark.
+/// Continues a deletion. Called by the sweep when the deletion mark is due.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let id = keys::tenant_of(key).expect("the mark's key names its tenant");
     Ok(match step(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
@@ -119,11 +121,11 @@ struct Step {
     more: bool,
 }
 
-/// Removes some leftovers. `None`: no such tenant was deleted.
+/// Removes the next batch of leftovers. Returns `None` if no such tenant was deleted.
 fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Option<Step>> {
     let own = keys::deleted_tenant(id);
     let Some(mut mark) = read_row::<DeletedTenant>(ctx.tables, &own)? else { return Ok(None) };
-    // Watchers still need the last revocation. It expires as any other.
+    // Watchers still need the last revocation, so its feed row expires normally.
     let kept = [own.clone(), keys::feed(id, mark.position)];
     let mut step = Step::default();
     while let Some(from) = &mark.next
@@ -156,7 +158,7 @@ fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {
     Ok(())
 }
 
-/// The next rows that may be the tenant's; none at the end.
+/// Returns the next rows that may belong to the tenant, or an empty page at the end.
 fn next_page(
     ctx: &Context<'_>,
     id: &TenantId,
@@ -176,7 +178,7 @@ fn next_page(
     Ok(Vec::new())
 }
 
-/// Whether a row is the tenant's or leads to one of its rows, other than those that are `kept`.
+/// Whether a row belongs to the tenant or points to one of its rows, except the `retained` keys.
 fn belongs_to(id: &TenantId, key: &[u8], kept: &[Vec<u8>]) -> bool {
     let row = match key[0] {
         kind::OAUTH_CLIENT => return keys::oauth_client_of(key).is_some_and(|(of, _)| of == *id),

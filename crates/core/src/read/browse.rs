@@ -1,4 +1,4 @@
-//! Reads for people who look around: the newest logins and revocations, names, and locks.
+//! Queries for browsing a tenant: the newest logins and revocations, name search, and locks.
 //!
 //! They use only the indexes that the rules need anyway. Each call reads few rows, so that the
 //! caller can pace the steps of a long list.
@@ -30,21 +30,21 @@ pub use web_sessions::{WebSession, WebSessionStore, web_sessions};
 pub struct NewestLogins(NewestFirst);
 
 impl NewestLogins {
-    /// Those of a subject that were created before a position.
+    /// Lists the logins of a subject that were created before the position `before`.
     #[must_use]
     pub fn of_subject(id: &TenantId, subject: &SubjectId, before: Position) -> Self {
         let index = keys::family_index(id, index::SUBJECT, &[subject.as_str()]);
         Self(NewestFirst::new(vec![index], before))
     }
 
-    /// The same for some clients.
+    /// Lists the logins of the given clients that were created before the position `before`.
     #[must_use]
     pub fn of_clients(id: &TenantId, clients: &[ClientId], before: Position) -> Self {
         let index = |client: &ClientId| keys::family_index(id, index::CLIENT, &[client.as_str()]);
         Self(NewestFirst::new(clients.iter().map(index).collect(), before))
     }
 
-    /// Returns the next logins, perhaps none, and before which position the others are.
+    /// Returns the next logins, possibly none, and the position before which the listing continues.
     ///
     /// # Errors
     /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
@@ -89,7 +89,7 @@ pub fn locks(
 /// Turns [`Refusal::NotFound`] into `None`.
 ///
 /// # Errors
-/// All others.
+/// Passes on every other error.
 pub fn if_known<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     read.map(Some).or_else(|error| match error.refusal()? {
         Refusal::NotFound => Ok(None),

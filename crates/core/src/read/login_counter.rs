@@ -1,4 +1,4 @@
-//! Counts the active families and sessions of each tenant and client, beside apply.
+//! Counts the active families and sessions of each tenant and client, outside the apply path.
 //!
 //! ```text
 //!   keys of written rows ──► due ──► each checked as in a read ──► active, and when each ends
@@ -11,8 +11,8 @@
 //! While nothing is due, the counts are exact for the state that was read last. Nothing is stored:
 //! after a start, all rows are read once.
 //!
-//! Most writes are rotations, which only move the end of a family. They bring the new end along, so
-//! the row is read again only if a session or another family limits it, too.
+//! Most writes are rotations, which only extend a family's expiry. They carry the new expiry as a
+//! hint, so the row is read again only if a session or a parent family also limits it.
 
 mod active_rows;
 
@@ -35,9 +35,9 @@ use crate::tenant::TenantRows;
 use crate::{limits, session};
 use active_rows::{Active, ActiveRows};
 
-/// Tenants without the clients that have no family any more are only forgotten beyond this number.
+/// Clients without families are pruned from `owners` only once there are more than this many.
 const IDLE_OWNERS_MAX: usize = 10_000;
-/// The note of a write that brings no new end along.
+/// The hint for a write that carries no new expiry.
 const NO_END: u32 = 0;
 
 /// The numbers of active families and sessions, by tenant and client.
@@ -46,17 +46,17 @@ pub struct LoginCounter {
     tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
     active: ActiveRows,
-    /// Tenants, for their sessions, and their clients, each with its number.
+    /// The index of each owner: a tenant for sessions, or a tenant and client for families.
     owners: BTreeMap<(TenantId, Option<ClientId>), u32>,
-    /// Keys of written rows that were not evaluated since.
+    /// Keys of written rows that still need to be evaluated.
     due: BTreeSet<Vec<u8>>,
-    /// Ranges of rows that were not evaluated since.
+    /// Ranges of rows that still need to be evaluated.
     walks: VecDeque<RowsToCount>,
-    /// Families that were created from another one: the hash of its key, and their own key.
+    /// Exchanged families, as pairs of the parent's key hash and the child's key.
     children: BTreeSet<(u64, Vec<u8>)>,
-    /// Known tenants, and the restore that each has seen.
+    /// Each known tenant, with the position of its last restore.
     restores: BTreeMap<TenantId, Option<Position>>,
-    /// Predicates whose rows were already walked, by their key.
+    /// The keys of the predicates for which a scan was already queued.
     predicates: BTreeSet<Vec<u8>>,
 }
 
@@ -72,13 +72,13 @@ fn hash(key: &[u8]) -> u64 {
     bytes_digest(key) as u64
 }
 
-/// Unix seconds, rounded up.
+/// Converts a timestamp to Unix seconds, rounding up.
 fn seconds(at: UnixMs) -> u32 {
     u32::try_from(at.0.div_ceil(1_000)).unwrap_or(u32::MAX)
 }
 
 impl LoginCounter {
-    /// If this write or removal may change the counts, returns a note for [`Self::touched`].
+    /// If this write or removal may change the counts, returns a hint for [`Self::record_write`].
     #[must_use]
     pub fn follows(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
         if let ([kind::FAMILY, ..], Some(row)) = (key, value)
@@ -99,7 +99,7 @@ impl LoginCounter {
         key.first().is_some_and(|kind| kinds.contains(kind)).then_some(NO_END)
     }
 
-    /// Notes that the row with this key was written or removed. Writes must come in their order.
+    /// Records that the row with this key was written or removed. Writes must be recorded in order.
     pub fn touched(&mut self, key: &[u8], note: u32) {
         let itself = hash(key);
         let is_done = note != NO_END
@@ -110,7 +110,7 @@ impl LoginCounter {
         }
     }
 
-    /// The number of written rows that wait for [`Self::catch_up`].
+    /// Returns the number of written rows that wait for [`Self::catch_up`].
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.due.len()
@@ -120,10 +120,10 @@ impl LoginCounter {
         self.children.range((itself, Vec::new())..(itself.saturating_add(1), Vec::new()))
     }
 
-    /// Begins again with all rows.
+    /// Discards all counts and schedules a full recount.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// [`TablesError`] if the rows can't be read.
     pub fn restart(&mut self, tables: &dyn ReadTables) -> Result<(), TablesError> {
         *self = Self::default();
         let (from, to) = keys::all(kind::TENANT);
@@ -132,11 +132,12 @@ impl LoginCounter {
         Ok(())
     }
 
-    /// Evaluates up to about `rows_max` rows, until a budget is spent. Returns whether nothing is
-    /// due any more. The counts are then exact for `tables`, if every write up to there was noted.
+    /// Evaluates up to about `rows_max` rows, until the budget is spent. Returns whether the
+    /// backlog is empty. The counts are then exact for `tables`, if every write so far was
+    /// recorded.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// [`TablesError`] if the rows can't be read.
     pub fn catch_up(
         &mut self,
         tables: &dyn ReadTables,
@@ -157,7 +158,7 @@ impl LoginCounter {
         Ok(self.due.is_empty() && self.walks.is_empty())
     }
 
-    /// Returns what is active at `now`, in whole seconds, for each tenant.
+    /// Returns each tenant's active logins at `now`, rounded down to whole seconds.
     pub fn count(&mut self, now: UnixMs, position: Position) -> BTreeMap<TenantId, ActiveLogins> {
         let now_s = (now.0 / 1_000) as u32;
         let rows = self.active.count(now_s, self.owners.len());
@@ -191,7 +192,7 @@ impl LoginCounter {
         tenants
     }
 
-    /// Forgets clients without a family, and numbers the others again.
+    /// Removes the clients without a family, and renumbers the remaining owners.
     fn forget_idle(&mut self, known: &[u64]) {
         let mut numbers = vec![0; known.len()];
         let mut next = 0;
@@ -199,7 +200,8 @@ impl LoginCounter {
             let old = *owner as usize;
             let stays = client.is_none() || known[old] > 0;
             if stays {
-                (numbers[old], *owner) = (next, next);
+                numbers[old] = next;
+                *owner = next;
                 next += 1;
             }
             stays
@@ -212,7 +214,7 @@ impl LoginCounter {
         *self.owners.entry((tenant.clone(), client.cloned())).or_insert(next)
     }
 
-    /// Evaluates the row with this key, or finds the rows that it concerns.
+    /// Evaluates the row with this key, or queues the rows that it affects.
     fn recount_row(
         &mut self,
         tables: &dyn ReadTables,
@@ -221,7 +223,7 @@ impl LoginCounter {
     ) -> RowsResult<()> {
         let Some(id) = keys::tenant_of(&key) else { return Ok(()) };
         let Some(KnownTenant(tenant)) = self.tenants.get(tables, &id)? else {
-            // Forget all that was counted of a tenant that has been deleted.
+            // If a counted tenant was deleted, discard the counts.
             return if self.restores.contains_key(&id) { self.restart(tables) } else { Ok(()) };
         };
         let rows = tenant.rows(tables, now);
@@ -241,13 +243,13 @@ impl LoginCounter {
                 }
             }
             kind::PREDICATE => match read_row::<Predicate>(tables, &key)? {
-                // Its sweep writes the progress, too.
+                // The sweep rewrites the row to save its progress, which needs no new scan.
                 Some(_) if self.predicates.contains(&key) => {}
                 Some(predicate) => {
                     self.predicates.insert(key);
                     self.walk_where(&id, &predicate.matching);
                 }
-                // The sweep has written every row that it hit.
+                // The sweep has rewritten every row that the predicate matched.
                 None => {
                     self.predicates.remove(&key);
                 }
@@ -267,7 +269,7 @@ impl LoginCounter {
         Ok(())
     }
 
-    /// Makes all rows due that match exact keys, and possibly others.
+    /// Queues scans that cover at least all rows that match the exact keys of `matching`.
     fn walk_where(&mut self, id: &TenantId, matching: &Criteria) {
         self.walks.push_back(RowsToCount::new(id, Candidates::of_families(id, matching)));
         if let Some(session) = &matching.session {
@@ -277,7 +279,7 @@ impl LoginCounter {
             let whole =
                 |walk: &RowsToCount| matches!(walk.source, Candidates::All) && walk.tenant == *id;
             let waits = |walk: &RowsToCount| walk.kind == kind::SESSION && walk.after.is_none();
-            // One walk over all sessions covers all such criteria.
+            // One pending scan over all sessions is enough.
             if !matches!(source, Candidates::All)
                 || !self.walks.iter().any(|it| whole(it) && waits(it))
             {
@@ -353,7 +355,7 @@ impl LoginCounter {
         let owner = self.owner(rows.id(), None);
         let new = active.map(|it| Active { ends_s: seconds(it.row.idle_expires_at), owner });
         let old = self.active.set(hash(key), new, true);
-        // What suspends a session suspends its families, too. So they are due anyway if it resumes.
+        // Suspending a session also suspends its families, so a resume queues them anyway.
         if old.is_some() && old != new {
             let bound = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
             self.walks.push_back(RowsToCount::new(rows.id(), Candidates::Index(bound)));
@@ -363,13 +365,13 @@ impl LoginCounter {
 }
 
 impl RowsToCount {
-    /// All families that a source leads to.
+    /// Creates a scan over all families in `source`.
     fn new(tenant: &TenantId, source: Candidates) -> Self {
         Self { tenant: tenant.clone(), source, kind: kind::FAMILY, after: None }
     }
 }
 
-/// The exact keys that a cutoff or suspension names.
+/// Returns the criteria encoded in the key of a cutoff or suspension.
 fn named(key: &[u8]) -> Option<Criteria> {
     let mut matching = Criteria::default();
     match key[0] {
@@ -393,15 +395,14 @@ fn named(key: &[u8]) -> Option<Criteria> {
     Some(matching)
 }
 
-/// Whether nothing has revoked or suspended a row. An expiry has no position.
+/// Whether a row is neither revoked nor suspended. An expired root does not count as a revocation.
 fn only_expires(revoked: Option<&RevokedBy>) -> bool {
     revoked.is_none_or(RevokedBy::is_by_clock)
 }
 
-/// When a family ends by itself: with its own lifetime, or that of its session or of the family
-/// that it was created from.
+/// Returns when a family expires: the earliest expiry of the family, its session and its parent.
 fn ends_at(rows: TenantRows<'_>, row: &FamilyRow) -> RowsResult<UnixMs> {
-    // One that was created later is another one with the same id.
+    // A root that is newer than the family is a different root with the same id.
     let depends = |created: Position, revoked: &Option<RevokedBy>| {
         created <= row.created && only_expires(revoked.as_ref())
     };

@@ -15,19 +15,20 @@ use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, redis};
 
-/// Rows that are read at once. They may be large.
+/// The number of rows per scan. It is small because rows may be large.
 const PAGE_ROWS: usize = 8;
-/// Bytes of the rows of one kind that are read. A count that takes too long is lost altogether.
+/// The maximum number of bytes read per kind, because a count that times out returns nothing.
 const KIND_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A count in many short steps. It visits up to [`limits::COUNT_EXACT_MAX`] rows of each kind.
+/// Counts a revocation's matches incrementally, in up to [`limits::COUNT_EXACT_MAX`] rows of each
+/// kind.
 #[derive(Debug, Clone)]
 pub struct MatchWalk {
     matching: Criteria,
     /// Whether records count only if they are logins.
     all_users: bool,
     logins: LoginWalk,
-    /// Set when families and sessions are counted.
+    /// The running count; `None` until families and sessions have been counted.
     count: Option<MatchCount>,
     /// The kinds that are still to be counted, the current one last.
     kinds: Vec<u8>,
@@ -44,7 +45,7 @@ struct KindProgress {
 }
 
 impl MatchWalk {
-    /// A count that has not visited any row.
+    /// Creates a counter for the rows that match the criteria.
     #[must_use]
     pub fn new(matching: Criteria, counted: MatchScope) -> Self {
         // Predicates match neither kind, and a key has no other root than its subject.
@@ -58,7 +59,7 @@ impl MatchWalk {
         Self { matching, all_users: false, logins, count: None, kinds, progress }
     }
 
-    /// A count of what this revocation would end now.
+    /// Creates a counter for the rows that this revocation would end now.
     #[must_use]
     pub fn dry_run(revocation: RevokeWhere) -> Self {
         let RevokeWhere { matching, except, all_users, .. } = revocation;
@@ -120,7 +121,8 @@ impl MatchWalk {
         let from = self.progress.after.as_deref().map_or(first, keys::behind);
         let found = rows.tables.scan(&from, &to, PAGE_ROWS)?;
         for (at, value) in &found {
-            (self.progress.after, self.progress.rows) = (Some(at.to_vec()), self.progress.rows + 1);
+            self.progress.after = Some(at.to_vec());
+            self.progress.rows += 1;
             let (key, row) = match &self.progress.index {
                 // The prefix ends with the first byte of the row's key.
                 Some(prefix) => {
@@ -154,7 +156,7 @@ impl MatchWalk {
             && !redis::flush::has_removed(rows.tables, key, &head)?)
     }
 
-    /// Whether the revocation names these roots, and is what ends them.
+    /// Whether the revocation matches these roots, and is the reason that their row ends.
     fn hits(
         &self,
         rows: TenantRows<'_>,

@@ -60,7 +60,7 @@ pub(crate) fn guard<'a>(
     }
 }
 
-/// Counts a miss.
+/// Counts a failed lookup against the guesser and the tenant.
 pub(crate) fn miss(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -93,7 +93,7 @@ fn was_there(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> RowsRe
 }
 
 /// Returns the first record with an index key. Earlier releases give up after one page of ended
-/// ones.
+/// records.
 fn first(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -115,7 +115,7 @@ fn first(
     Ok(None)
 }
 
-/// `LookUpRecord`.
+/// Applies `LookUpRecord`, and counts a miss if the key is unknown.
 pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRecord) -> Outcome {
     let guard = guard(ctx.rows_of(tenant), &command.kind, Some(&command.guesser))?;
     let found = match &command.by {

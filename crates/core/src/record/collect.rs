@@ -12,11 +12,12 @@ use crate::reply::Done;
 use crate::rows::keys;
 use crate::tenant::Tenant;
 
-/// Counts only records that still existed for readers. The others are removed, too.
+/// Applies `CollectExpired`. The reply counts only the removed records that readers could still
+/// see.
 pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectExpired) -> Outcome {
     let id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
-    // Like the sweep, this leaves what has only expired because of a doubted jump of the clock.
+    // Like the sweep, skip records that have expired only because of a doubted clock jump.
     let now = if ctx.level >= Level::OF_DOUBTED_JUMPS {
         clock::surely(ctx.tables, ctx.now)?
     } else {

@@ -46,7 +46,7 @@ pub(crate) fn consume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Consume)
     Ok(Done::Consumed(Box::new(consumed)))
 }
 
-/// Evaluates the table, and writes the changes of its refusals.
+/// Evaluates rows 1 to 4 of the module's table, and applies the side effects of a refusal.
 pub(crate) fn check_code(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -56,39 +56,39 @@ pub(crate) fn check_code(
     let rows = ctx.rows_of(tenant);
     let guard = attempts::guard(rows, &command.kind, command.guesser.as_ref())?;
     let loaded = super::load(rows, &command.kind, &command.key)?;
-    // 1
+    // 1: no such record.
     let known = loaded.filter(|it| it.unspent().is_some() || it.tombstone().is_some());
     let Some(loaded) = known else {
         attempts::miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::NotFound.into());
     };
-    // 2
-    // The caller must provide exactly the required preconditions. Additional ones are also refused:
-    // a verifier for a code that was issued without a challenge is a downgrade (RFC 9700 §4.8.2).
+    // 2: the caller must provide exactly the required preconditions. Additional ones are also
+    // refused: a verifier for a code that was issued without a challenge is a downgrade (RFC 9700
+    // §4.8.2).
     if loaded.row.preconditions != command.preconditions {
         attempts::miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::PreconditionFailed.into());
     }
-    // 3
+    // 3: already consumed.
     if let Some(at) = loaded.row.consumed_at {
         let family = loaded.row.family;
         ctx.event(id, family, EventKind::RecordReplayed { kind: command.kind.clone() });
-        if let (Some(family), true) = (family, command.revoke_on_replay) {
+        if command.revoke_on_replay && let Some(family) = family {
             revoke(ctx, tenant, family)?;
         }
-        if let (Some(grant), true) = (&loaded.row.roots.grant, command.revoke_on_replay) {
+        if command.revoke_on_replay && let Some(grant) = &loaded.row.roots.grant {
             grant::end_since(ctx, tenant, grant, loaded.row.origin)?;
         }
         return Err(Refusal::Already { at, family }.into());
     }
-    // 4
+    // 4: expired.
     if let Some(at) = loaded.row.expires_at.filter(|at| ctx.now >= *at) {
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
     Ok(loaded)
 }
 
-/// Revokes what was created from a code that was presented again.
+/// Revokes the family or access tokens that were issued for a replayed code.
 fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, family: FamilyId) -> RowsResult<()> {
     let rows = outliving::revocable(ctx, tenant)?;
     let Some(mut loaded) = family::load(rows, family)? else {
@@ -136,7 +136,7 @@ pub(crate) fn spend(
     })
 }
 
-/// Converts a refusal of the code into the refusal of the new family.
+/// Wraps the refusal of a code in [`Refusal::Code`], for the reply to `CreateFamily`.
 pub(crate) fn of_code(error: Error) -> Error {
     let code = match error {
         Error::Refused(Refusal::NotFound) => CodeRefusal::NotFound,

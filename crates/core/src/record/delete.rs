@@ -18,7 +18,7 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::Tenant;
 
-/// A cut: deletes records that had its index key before `position`.
+/// A bulk deletion of the records that had an index key before `position`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RecordCut {
     pub(crate) position: Position,
@@ -62,7 +62,7 @@ pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRec
     Ok(Done::RecordDeleted { existed: true })
 }
 
-/// Deletes a record that is only hidden because the clock has jumped. The reply doesn't show it.
+/// Deletes a record that is hidden only because the clock has jumped. The reply doesn't report it.
 fn delete_if_it_may_return(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -80,7 +80,8 @@ fn delete_if_it_may_return(
     Ok(())
 }
 
-/// What remains of a deleted record: nothing, or the fact that it was consumed.
+/// Returns the tombstone that a consumed record leaves when deleted, or `None` if it was not
+/// consumed.
 pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
     row.consumed_at?;
     let value = Bytes::new();

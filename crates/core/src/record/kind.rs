@@ -20,7 +20,7 @@ use crate::tenant::Tenant;
 pub(crate) struct KindRow {
     on_expiry: OnExpiry,
     attempts: Option<AttemptLimits>,
-    /// `None` if it was never declared whether the kind holds logins.
+    /// Whether the kind holds logins; `None` if that was never declared.
     pub(super) declaration: Option<LoginDeclaration>,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn load(
     Ok(read_row(tables, &keys::record_kind(id, kind))?.unwrap_or_default())
 }
 
-/// Returns the settings of a kind. They are pinned, so this reads no disk.
+/// Returns the settings of a kind. They are pinned in memory, so this does no disk I/O.
 pub(crate) fn settings(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -67,7 +67,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKin
     }
     let RecordKindSettings { on_expiry, attempts } = command.settings;
     let mut row = KindRow { on_expiry, attempts, ..old.unwrap_or_default() };
-    // Programs that don't know the setting must not erase it.
+    // Preserve the declaration if the caller omits it, as older clients do.
     if let Some(logins) = command.logins {
         let previous = row.declaration.unwrap_or_default();
         row.declaration = Some(previous.changed(tenant, logins, ctx.position));

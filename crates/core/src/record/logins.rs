@@ -1,7 +1,7 @@
 //! Decides which records a logout of all users ends.
 //!
 //! That logout is an ordinary cutoff of the tenant, so it replaces the tenant's previous cutoff.
-//! Records that are no logins ignore it. They are compared with the last revocation of the whole
+//! Records that are not logins ignore it. They are compared with the last revocation of the whole
 //! tenant instead, whose position stays in the tenant's row.
 //!
 //! | # | a record | is a login |
@@ -47,28 +47,29 @@ const KEPT_KINDS: [&str; 12] = [
 const KEPT_OIDC_MODELS: [&str; 4] =
     ["Client", "InitialAccessToken", "RegistrationAccessToken", "ReplayDetection"];
 
-/// The newest cutoffs without criteria, in a tenant whose users were all logged out at some time.
+/// The positions of the latest tenant-wide cutoffs. Stored from the first logout of all users on.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TenantCutoffs {
     all_users: Position,
-    /// Zero if the whole tenant was never revoked.
+    /// The position of the last revocation of the whole tenant; zero if there was none.
     whole_tenant: Position,
-    /// The revocation of the whole tenant before that one, so that no record is counted for both.
+    /// The tenant-wide revocation before `whole_tenant`, kept so that no record is counted for
+    /// both.
     previous: Position,
 }
 
-/// Whether a kind holds logins, and what had ended before that was declared.
+/// Declares whether a kind holds logins, and preserves the effect of earlier logouts and restores.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct LoginDeclaration {
     /// `None`: the default rules decide.
     pub(super) logins: Option<bool>,
     /// The declaration applies to the logouts and restores after this position.
     since: Position,
-    /// The last earlier logout that ended the records which are logins by default.
+    /// The last logout before `since` that ended the records that are logins by default.
     logins_ended: Position,
-    /// The last earlier logout that ended the other records.
+    /// The last logout before `since` that ended the records that are not logins by default.
     others_ended: Position,
-    /// The last earlier restore that ended the records without roots.
+    /// The last restore before `since` that ended the records without roots.
     restored: Position,
 }
 
@@ -85,7 +86,8 @@ impl LoginDeclaration {
         }
     }
 
-    /// Returns the last logout of all users that ended such records of the kind, or zero.
+    /// Returns the last logout of all users that ended the kind's records with this default, or
+    /// zero.
     fn last_logout(&self, tenant: &Tenant, is_login_by_default: bool) -> Position {
         let is_login = self.logins.unwrap_or(is_login_by_default);
         match tenant.cutoffs {
@@ -149,8 +151,9 @@ pub(crate) fn stored_roots<'a>(
     roots_since(rows, kind, row, row.rooted)
 }
 
-/// Returns the roots of a record that is about to be put in place of the active record `before`.
-/// A late save has an origin before the logout, but so has each new version of a kept record.
+/// Returns the roots of a record that is about to replace the active record `before`. An origin
+/// before a logout marks a late write, unless the record is a new version of one that survived the
+/// logout.
 pub(super) fn new_roots<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -213,7 +216,8 @@ fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
     // A consent of node-oidc-provider. An app's own `RefreshGrant` must not count as one.
     let is_consent =
         kind.strip_suffix("Grant").is_some_and(|prefix| !prefix.ends_with(char::is_alphanumeric));
-    // Go's vault makes a new entry from a placeholder that expires.
+    // The Go vault creates each entry from an expiring placeholder, which must not count as a
+    // login.
     let is_kept_kind = KEPT_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
     !(row.is_lasting() || is_kept_kind || is_kept_model || is_consent)
 }

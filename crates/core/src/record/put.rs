@@ -29,7 +29,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     if let Some(name) = &command.roots.session
         && let Some(session) = session::load(ctx.rows_of(tenant), name)?
     {
-        // A record that belongs to a session is as old as the session.
+        // A record that belongs to a session inherits the session's origin.
         let read = session.row.authenticated_at;
         row.authenticated_at = Some(row.authenticated_at.map_or(read, |own| own.min(read)));
         row.origin = row.origin.min(read);
@@ -80,7 +80,7 @@ fn replaceable(
     }
 }
 
-/// When a record expires: after `lifetime`, or at the time that the caller gave.
+/// Returns a record's expiry: the caller's absolute time, or else now plus `lifetime`.
 pub(super) fn ends_at(
     ctx: &Context<'_>,
     lifetime: Option<DurationMs>,
@@ -97,7 +97,7 @@ pub(super) fn ends_at(
     Ok(Some(at))
 }
 
-/// Returns the index keys, each with the position since which the record has it.
+/// Returns the index keys, each with the position at which it was added to the record.
 pub(super) fn index_keys(
     before: Option<&RecordRow>,
     index: &[KeyDigest],
@@ -110,8 +110,8 @@ pub(super) fn index_keys(
     index.iter().map(|digest| IndexKey { digest: *digest, since: since(digest) }).collect()
 }
 
-/// A record that is created from another one gets its origin and its grant. The other one may be
-/// consumed already, which is the usual case.
+/// Passes the origin and grant of `source` on to a record that is created from it. The source is
+/// usually consumed already.
 fn inherit(
     ctx: &Context<'_>,
     tenant: &Tenant,

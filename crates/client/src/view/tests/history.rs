@@ -1,5 +1,5 @@
 //! Random histories of one tenant, the events that watchers must receive, and the access tokens
-//! that were made meanwhile.
+//! that were issued meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,17 +22,17 @@ pub(super) fn tenant() -> TenantId {
     TenantId::new("acme").unwrap()
 }
 
-/// One request. Its numbers are reduced to what exists.
+/// A random request. Its numbers are taken modulo the number of available choices.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Act {
     pub(super) what: u8,
-    /// Subject, client, device, and whether they are named.
+    /// Bits that select the subject, client and device, and the optional fields to set.
     pub(super) who: u8,
-    /// Number of the session, family or token.
+    /// Index of the session, family or token.
     pub(super) pick: u8,
 }
 
-/// An access token, the position at which it was made, and its expiry.
+/// An access token, the position at which it was issued, and its expiry.
 #[derive(Clone)]
 pub(super) struct Token {
     pub(super) claims: AccessClaims,
@@ -92,7 +92,7 @@ impl Replies for CollectedReplies {
     fn digest(&mut self, _: Position, _: StateDigest) {}
 }
 
-/// Everything that happened.
+/// The committed entries of a test, with the resulting state, events and tokens.
 #[derive(Default)]
 pub(super) struct History {
     pub(super) committed: Vec<Entry>,
@@ -125,7 +125,7 @@ impl History {
         history
     }
 
-    /// Applies several requests in one entry, after a pause.
+    /// Advances the clock by `delay`, then applies several requests in one entry.
     pub(super) fn step(&mut self, acts: &[Act], pause: DurationMs) {
         self.clock = DurationMs(self.clock.0 + pause.0);
         let operations: Vec<_> = acts.iter().map(|act| self.operation(*act)).collect();

@@ -1,6 +1,7 @@
-//! Decides which replies report an end, from the classification of their operations.
+//! Decides which replies report that a token or session was invalidated, based on the
+//! classification of their operations.
 //!
-//! A repeated end counts, although it changes nothing: its caller relies on it as on the first.
+//! A repeated invalidation counts although it changes nothing, because its caller relies on it.
 
 use crate::command::ending::LocalImpact;
 use crate::command::{Consume, Operation, Part, Transact};
@@ -11,7 +12,7 @@ use crate::reply::{CodeRefusal, Done, Refusal, Reply, TransactionRun};
 /// Whether nodes check the records of a kind locally.
 type IsLocal<'a> = &'a dyn Fn(&RecordKind) -> bool;
 
-/// If a reply reports an end, returns the position that no local check may miss from then on.
+/// If a reply reports an invalidation, returns the position that all later local checks must see.
 #[must_use]
 pub fn end_of(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Option<Position> {
     let ends = match operation.classify().1 {
@@ -38,7 +39,7 @@ fn by_reply(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Opti
     };
     let ends = match operation {
         Operation::Rotate(_) => match outcome {
-            // This is also what the retry of a reuse gets.
+            // The retry of a reuse also gets this refusal.
             Err(Refusal::Revoked(by)) => return Some(by.position),
             Err(Refusal::Reused(reuse)) => reuse.revoked,
             _ => false,
@@ -50,7 +51,7 @@ fn by_reply(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Opti
         }
         Operation::Consume(code) => consumes(code),
         Operation::Transact(transact) => return of_transaction(transact, reply, is_local),
-        // Without a rule for its replies, each of them counts.
+        // For any other operation, conservatively treat every reply as an invalidation.
         _ => true,
     };
     ends.then_some(reply.position)
@@ -68,7 +69,7 @@ fn of_transaction(transact: &Transact, reply: &Reply, is_local: IsLocal<'_>) -> 
             (branch.get(*operation as usize).and_then(|part| of_part((part, answer))), false)
         }
     };
-    // It may have failed because another caller has just ended the same thing.
+    // The transaction may have failed because another caller has just invalidated its target.
     let intended = transact.then.iter().filter(|_| !is_whole);
     intended.filter_map(|part| of_part((part, reply))).chain(ran).max()
 }

@@ -1,8 +1,9 @@
-//! The credentials in a backup: what lets a program call the cluster, or receive its events.
+//! The credentials in a backup, which let a program call the cluster or receive its events.
 //!
-//! One that was ended after the backup is valid again after a restore, and restores often follow a
-//! break-in. So a restore lists them all, and can end them. Identities, their roles and the
-//! settings of clients and streams stay, so that the operator only has to hand out new secrets.
+//! A credential that was revoked after the backup is valid again after a restore, and restores
+//! often follow a breach. So a restore lists all credentials, and can revoke them. Identities,
+//! their roles and the settings of clients and streams stay, so that the operator only has to issue
+//! new secrets.
 
 use std::sync::Arc;
 
@@ -23,24 +24,24 @@ use crate::tables::{KeyRange, Pages, RowsResult};
 /// A credential in a backup. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// The identity, client or stream that it belongs to.
+    /// The name of the identity, client or stream that owns the credential.
     pub name: String,
-    /// The tenant of that client or stream.
+    /// The tenant of the client or stream; `None` for an identity.
     pub tenant: Option<TenantId>,
-    /// What it is.
+    /// The type of the credential.
     pub kind: CredentialKind,
-    /// When it expires; `None`: never.
+    /// When the credential expires; `None` if it never does.
     pub ends_at: Option<UnixMs>,
 }
 
 /// The kinds of credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CredentialKind {
-    /// The API key of an identity with this number.
+    /// An identity's API key, identified by its number.
     ApiKey(u32),
-    /// The certificates with this name, which prove an identity.
+    /// A certificate name that authenticates an identity.
     Certificate(Arc<str>),
-    /// The secret of an OAuth client with this number.
+    /// An OAuth client's secret, identified by its number.
     ClientSecret(u32),
     /// A stream that is not disabled.
     Stream,
@@ -79,7 +80,7 @@ pub(super) fn of_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
     Ok(found)
 }
 
-/// Ends everything that [`of_row`] finds.
+/// Revokes every credential that [`from_row`] reports.
 pub(super) fn end_all(ctx: &mut Context<'_>) -> RowsResult<()> {
     change_all(ctx, keys::all_identities(), |kept: &mut KeptIdentity| {
         kept.identity.keys.clear();

@@ -1,8 +1,8 @@
-//! Which records can return from a backup, into a new cluster or a running one.
+//! Selects the records that can be restored from a backup, into a new cluster or a running one.
 //!
-//! A cluster remembers everything that was revoked, but not who deleted a record, or why: a
-//! deleted session is a logout. So only records return that last until they are deleted, and that
-//! can't stand for a login: without an end, roots or a family, in kinds that are not consumed.
+//! A cluster remembers all revocations, but not who deleted a record, or why: a deleted session is
+//! a logout. So a record is restorable only if it is permanent and can't represent a login: it has
+//! no expiry, roots or family, and its kind is never consumed.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::rows::keys::{self, kind};
 use crate::tables::TablesError;
 use crate::tenant::TenantRow;
 
-/// A record that can be put again.
+/// A permanent record that can be restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastingRecord {
     /// The record's kind.
@@ -34,8 +34,8 @@ pub struct LastingRecord {
 
 impl Survey {
     pub(super) fn add_tenant(&mut self, id: TenantId, tenant: TenantRow) {
-        // What an earlier restore has hidden is still in the backup, and must stay hidden even if
-        // no consumed record of its kind is left.
+        // Records that an earlier restore has hidden are still in the backup. They must stay hidden
+        // even if no consumed record of their kind is left.
         match tenant.restored.filter(|restored| !restored.kept).map(|restored| restored.one_time) {
             Some(Some(kinds)) => kinds.into_iter().for_each(|kind| self.add_one_time(&id, kind)),
             Some(None) => drop(self.one_time.insert(id.clone(), None)),
@@ -44,7 +44,8 @@ impl Survey {
         self.tenants.insert(id);
     }
 
-    /// Nothing returns of a kind that is declared to hold logins, as of one that is consumed.
+    /// Treats a kind that is declared to hold logins as a one-time kind, so that it is not
+    /// restored.
     pub(super) fn add_kind(&mut self, tenant: &TenantId, key: &[u8], row: &KindRow) {
         if row.logins() == Some(true)
             && let Some(kind) = keys::record::kind_of(key)
@@ -75,13 +76,13 @@ impl Survey {
         kinds.is_some_and(|kinds| kinds.as_ref().is_none_or(|kinds| kinds.contains(kind)))
     }
 
-    /// Returns the kinds of records that can return, each with its tenant and number of records.
+    /// Returns the restorable kinds of records, each with its tenant and number of records.
     pub fn lasting_kinds(&self) -> impl Iterator<Item = (&TenantId, &RecordKind, u64)> {
         let all = self.lasting.iter().map(|((tenant, kind), records)| (tenant, kind, *records));
         all.filter(|(tenant, kind, _)| !self.is_one_time(tenant, kind))
     }
 
-    /// Returns the record in a row of the backup, if it belongs to this tenant and can return.
+    /// Returns the record in a row of the backup, if it belongs to this tenant and is restorable.
     ///
     /// # Errors
     /// [`TablesError`] if the state machine did not write this row.

@@ -1,4 +1,4 @@
-//! Decodes a row's key into fields, with the words from the [table](crate::rows::kinds).
+//! Decodes a row's key into the fields that the [table of kinds](crate::rows::kinds) declares.
 
 use serde::{Serialize, Serializer};
 
@@ -16,7 +16,7 @@ pub(crate) enum Field {
     Millis(u64),
     /// A digest. Contains only its number of bytes.
     Hidden(usize),
-    /// The row that an index entry leads to.
+    /// The key of the row that an index entry points to.
     Row(Fields),
 }
 
@@ -33,8 +33,8 @@ impl Serialize for Field {
     }
 }
 
-/// The fields of a key, starting with the name of its kind. If this release did not write the key,
-/// the last field is `damaged_key`.
+/// Returns the fields of a key, starting with the name of its kind. If this release can't parse the
+/// key, the last field is `damaged_key`.
 pub(crate) fn fields(key: &[u8]) -> Fields {
     let mut reader = Reader { rest: key.get(1..).unwrap_or_default(), fields: Vec::new() };
     reader.push("kind", Field::Text(kind_name(key).to_owned()));
@@ -56,8 +56,8 @@ impl Reader<'_> {
         Some(())
     }
 
-    fn word(&mut self, name: &'static str, word: impl ToString) -> Option<()> {
-        self.push(name, Field::Text(word.to_string()))
+    fn word(&mut self, name: &'static str, value: impl ToString) -> Option<()> {
+        self.push(name, Field::Text(value.to_string()))
     }
 
     fn bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
@@ -77,13 +77,13 @@ impl Reader<'_> {
         self.word(name, std::str::from_utf8(text).ok()?)
     }
 
-    /// The rest of the key, if it is not empty.
+    /// Reads the rest of the key as text, unless it is empty.
     pub(crate) fn rest(&mut self, name: &'static str) -> Option<()> {
         let text = std::mem::take(&mut self.rest);
         if text.is_empty() { Some(()) } else { self.word(name, std::str::from_utf8(text).ok()?) }
     }
 
-    /// Positions and generations are strings in JSON.
+    /// Reads a 64-bit number, such as a position or generation. It becomes a string in JSON.
     pub(crate) fn number(&mut self, name: &'static str) -> Option<()> {
         let number = u64::from_be_bytes(self.bytes()?);
         self.word(name, number)
@@ -104,7 +104,7 @@ impl Reader<'_> {
         self.word("family", family)
     }
 
-    /// For rows without a tenant.
+    /// Reads the empty tenant name of a cluster-wide row.
     pub(crate) fn no_tenant(&mut self) -> Option<()> {
         self.bytes().filter(|none| *none == [0; 2]).map(|_| ())
     }
@@ -113,7 +113,7 @@ impl Reader<'_> {
         self.text("tenant")
     }
 
-    /// The row that an entry of an index by due time leads to.
+    /// Reads the target key of an expiry or lease index entry.
     pub(crate) fn target(&mut self) -> Option<()> {
         let target = fields(std::mem::take(&mut self.rest));
         self.push("of", Field::Row(target))
@@ -129,7 +129,7 @@ impl Reader<'_> {
         self.word("chain", chain)
     }
 
-    /// The key of the row that counts the others ends here.
+    /// Calls `read` unless the key ends here, as the key of a kind's counter row does.
     fn unless_counted(&mut self, read: impl FnOnce(&mut Self) -> Option<()>) -> Option<()> {
         if self.rest.is_empty() { Some(()) } else { read(self) }
     }
@@ -160,7 +160,7 @@ impl Reader<'_> {
         self.word("database", number)
     }
 
-    /// The place and the name of a Redis key. The name of a session is a secret.
+    /// Skips the sort prefix of a Redis key and redacts its name, which may be a session's secret.
     pub(crate) fn redis_name(&mut self) -> Option<()> {
         self.bytes::<6>()?;
         let name = std::mem::take(&mut self.rest);
@@ -181,7 +181,7 @@ impl Reader<'_> {
         match self.byte()? {
             suspension::SUBJECT => self.text("subject"),
             suspension::CLIENT => self.text("client"),
-            // Its name is empty, because the whole tenant is suspended.
+            // The name is empty, because the whole tenant is suspended.
             suspension::TENANT => self.bytes().filter(|len| *len == [0; 2]).map(|_| ()),
             _ => None,
         }

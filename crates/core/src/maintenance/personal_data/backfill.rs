@@ -57,7 +57,7 @@ pub(crate) fn begin(ctx: &mut Context<'_>, before: Level) -> RowsResult<()> {
     Ok(())
 }
 
-/// Takes another step if one is missing. Returns whether it did.
+/// Runs another step if the backfill is unfinished. Returns whether it did.
 pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     let key = keys::subject::backfill();
     let Some(old) = ctx.tables.get(&key)? else { return Ok(false) };
@@ -68,7 +68,7 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     Ok(true)
 }
 
-/// Called by the sweep: takes another step.
+/// Runs another step of the backfill. Called by the sweep.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let old = ctx.tables.get(key)?.expect("the caller has found it");
     let progress = step(ctx, decode_row(&old)?, rows_max)?;

@@ -23,8 +23,8 @@ use crate::session::{SessionRow, devices};
 use crate::signals::tracked::Tracked;
 use crate::tables::{ReadTables, RowsResult};
 
-/// The names under which the index by subject lists a row. Families are listed by
-/// [`index::retire`] instead, because their rows don't say whether they are.
+/// Returns the names under which the subject index lists a row. Families are handled by
+/// [`index::retire`] instead, because their rows don't record whether they are listed.
 pub(super) fn names_in(
     tables: &dyn ReadTables,
     key: &[u8],
@@ -51,12 +51,12 @@ pub(crate) fn unlist(ctx: &mut Context<'_>, key: &[u8], value: &[u8]) -> RowsRes
     subject_index::update(ctx, key, &names, &[])
 }
 
-/// For rows that are found by the subject's name.
+/// Matches every row, for kinds whose keys already contain the subject.
 pub(crate) fn is_named(_: &dyn ReadTables, _: Candidate<'_>) -> RowsResult<bool> {
     Ok(true)
 }
 
-/// A roster contains the families that count towards a cap. It is removed with the last family.
+/// Removes a cap's roster once the subject has no indexed family left.
 pub(crate) fn roster(ctx: &Context<'_>, of: Candidate<'_>, _: Position) -> RowsResult<Remainder> {
     let families = keys::family_index(of.id, keys::index::SUBJECT, &[of.subject.as_str()]);
     let is_last = index::scan(ctx.tables, &families, None, 1)?.is_empty();
@@ -82,9 +82,13 @@ pub(crate) fn without_name(
         Some(dead) => dead.reason = None,
         None => row.die(by_cutoff(ctx, cutoff)),
     }
-    (row.subject, row.device, row.ip) = (nobody(), None, None);
-    (row.suspended, row.binding) = (None, Binding::default());
-    (row.attributes, row.payload) = (Vec::new(), Bytes::new());
+    row.subject = nobody();
+    row.device = None;
+    row.ip = None;
+    row.suspended = None;
+    row.binding = Binding::default();
+    row.attributes = Vec::new();
+    row.payload = Bytes::new();
     Ok(Remainder::Row(row.encode()))
 }
 
@@ -110,8 +114,11 @@ pub(crate) fn session_without_name(
     }
     let dead = row.dead.take().map(|dead| RevokedBy { reason: None, ..dead });
     row.dead = Some(dead.unwrap_or_else(|| by_cutoff(ctx, cutoff)));
-    (row.subject, row.device, row.proof) = (nobody(), None, None);
-    (row.attributes, row.payload) = (Vec::new(), Bytes::new());
+    row.subject = nobody();
+    row.device = None;
+    row.proof = None;
+    row.attributes = Vec::new();
+    row.payload = Bytes::new();
     Ok(Remainder::Row(encode(&row)))
 }
 
@@ -219,8 +226,8 @@ pub(crate) fn without_changes(
     Ok(if row.changes.is_empty() { Remainder::Nothing } else { Remainder::Row(encode(&row)) })
 }
 
-/// Finds expiry index entries that lead to removed rows, or to the cutoff that is removed with its
-/// mark.
+/// Whether an expiry index entry points to a removed row, or to the cutoff that is removed with the
+/// erasure mark.
 pub(crate) fn led_to_subject(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let target = keys::expiry_target(row.key).filter(|it| LED_TO.contains(&it[0]));
     let of_tenant = |target: &&[u8]| keys::tenant_of(target).as_ref() == Some(row.id);
@@ -236,13 +243,13 @@ pub(crate) fn nothing(_: &Context<'_>, _: Candidate<'_>, _: Position) -> RowsRes
     Ok(Remainder::Nothing)
 }
 
-/// The row is removed a day after the revocation is complete.
+/// Whether a predicate names the subject. Its row is removed a day after the revocation completes.
 pub(crate) fn is_revocation_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<Predicate>(row.bytes)?.matching.subject.as_ref() == Some(row.subject))
 }
 
-/// The row is kept until the token expires, which is soon: its claims are needed to keep it
-/// revoked.
+/// Whether a tracked access token belongs to the subject. Its row stays until the token expires,
+/// because the claims are needed to keep the token revoked.
 pub(crate) fn is_token_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let is_count = keys::tracked_index(row.key).is_none();
     Ok(!is_count && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))

@@ -1,4 +1,4 @@
-//! Where the rows of a subject are searched, with and without the index by subject.
+//! The key ranges and indexes to search for a subject's rows, with and without the subject index.
 
 use crate::context::level::Level;
 use crate::context::subject_index::NameDigest;
@@ -12,7 +12,7 @@ use crate::tables::KeyRange;
 pub(super) enum RowSource {
     /// The rows in a range.
     Rows(KeyRange),
-    /// The rows that the index entries with this prefix lead to.
+    /// The rows that the index entries with this prefix point to.
     Index(Vec<u8>),
 }
 
@@ -20,7 +20,7 @@ pub(super) enum RowSource {
 /// must never change within a level, because a `SubjectCursor` contains the index of a source.
 const SEARCHED: &[u8] = &[
     kind::FEED,
-    // Before sessions and families, which are needed to find out whose record it is.
+    // Records come before sessions and families, which are needed to determine a record's owner.
     kind::RECORD,
     kind::FAMILY,
     kind::SESSION,
@@ -45,7 +45,7 @@ const fn is_searched(kind: u8) -> bool {
     at < SEARCHED.len()
 }
 
-macro_rules! finds {
+macro_rules! is_covered {
     ([nobody] $name:ident) => {
         true
     };
@@ -54,20 +54,20 @@ macro_rules! finds {
     };
 }
 
-macro_rules! finds_all {
+macro_rules! assert_all_covered {
     ($(
-        $(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+        $(#[$doc:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
             clock $clock:tt person $person:tt backup $backup:tt due $due:tt
     )*) => {
         $(const _: () = assert!(
-            finds!($person $name),
-            concat!("add ", stringify!($name), " to SEARCHED: erasures would skip its rows"),
+            is_covered!($person $name),
+            concat!("add ", stringify!($name), " to SEARCH_ORDER: erasures would skip its rows"),
         );)*
     };
 }
-every_kind!(finds_all);
+every_kind!(assert_all_covered);
 
-/// The sources without the index by subject. They contain the rows of other subjects, too.
+/// Returns the ranges to search without the subject index. They include other subjects' rows.
 pub(super) fn unindexed(
     id: &TenantId,
     subject: &SubjectId,
@@ -85,7 +85,8 @@ pub(super) fn unindexed(
     SEARCHED.iter().filter(is_searched).flat_map(|kind| ranges(id, subject, *kind)).collect()
 }
 
-/// The sources with the index by subject. The records of a family or session are found through it.
+/// Returns the sources to search with the subject index. Records of a family or session are found
+/// through that root.
 pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<RowSource> {
     let name = subject.as_str();
     let listed =
@@ -108,13 +109,13 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<R
         | kind::REDIS_KEY
         | kind::TRACKED
         | kind::EXPIRY => vec![listed(*kind)],
-        // Their keys begin with the subject, or there are few of them: `limits::PREDICATES_MAX`.
+        // The other kinds are keyed by subject, or have few rows (`limits::PREDICATES_MAX`).
         other => ranges(id, subject, other).into_iter().map(RowSource::Rows).collect(),
     };
     SEARCHED.iter().flat_map(of_kind).collect()
 }
 
-/// The ranges that contain all rows of a kind that may be about a subject.
+/// Returns the ranges that contain all rows of a kind that may be about a subject.
 fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
     let name = subject.as_str();
     match kind {
@@ -131,7 +132,8 @@ fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
             masks.map(|mask| range(keys::cutoff(id, mask, names))).collect()
         }
         kind::EXPIRY => vec![keys::all(kind::EXPIRY)],
-        // Not for `named` kinds: all rows in their sources count as the subject's.
+        // A `named` kind must not reach this arm, because all rows in its range count as the
+        // subject's.
         other => vec![keys::all_of_tenant(other, id)],
     }
 }

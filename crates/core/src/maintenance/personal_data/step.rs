@@ -11,7 +11,7 @@ use crate::limits;
 use crate::rows::keys::{self, kind};
 use crate::tables::{KeyRange, Pages, ReadTables, RowsResult};
 
-/// The work that one step has done, and may still do.
+/// Tracks the rows and bytes that one step has processed, against its limits.
 pub(super) struct Step {
     rows_max: usize,
     rows: Cell<usize>,
@@ -19,7 +19,7 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// A step that visits up to `rows_max` rows, and at least one.
+    /// Creates a budget for up to `rows_max` rows. The first row is always admitted.
     pub(super) fn new(rows_max: usize) -> Self {
         let rows_max = rows_max.min(limits::SWEEP_ROWS_MAX as usize);
         Self { rows_max, rows: Cell::new(0), bytes: Cell::new(0) }
@@ -38,13 +38,13 @@ impl Step {
         self.bytes.update(|counted| counted + bytes);
     }
 
-    /// The same rows, but all bytes that are read count for this step.
+    /// Wraps `tables` so that all bytes read are charged to this step.
     pub(super) fn counting<'a>(&'a self, tables: &'a dyn ReadTables) -> CountedReads<'a> {
         CountedReads { step: self, tables }
     }
 }
 
-/// See [`Step::counting`].
+/// A wrapper around the tables that charges all bytes read to a [`StepBudget`].
 pub(super) struct CountedReads<'a> {
     step: &'a Step,
     tables: &'a dyn ReadTables,
@@ -68,15 +68,15 @@ impl ReadTables for CountedReads<'_> {
     }
 }
 
-/// Returns the rows of a range one by one. It reads so few rows ahead that they have less than
-/// [`limits::SUBJECT_STEP_BYTES`] together, however large they are.
+/// Iterates over the rows of a range. Its read-ahead stays below [`limits::SUBJECT_STEP_BYTES`],
+/// even for rows of the maximum size.
 pub(super) struct RowCursor {
     pages: Pages,
     page: std::vec::IntoIter<(Bytes, Bytes)>,
 }
 
 impl RowCursor {
-    /// The rows of one kind in a range, after the key `after`.
+    /// Creates a cursor over a range within one kind, starting after the key `after`.
     pub(super) fn new(range: KeyRange, after: Option<&[u8]>) -> Self {
         let (begin, to) = range;
         let rows = match begin[0] {

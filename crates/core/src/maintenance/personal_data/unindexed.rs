@@ -11,10 +11,10 @@ use crate::maintenance::dispatch;
 use crate::rows::keys;
 use crate::tables::RowsResult;
 
-/// The size of the subject's rows in bytes at which a step is full.
+/// A step ends once it has found this many bytes of the subject's rows.
 const FOUND_BYTES: usize = 1 << 20;
 
-/// Erases the next rows of one source. Returns their number, and where to continue.
+/// Erases the next rows of one source. Returns their number and the next cursor.
 pub(super) fn erase(
     ctx: &mut Context<'_>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,

@@ -1,4 +1,4 @@
-//! Finds the rows of a subject one after the other, and can continue at any of them.
+//! A resumable scan over the rows of a subject.
 //!
 //! ```text
 //!  source ─▶ row ─▶ is it the subject's? ─▶ for a family or session: its records ─▶ the row itself
@@ -19,35 +19,35 @@ use crate::maintenance::dispatch;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 
-/// The number of the first source in a walk through the indexes. Places with lower numbers belong
-/// to a walk without the index by subject.
+/// The number of the first source in an indexed scan. Cursors with lower numbers belong to a scan
+/// without the subject index.
 const FIRST_INDEXED: u8 = 128;
 
-/// A pass over the rows of a subject.
+/// A resumable scan over the rows of a subject.
 pub(super) struct SubjectWalk<'a> {
     id: &'a TenantId,
     subject: &'a SubjectId,
     erases: bool,
     sources: Vec<RowSource>,
     place: SubjectCursor,
-    /// The rest of the current source.
+    /// The remaining rows of the current source.
     cursor: Option<RowCursor>,
     root: Option<PendingRoot>,
 }
 
-/// A family or session that is returned after its records. Once it is erased, nothing shows whose
-/// records these are.
+/// A family or session that is returned after its records, because erasing it removes their only
+/// link to the subject.
 struct PendingRoot {
-    /// The index entry that led to it.
+    /// The index entry that points to the root.
     entry: Bytes,
     row: SubjectRow,
-    /// The prefix of the index entries of its records.
+    /// The key prefix of the index entries of the root's records.
     records: Vec<u8>,
 }
 
 impl<'a> SubjectWalk<'a> {
-    /// The walk of an erasure, which needs a complete index. An erasure that began without the
-    /// index begins again with it, and no longer finds what it has erased.
+    /// Creates the scan of an erasure, which needs a complete index. An erasure that began without
+    /// the index restarts with it; rows that it has already erased no longer match.
     pub(super) fn of_erasure(
         id: &'a TenantId,
         subject: &'a SubjectId,
@@ -59,8 +59,8 @@ impl<'a> SubjectWalk<'a> {
         Self { id, subject, erases: true, sources, place, cursor: None, root: None }
     }
 
-    /// The walk of an export. An export that began without the index continues without it, so that
-    /// it returns no row twice.
+    /// Creates the scan of an export. An export that began without the index continues without it,
+    /// so that it returns no row twice.
     pub(super) fn of_export(
         tables: &dyn ReadTables,
         id: &'a TenantId,
@@ -98,7 +98,7 @@ impl<'a> SubjectWalk<'a> {
         Ok(None)
     }
 
-    /// Where to continue; `None` at the end.
+    /// Returns the cursor at which to resume, or `None` if the scan is complete.
     pub(super) fn into_place(self) -> Option<SubjectCursor> {
         self.source().is_some().then_some(self.place)
     }
@@ -107,7 +107,7 @@ impl<'a> SubjectWalk<'a> {
         self.sources.get(usize::from(self.place.source % FIRST_INDEXED))
     }
 
-    /// Moves on by one row of the current source, or to the next source.
+    /// Advances by one row of the current source, or to the next source.
     fn visit_source(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectRow>> {
         let Some(source) = self.sources.get(usize::from(self.place.source % FIRST_INDEXED)) else {
             return Ok(None);
@@ -120,7 +120,8 @@ impl<'a> SubjectWalk<'a> {
             RowCursor::new(range, self.place.after.as_deref())
         });
         let Some((key, value)) = cursor.next(tables)? else {
-            (self.place, self.cursor) = (SubjectCursor::at(self.place.source + 1), None);
+            self.place = SubjectCursor::at(self.place.source + 1);
+            self.cursor = None;
             return Ok(None);
         };
         let found = match source {
@@ -140,14 +141,15 @@ impl<'a> SubjectWalk<'a> {
         }
     }
 
-    /// Moves on by one record of a family or session. After the last one, returns the root itself.
+    /// Advances by one record of a family or session. After the last record, returns the root
+    /// itself.
     fn visit_record(
         &mut self,
         tables: &dyn ReadTables,
         root: PendingRoot,
     ) -> RowsResult<Option<SubjectRow>> {
         let (first, to) = keys::range(root.records.clone());
-        // The place may be from another root, which was removed since the last step.
+        // The cursor may belong to another root, which was removed since the last step.
         let after = self.place.after_record.take().filter(|it| it.starts_with(&root.records));
         let from = after.map_or(first, |after| keys::behind(&after));
         let Some((entry, _)) = tables.scan(&from, &to, 1)?.pop() else {
@@ -155,11 +157,12 @@ impl<'a> SubjectWalk<'a> {
             return Ok(Some(root.row));
         };
         let found = self.follow(tables, &root.records, &entry)?;
-        (self.place.after_record, self.root) = (Some(entry.to_vec()), Some(root));
+        self.place.after_record = Some(entry.to_vec());
+        self.root = Some(root);
         Ok(found)
     }
 
-    /// Returns the row that an index entry under `prefix` leads to, if it is the subject's.
+    /// Returns the target row of an index entry under `prefix`, if the row belongs to the subject.
     fn follow(
         &self,
         tables: &dyn ReadTables,
@@ -180,7 +183,7 @@ impl<'a> SubjectWalk<'a> {
         self.filter(tables, Some(entry), (key, value))
     }
 
-    /// Returns a row if it is the subject's. `entry` is the index entry that led to it.
+    /// Returns a row if it belongs to the subject. `entry` is the index entry that points to it.
     fn filter(
         &self,
         tables: &dyn ReadTables,
@@ -199,7 +202,7 @@ impl<'a> SubjectWalk<'a> {
     }
 }
 
-/// The name under which the records of a family or session are listed, from the key of its row.
+/// Returns the name under which the records of a family or session are indexed, given its key.
 fn root_name(key: &[u8]) -> Option<NameDigest> {
     match key[0] {
         kind::FAMILY => keys::family_of(key).map(|(_, family)| NameDigest::of_family(family)),

@@ -1,4 +1,4 @@
-//! Lists revocations and suspensions, each with what it concerns.
+//! Lists revocations and suspensions with their targets.
 
 use super::if_known;
 use super::newest::NewestFirst;
@@ -15,19 +15,19 @@ use crate::rows::keys::{self, kind};
 use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
-/// The most changes of one command that are listed.
+/// The maximum number of changes listed per command.
 const CHANGES_MAX: usize = 16;
 
 /// A revocation or a suspension.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ending {
-    /// When and why it was made.
+    /// The time, cause and reason of the revocation or suspension.
     pub by: RevokedBy,
-    /// What it concerns.
+    /// The affected logins.
     pub target: EndingTarget,
 }
 
-/// What a revocation or a suspension concerns.
+/// The target of a revocation or a suspension.
 #[derive(Debug, Clone, PartialEq)]
 pub enum EndingTarget {
     /// One login.
@@ -48,14 +48,15 @@ impl Ending {
 pub struct NewestEndings(NewestFirst);
 
 impl NewestEndings {
-    /// Those before a position.
+    /// Lists the revocations before the position `before`.
     #[must_use]
     pub fn new(id: &TenantId, before: Position) -> Self {
         let kinds = [kind::PREDICATE, kind::REVOCATION, kind::FEED];
         Self(NewestFirst::new(kinds.map(|kind| keys::all_of_tenant(kind, id).0).into(), before))
     }
 
-    /// Returns the next revocations, perhaps none, and before which position the others are.
+    /// Returns the next revocations, possibly none, and the position before which the listing
+    /// continues.
     ///
     /// # Errors
     /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.

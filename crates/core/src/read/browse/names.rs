@@ -1,22 +1,22 @@
-//! Finds the names in an index, with one look for each name, however many entries it has.
+//! Finds the distinct names in an index, with one seek per name, however many entries it has.
 //!
-//! A key has a name's length before its text. So a search jumps to its beginning in each length.
+//! Names in keys are length-prefixed, so a prefix search seeks separately for each length.
 
 use crate::ids::{ClientId, SubjectId, TenantId};
 use crate::rows::keys::{self, SessionIndex, index};
 use crate::tables::{ReadTables, RowsResult};
 
-/// A search for the names with one beginning in one index: shorter names first.
+/// A prefix search for names in one index. Shorter names come first.
 #[derive(Debug)]
 pub struct NameSearch {
     index: Vec<u8>,
     beginning: Vec<u8>,
-    /// Where to look next; `None` at the end.
+    /// The key of the next seek; `None` at the end.
     from: Option<Vec<u8>>,
 }
 
 impl NameSearch {
-    /// The searches for subjects with logins, and for those with sessions.
+    /// Returns two subject searches: one in the family index, and one in the session index.
     #[must_use]
     pub fn of_subjects(id: &TenantId, beginning: &str) -> [Self; 2] {
         let mut sessions = keys::session_index(id, SessionIndex::OfSubject, "");
@@ -34,10 +34,10 @@ impl NameSearch {
         self.from.is_none()
     }
 
-    /// Takes one look, and returns the subject if it finds one.
+    /// Performs one seek, and returns the subject if it matches.
     ///
     /// # Errors
-    /// If the store below failed.
+    /// If the rows can't be read.
     pub fn next_subject(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectId>> {
         Ok(self.look(tables)?.and_then(|name| SubjectId::new(&name).ok()))
     }
@@ -60,10 +60,10 @@ impl NameSearch {
     }
 }
 
-/// Returns up to `most` clients that have logins.
+/// Returns up to `limit` clients that have logins.
 ///
 /// # Errors
-/// If the store below failed.
+/// If the rows can't be read.
 pub fn clients(tables: &dyn ReadTables, id: &TenantId, most: usize) -> RowsResult<Vec<ClientId>> {
     let mut search = NameSearch::new(keys::family_index(id, index::CLIENT, &[]), "");
     let mut found = Vec::new();

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use crate::ids::Position;
 use crate::tables::{ReadTables, RowsResult};
 
-/// The most rows of a step, unless they all have one position.
+/// The maximum number of rows per step, unless they all have the same position.
 const STEP_ROWS: usize = 16;
 
-/// A walk through all keys that consist of one of the prefixes, a position, and anything else.
+/// A reverse scan over the keys that start with one of the prefixes, followed by a position.
 #[derive(Debug)]
 pub(super) struct NewestFirst {
     prefixes: Vec<Vec<u8>>,
     before: u64,
     width: u64,
-    /// The rows from this position on are too many for one step.
+    /// The start of the last window that had too many rows for one step.
     crowded_from: Option<u64>,
 }
 
@@ -26,12 +26,12 @@ impl NewestFirst {
         Self { prefixes, before: before.0, width: 16 << Position::PLACE_BITS, crowded_from: None }
     }
 
-    /// Before which position the remaining rows are; `None` at the end.
+    /// Returns the exclusive upper bound of the remaining positions, or `None` at the end.
     pub(super) fn rest(&self) -> Option<Position> {
         (self.before > 0).then_some(Position(self.before))
     }
 
-    /// The next rows, the newest first. There may be none, although more follow.
+    /// Returns the next rows, newest first. An empty result doesn't mean that the scan is complete.
     pub(super) fn step(
         &mut self,
         tables: &dyn ReadTables,
@@ -50,7 +50,8 @@ impl NewestFirst {
                 ))
             }));
             if found.len() == rows_max {
-                (self.crowded_from, self.width) = (Some(from), (self.before - from) / 2);
+                self.crowded_from = Some(from);
+                self.width = (self.before - from) / 2;
                 return Ok(Vec::new());
             }
         }

@@ -27,9 +27,9 @@ pub enum WebSessionStore {
 /// A record or a key that ends with its subject, and has not expired.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct WebSession {
-    /// Tells it from the others. It is of no use for reading it.
+    /// A short hash that identifies the session without granting access to it.
     pub fingerprint: String,
-    /// The kind of its record, or its database.
+    /// The record's kind, or the Redis key's database.
     pub place: String,
     /// The client of a record.
     pub client: Option<ClientId>,
@@ -37,14 +37,14 @@ pub struct WebSession {
     pub device: Option<DeviceId>,
     /// When a record was created.
     pub created_at: Option<UnixMs>,
-    /// When it expires.
+    /// When the session expires.
     pub ends_at: Option<UnixMs>,
-    /// What has revoked or suspended it.
+    /// The revocation or suspension of the session, if any.
     pub ended_by: Option<RevokedBy>,
 }
 
-/// Visits up to `rows_max` rows after the first `skipped`. Returns those that are listed, and
-/// whether more rows follow. A cursor with the last key would reveal its name.
+/// Scans up to `rows_max` rows after the first `skipped`. Returns their web sessions, and whether
+/// more rows follow. Paging uses an offset, because a key cursor would reveal a session's name.
 ///
 /// # Errors
 /// Refused if the tenant is unknown. Failed if the rows can't be read.

@@ -1,54 +1,54 @@
 //! The active families and sessions, and their number for each owner.
 //!
-//! There may be millions, so neither a change nor a count looks at all of them. The numbers follow
-//! each change. Only once in a period, a count reads all rows to find those that end within it.
+//! There may be millions of rows, so the counts are updated incrementally. Only once per period
+//! does a count scan all rows, to find those that expire within the period.
 
 use std::collections::BTreeMap;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-/// A table that grows moves all its rows, while writes wait. So there are many small ones.
+/// The number of hash tables. Sharding keeps rehashing short, because writes wait for it.
 const TABLES: usize = 1_024;
 const PERIOD_S: u32 = 600;
-/// Set if no other row limits the life of this one.
+/// Set in a row's hash if no session or parent limits the row's lifetime.
 const OWN_END: u64 = 1 << 48;
 
-/// A family or session that only expiry can end without a write.
+/// A family or session that is neither revoked nor suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Active {
-    /// When it ends by itself, in Unix seconds, rounded up.
+    /// The expiry in Unix seconds, rounded up.
     pub(super) ends_s: u32,
     pub(super) owner: u32,
 }
 
-/// The rows of one owner.
+/// The row counts of one owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnerRows {
     pub(super) known: u64,
-    /// Those that have not expired.
+    /// The number of rows that have not expired.
     pub(super) active: u64,
 }
 
-/// Rows by the hash of their key, in which one bit is [`OWN_END`] instead.
+/// Rows by the hash of their key. One bit of the hash is used for [`INDEPENDENT_FLAG`].
 #[derive(Default)]
 pub(super) struct ActiveRows {
     tables: Vec<HashTable<(u64, Active)>>,
     tally: Tally,
 }
 
-/// The numbers at `at_s`, and how they will fall until `until_s`.
+/// The counts at `at_s`, and the expiries that will reduce them before `until_s`.
 #[derive(Default)]
 struct Tally {
     at_s: u32,
     until_s: u32,
     owners: Vec<OwnerRows>,
-    /// By second and owner.
+    /// The number of expiring rows, by second and owner.
     ending: BTreeMap<(u32, u32), u64>,
 }
 
 impl ActiveRows {
-    /// Adds, changes or removes a row. Returns what it was before.
+    /// Inserts, updates or removes a row. Returns its previous value.
     pub(super) fn set(
         &mut self,
         hash: u64,
@@ -72,7 +72,7 @@ impl ActiveRows {
         old
     }
 
-    /// Moves the end of a row that no other one limits. Returns `false` for any other row.
+    /// Updates the expiry of an independent row. Returns `false` for any other row.
     pub(super) fn move_own_end(&mut self, hash: u64, ends_s: u32) -> bool {
         let Entry::Occupied(row) = self.entry(hash) else { return false };
         let (marked, old) = *row.get();
@@ -81,13 +81,13 @@ impl ActiveRows {
 
     fn entry(&mut self, hash: u64) -> Entry<'_, (u64, Active)> {
         self.tables.resize_with(TABLES, HashTable::new);
-        // A table itself uses the lowest and the highest bits.
+        // Select the shard by the middle bits, because hashbrown uses the lowest and highest bits.
         let table = &mut self.tables[(hash >> 32) as usize % TABLES];
         let hash = hash | OWN_END;
         table.entry(hash, |row| row.0 | OWN_END == hash, |row| row.0 | OWN_END)
     }
 
-    /// The rows of each of this many owners.
+    /// Returns the counts at `now_s`, indexed by owner. `owners` is the number of owners.
     pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerRows] {
         if !(self.tally.at_s..self.tally.until_s).contains(&now_s) {
             self.begin_period(now_s);
@@ -102,7 +102,7 @@ impl ActiveRows {
         &tally.owners
     }
 
-    /// Gives each owner a new number.
+    /// Replaces each row's owner with `numbers[owner]`.
     pub(super) fn renumber(&mut self, numbers: &[u32]) {
         for (_, row) in self.tables.iter_mut().flatten() {
             row.owner = numbers[row.owner as usize];
