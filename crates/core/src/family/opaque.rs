@@ -2,8 +2,8 @@
 //! digest of their text.
 //!
 //! ```text
-//!  digest ──► (family, created, generation)        one row a token: finds a presented token's family
-//!  (family, created, generation) ──► digest        one row a token: finds the digests to remove
+//!  digest ──► (family, created, generation)    one row per token: finds a token's family
+//!  (family, created, generation) ──► digest    one row per token: finds the digests to remove
 //! ```
 //!
 //! These rows are separate from the family's row, which stays as small as for native tokens. A
