@@ -1,4 +1,4 @@
-//! The life of a refresh token against a running cluster: issued, rotated, replayed, revoked.
+//! Issues, rotates, replays and revokes a refresh token in a running cluster.
 //!
 //! ```text
 //! JETON_ENDPOINTS=127.0.0.1:7401 cargo run --example rotate
@@ -19,7 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let endpoints = std::env::var("JETON_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7401".into());
     let client = Client::connect(Config::new([endpoints])).await?;
 
-    // A tenant is made once; that it is there already is fine.
+    // Create the tenant unless it already exists.
     match client.admin().create_tenant("example", SettingsChange::new(), DEADLINE).await {
         Ok(tenant) => println!("made the tenant {}", tenant.tenant),
         Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => println!("the tenant is there"),

@@ -1,10 +1,9 @@
-//! The stampede of a middleware: a hundred requests of one user arrive, the access token that all
-//! of them carry has just expired, and each of them wants to refresh it. The upstream
-//! authorization server rotates refresh tokens: the first refresh wins, and all others present a
-//! token that is spent.
+//! Shows a refresh stampede: a hundred requests of one user arrive with the same expired access
+//! token, and each tries to refresh it. The upstream authorization server rotates refresh tokens,
+//! so the first refresh wins and all others present a spent token.
 //!
-//! First without help, then with one flight for all. Each middleware would be a process of its own;
-//! here each request has a client of its own.
+//! The example runs first without coordination, and then with a single flight. Separate clients
+//! stand in for separate middleware processes.
 //!
 //! ```text
 //! JETON_ENDPOINTS=127.0.0.1:7401 cargo run --example stampede
@@ -20,19 +19,19 @@ use jeton_client::{Client, Config, Error, SingleFlight, Tenant};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const REQUESTS: usize = 100;
-/// Middlewares that share the user's session.
+/// The number of middleware processes that share the user's session.
 const PROCESSES: usize = 4;
 
-/// An authorization server that rotates refresh tokens, somewhere else.
+/// A simulated remote authorization server that rotates refresh tokens.
 #[derive(Default)]
 struct Upstream {
     refreshes: AtomicUsize,
 }
 
 impl Upstream {
-    /// RFC 6749 §6. A refresh token is good once.
+    /// Refreshes an access token (RFC 6749 §6). Only the first call succeeds.
     async fn refresh(&self, refresh_token: &str) -> std::io::Result<String> {
-        // It is some way off, and takes its time.
+        // Simulate network latency.
         tokio::time::sleep(Duration::from_millis(50)).await;
         match self.refreshes.fetch_add(1, Ordering::SeqCst) {
             0 => Ok(format!("the access token after {refresh_token}")),
@@ -47,7 +46,7 @@ async fn tenants() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
     for process in 0..PROCESSES {
         let client = Client::connect(Config::new([&endpoints])).await?;
         if process == 0 {
-            // A tenant is made once; that it is there already is fine.
+            // Create the tenant unless it already exists.
             match client.admin().create_tenant("example", SettingsChange::new(), DEADLINE).await {
                 Ok(_) | Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -60,7 +59,7 @@ async fn tenants() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // What all requests of the session know: its refresh token, which has at least 128 bits.
+    // The session's refresh token is the secret that all requests share. It has at least 128 bits.
     let refresh_token = "8f1c7d0e5b2a49c6a3d8e7f60192b4c5";
 
     let upstream = Upstream::default();

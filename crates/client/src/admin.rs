@@ -1,16 +1,16 @@
-//! Operators' calls: the cluster, its members, its tenants.
+//! The administration API for the cluster, its members and its tenants.
 //!
 //! Most calls about the whole cluster may go to any node. `status`, `init` and `checkpoint` concern
-//! the node that answers: to choose that node, connect to it alone, with `Reach::Configured`.
+//! the node that responds: to choose that node, connect to it alone, with `Reach::Configured`.
 //!
 //! Only the leader changes members and transfers leadership. You may send these calls to any node:
-//! the client finds the leader from the nodes' answers (see [`Reach`](crate::Reach)) and remembers
-//! it for the next call.
+//! the client finds the leader from the nodes' responses (see [`Reach`](crate::Reach)) and caches
+//! its address for the next call.
 //!
-//! Changes to tenants and their keys have a request id, and the client repeats them like every
-//! mutation. Changes to members have none: the client repeats them only while they certainly did
-//! not take effect. Otherwise the error reports that the outcome is unknown; check the cluster's
-//! status then.
+//! Changes to tenants and their keys have a request id, and the client retries them like every
+//! mutation. Membership changes have no request id, so the client retries them only if they
+//! certainly had no effect. Otherwise the error reports an unknown outcome, and you should check
+//! the cluster's status.
 
 mod audit;
 mod backup;
@@ -61,7 +61,8 @@ use crate::transport::router::Toward;
 /// The method of gRPC's health checking protocol.
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
-/// Operators' calls. The [module's page](self) describes which node answers which call.
+/// A handle to the administration API. The [module documentation](self) describes which node
+/// handles which call.
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
@@ -76,21 +77,21 @@ pub struct Checkpoint {
     pub base_index: Option<u64>,
 }
 
-/// What helps to find the cause of a node's problem.
+/// A node's settings, metrics and logs, for troubleshooting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Diagnostics {
-    /// The settings with which it was started, as its configuration file would contain them.
+    /// The node's startup settings, in the format of the configuration file.
     pub settings: String,
-    /// Its metrics, in Prometheus' text format.
+    /// The node's metrics, in the Prometheus text format.
     pub metrics: String,
-    /// The newest warnings and errors in its log.
+    /// The most recent warnings and errors in the node's log.
     pub log: String,
-    /// Its machine: system, processors and memory.
+    /// The operating system, processors and memory of the node's host.
     pub machine: String,
 }
 
-/// A cluster that was formed.
+/// The result of [`Admin::init`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Initialised {
     /// The cluster's id, which never changes.
@@ -100,7 +101,7 @@ pub struct Initialised {
 }
 
 impl Client {
-    /// Returns the operators' calls: the cluster, its members, its tenants.
+    /// Returns a handle for administering the cluster, its members and its tenants.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin { client: self.clone() }
@@ -108,56 +109,56 @@ impl Client {
 }
 
 impl Admin {
-    /// Returns the cluster's status as the answering node sees it.
+    /// Returns the cluster's status as the responding node sees it.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn status(&self, deadline: impl Into<Deadline>) -> Result<ClusterStatus, Error> {
         let asked = pb::GetStatusRequest {};
         let status = self.read(deadline, asked).await?;
         ClusterStatus::decode(status)
     }
 
-    /// Returns what helps to find the cause of a problem of the answering node, without secrets and
-    /// names of users.
+    /// Returns the responding node's diagnostics. They contain no secrets and no user names.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn diagnostics(&self, deadline: impl Into<Deadline>) -> Result<Diagnostics, Error> {
         let found = self.read(deadline, pb::GetDiagnosticsRequest {}).await?;
         let pb::GetDiagnosticsResponse { settings, metrics, log, machine } = found;
         Ok(Diagnostics { settings, metrics, log, machine })
     }
 
-    /// Returns whether the answering node serves requests. Load balancers use the same check. It
+    /// Returns whether the responding node serves requests. Load balancers use the same check. It
     /// needs no authentication.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn serves(&self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
         let to = Toward::Any;
         let deadline = deadline.into();
-        // An empty request asks about the whole node. In the answer, field 1 has the value 1
+        // An empty request asks about the whole node. In the response, field 1 has the value 1
         // (SERVING).
         let question = Box::new(|_| Bytes::new());
         let answer = self.client.ask(HEALTH, to, Repeat::Read, deadline, question).await?;
         Ok(*answer == [8, 1])
     }
 
-    /// Forms a cluster of the nodes at these peer addresses, which must include the answering
+    /// Forms a cluster of the nodes at these peer addresses, which must include the responding
     /// node's own. If `members` is empty, the node uses the members that it was started with. All
     /// nodes must be running and empty, with `bootstrap_expect` 0. The call can be repeated: a node
     /// that already belongs to a cluster returns that cluster's id.
     ///
     /// # Errors
-    /// [`Error::Failed`] if the cluster can't be formed, and the errors of any call.
+    /// [`Error::Failed`] if the cluster can't be formed, and the [common
+    /// errors](Error#common-errors).
     pub async fn init(
         &self,
         members: &[String],
         deadline: impl Into<Deadline>,
     ) -> Result<Initialised, Error> {
         let asked = pb::InitClusterRequest { members: members.to_vec() };
-        // A repetition returns the cluster that the first attempt formed.
+        // A retry returns the cluster that the first attempt formed.
         let made = self.call(Repeat::Named, deadline, asked).await?;
         let cluster = ClusterId::from_slice(&made.cluster_id).map_err(Error::protocol)?;
         Ok(Initialised { cluster, created: made.created })
@@ -167,7 +168,8 @@ impl Admin {
     /// promotes it when it has caught up. Returns its node id.
     ///
     /// # Errors
-    /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
+    /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
+    /// [common errors](Error#common-errors).
     pub async fn add_member(
         &self,
         peer_address: &str,
@@ -181,7 +183,8 @@ impl Admin {
     /// Promotes a learner to a voter.
     ///
     /// # Errors
-    /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
+    /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
+    /// [common errors](Error#common-errors).
     pub async fn promote_member(
         &self,
         node_id: u64,
@@ -194,7 +197,8 @@ impl Admin {
     /// Removes a member permanently: its id is never used again.
     ///
     /// # Errors
-    /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
+    /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
+    /// [common errors](Error#common-errors).
     pub async fn remove_member(
         &self,
         node_id: u64,
@@ -208,7 +212,8 @@ impl Admin {
     /// the id of the new leader.
     ///
     /// # Errors
-    /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
+    /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
+    /// [common errors](Error#common-errors).
     pub async fn transfer_leader(
         &self,
         node_id: Option<u64>,
@@ -222,17 +227,19 @@ impl Admin {
     /// the cluster started after a stop. Returns by how much the clock was set back.
     ///
     /// # Errors
-    /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
+    /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
+    /// [common errors](Error#common-errors).
     pub async fn set_clock_back(&self, deadline: impl Into<Deadline>) -> Result<DurationMs, Error> {
         let asked = pb::SetClockBackRequest {};
         Ok(DurationMs(self.lead(deadline, asked).await?.by_ms))
     }
 
-    /// Writes a checkpoint on the answering node. With `base`, the node also writes a base file and
-    /// purges the log up to it.
+    /// Writes a checkpoint on the responding node. With `base`, the node also writes a base file
+    /// and purges the log up to it.
     ///
     /// # Errors
-    /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
+    /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
+    /// [common errors](Error#common-errors).
     pub async fn checkpoint(
         &self,
         base: bool,
@@ -244,12 +251,12 @@ impl Admin {
         Ok(Checkpoint { index: written.checkpoint_index, base_index })
     }
 
-    /// Sends one call that changes nothing.
+    /// Sends a read-only request to any node.
     fn read<M: Asks>(&self, deadline: impl Into<Deadline>, asked: M) -> Calling<'_, M::Response> {
         self.call(Repeat::Read, deadline, asked)
     }
 
-    /// Sends one call to any node, and repeats it as far as that is safe.
+    /// Sends a request to any node, and retries it as `policy` allows.
     fn call<M: Asks>(
         &self,
         repeat: Repeat,
@@ -259,14 +266,13 @@ impl Admin {
         self.send::<M>(Toward::Any, repeat, deadline.into(), the_same(&asked))
     }
 
-    /// Sends one call that only the leader accepts. Repeats it while it certainly did not take
-    /// effect.
+    /// Sends a request to the leader. Retries only if the request certainly had no effect.
     fn lead<M: Asks>(&self, deadline: impl Into<Deadline>, asked: M) -> Calling<'_, M::Response> {
         self.send::<M>(Toward::Leader, Repeat::Never, deadline.into(), the_same(&asked))
     }
 
-    /// Sends one call whose message differs between attempts, since it contains its age or the time
-    /// that is left for it.
+    /// Sends a request that is rebuilt for each attempt, because it contains its age or remaining
+    /// time.
     fn stamped<'a, M: Asks>(
         &'a self,
         repeat: Repeat,
@@ -291,8 +297,8 @@ impl Admin {
         })
     }
 
-    /// Returns the answer of the first endpoint that gives one within this time. Used for streams,
-    /// which can't be moved to another node.
+    /// Opens a stream to the first endpoint that responds within `start_timeout`. An open stream
+    /// can't move to another node.
     async fn first<T>(
         &self,
         within: Duration,
@@ -324,7 +330,7 @@ impl Admin {
     }
 }
 
-/// Encodes a message that is the same in all attempts.
+/// Encodes a request once, and returns an encoder that reuses the bytes for every attempt.
 fn the_same(asked: &impl Asks) -> Make<'static> {
     let bytes = Bytes::from(asked.encode_to_vec());
     Box::new(move |_| bytes.clone())

@@ -23,10 +23,10 @@ pub enum Rotation {
     Superseded {
         /// Generation of the newest token.
         head: Generation,
-        /// Position of that decision.
+        /// The position at which the cluster evaluated the request.
         position: Position,
     },
-    /// The token was refused. This is an answer, not a failure: don't retry.
+    /// The token was refused. A refusal is final, so don't retry.
     Refused(Refusal),
 }
 
@@ -75,6 +75,6 @@ pub struct Updated {
 pub struct Revoked {
     /// The revocation is in force from this position on.
     pub position: Position,
-    /// What the revocation did. Every value is a success.
+    /// The effect of the revocation. Every variant means success.
     pub outcome: Revocation,
 }

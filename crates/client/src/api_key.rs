@@ -27,7 +27,7 @@ pub struct ApiKey(Zeroizing<String>);
 pub struct NoApiKey;
 
 impl ApiKey {
-    /// Parses a key's text, as files, variables and headers contain it.
+    /// Parses an API key. Ignores surrounding whitespace, quotes and a `Bearer` prefix.
     ///
     /// # Errors
     /// [`NoApiKey`] if the text is not an API key.
@@ -44,7 +44,7 @@ impl ApiKey {
         }
     }
 
-    /// Draws a new key of 256 random bits.
+    /// Generates a new key of 256 random bits.
     ///
     /// # Errors
     /// [`EntropyError`] if the system provides no randomness.
@@ -65,7 +65,7 @@ impl ApiKey {
     }
 }
 
-/// Draws a text of 256 random bits behind a prefix.
+/// Generates a secret: `prefix` followed by 256 random bits in base64url.
 pub(crate) fn drawn(
     prefix: &str,
     entropy: &dyn Entropy,
@@ -93,7 +93,7 @@ pub(crate) enum KeySource {
 }
 
 impl KeySource {
-    /// Returns the key as it is now.
+    /// Returns the current key, reading it from the file if there is one.
     pub(crate) fn key(&self) -> Result<Option<ApiKey>, String> {
         Ok(match self {
             Self::None => None,

@@ -1,4 +1,4 @@
-//! What several builders share: the checks of their fields, and macros for their methods.
+//! Field validation and setter macros for the request builders.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ impl Checks {
     }
 
     /// Returns the id, or a placeholder if it is invalid. A placeholder is never sent, because
-    /// [`Self::done`] fails.
+    /// [`Self::finish`] fails.
     pub(crate) fn required<T>(&mut self, field: &str, id: impl IntoId<T>) -> T
     where
         &'static str: IntoId<T>,
@@ -26,7 +26,7 @@ impl Checks {
         self.id(field, id).unwrap_or_else(|| "invalid".into_id().expect("a good name"))
     }
 
-    /// Fails if there were errors.
+    /// Returns the collected violations as an error, if there are any.
     pub(crate) fn done(&self) -> Result<(), Error> {
         if self.0.is_empty() {
             Ok(())
@@ -62,29 +62,28 @@ macro_rules! setters {
 macro_rules! request_id {
     ($builder:ty, $what:literal) => {
         $crate::builder::setters!(self: $builder {
-            #[doc = concat!("The name of this ", $what, ".")]
+            #[doc = concat!("Sets the request id of this ", $what, ".")]
             ///
-            /// By default the client draws one and keeps it for its own retries.
+            /// By default the client generates an id, and reuses it for retries.
             pub fn request_id(id: jeton_types::ids::RequestId) => self.request = Some(id);
         });
     };
 }
 
-/// Defines the setters of the keys that a client has proved, in `binding`.
+/// Defines the setters for the proof-of-possession keys in the builder's `binding`.
 macro_rules! proves_keys {
     ($builder:ty) => {
         $crate::builder::setters!(self: $builder {
-            /// The DPoP key that the client proved: its JWK thumbprint, base64url (RFC 9449 §6.1).
+            /// Sets the JWK thumbprint of the client's DPoP key, in base64url (RFC 9449 §6.1).
             pub fn jkt(thumbprint: &str) => self.binding.jkt = Some(thumbprint.into());
 
-            /// The certificate that the client proved: its thumbprint, base64url (RFC 8705 §3.1).
+            /// Sets the thumbprint of the client's certificate, in base64url (RFC 8705 §3.1).
             pub fn x5t_s256(thumbprint: &str) => self.binding.x5t_s256 = Some(thumbprint.into());
         });
     };
 }
 
-/// Defines the setters of the caller's own data in a new object: `attributes` and `payload` of
-/// the builder's command `create`.
+/// Defines the `attribute` and `payload` setters for a builder that has a `create` command.
 macro_rules! carries {
     ($builder:ty) => {
         $crate::builder::setters!(self: $builder {
@@ -100,7 +99,7 @@ macro_rules! carries {
     };
 }
 
-/// Defines the same setters for a change to an existing object.
+/// Defines the `attributes` and `payload` setters for a builder that updates an existing object.
 macro_rules! replaces {
     ($builder:ty) => {
         impl $builder {

@@ -28,7 +28,7 @@ use crate::transport::unary;
 /// awaits it.
 pub(crate) type Calling<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-/// Builds the message of each attempt.
+/// Encodes the request for each attempt.
 pub(crate) type Make<'a> = Box<dyn Fn(Stamp) -> Bytes + Send + Sync + 'a>;
 
 /// The time by which a call must end. Every call has one. Pass a `Duration` from now, or an
@@ -37,7 +37,7 @@ pub(crate) type Make<'a> = Box<dyn Fn(Stamp) -> Bytes + Send + Sync + 'a>;
 pub struct Deadline(Instant);
 
 impl Deadline {
-    /// The longest time that a call may take. Later the cluster no longer remembers its request id.
+    /// The maximum duration of a call. After this time the cluster forgets the call's request id.
     pub const MAX: Duration = Duration::from_secs(10 * 60);
 
     /// Returns the deadline that is `duration` from now, but at most [`Deadline::MAX`].
@@ -87,7 +87,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the configuration is wrong, [`Error::Unavailable`] if no
-    /// endpoint answers in time.
+    /// endpoint responds in time.
     pub fn connect(config: Config) -> Calling<'static, Self> {
         Box::pin(async move {
             let config = config.checked()?;
@@ -96,8 +96,8 @@ impl Client {
         })
     }
 
-    /// Returns the operations of one tenant. Doesn't check whether the tenant exists. Call
-    /// [`Tenant::strict`] on the result.
+    /// Returns a handle to a tenant, without checking that the tenant exists. New programs should
+    /// call [`Tenant::strict`] on the handle.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the name is not valid for a tenant.
@@ -116,20 +116,20 @@ impl Client {
         Ok(self.router.config().entropy.fill(bytes)?)
     }
 
-    /// Draws a request id for a mutation.
+    /// Generates a request id for a mutation.
     pub(crate) fn new_request_id(&self) -> Result<RequestId, Error> {
         self.random().map(RequestId)
     }
 
-    /// Draws random bytes that are no secret. Secrets use [`Self::fill`], so that no copy remains.
+    /// Generates non-secret random bytes. Secrets use [`Self::fill_random`], which leaves no copy.
     pub(crate) fn random<const N: usize>(&self) -> Result<[u8; N], Error> {
         let mut bytes = [0; N];
         self.fill(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// Calls a method outside the pipeline, and repeats the call as far as that is safe. `toward`
-    /// is the destination of the first attempt, and `make` builds the message of each one.
+    /// Makes a unary call outside the pipeline, and retries it as `policy` allows. The first
+    /// attempt goes to `target`, and `encode` builds the request for each attempt.
     pub(crate) fn ask<'a>(
         &'a self,
         path: &'static str,
@@ -144,15 +144,15 @@ impl Client {
                 let message = make(stamp);
                 async move { unary::ask(&node.channel, path, message, stamp.left, attempt).await }
             };
-            // What can't be repeated has no use for time that is kept for another attempt.
+            // A call that is never retried may use its whole deadline for one attempt.
             let pace =
                 if repeat == Repeat::Never { Duration::MAX } else { self.config().attempt_timeout };
             self.repeat(toward, repeat, pace, deadline, attempt).await
         })
     }
 
-    /// Repeats `attempt` on one node after the other, as far as that is safe, until it is answered
-    /// or the deadline passes. The first attempt goes `toward` a node, and may take `pace`.
+    /// Runs `attempt` on one node after another, as `policy` allows, until a node responds or the
+    /// deadline passes. The first attempt goes to `target` and is limited by `attempt_timeout`.
     async fn repeat<T, F, A>(
         &self,
         toward: Toward,
@@ -194,8 +194,8 @@ impl Client {
         }
     }
 
-    /// Leaves the node that failed, if necessary. If the next attempt should go to the leader that
-    /// the failure named, returns the leader's address and how long to wait first.
+    /// Handles a failed attempt, and switches away from its node if necessary. Returns the leader's
+    /// address if the call is redirected, and the delay before the next attempt.
     async fn turn(
         &self,
         retry: &mut Retry<'_>,

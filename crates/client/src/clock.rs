@@ -1,4 +1,4 @@
-//! The default of [`crate::Config::clock`]: time that goes on while the machine is suspended.
+//! The default [`crate::Config::clock`]: a monotonic clock that includes system suspend.
 
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ use crate::tls::Tls;
 /// The id of the cluster that a configured endpoint has last reported.
 pub(crate) type KnownCluster = Arc<RwLock<Option<AsciiMetadataValue>>>;
 
-/// Most endpoints that a client is given, and most that it learns.
+/// The maximum number of configured endpoints, and also of discovered endpoints.
 pub(crate) const ENDPOINTS_MAX: usize = 64;
 
 /// Which addresses a client may connect to.
@@ -35,8 +35,9 @@ pub enum Reach {
     Configured,
 }
 
-/// How to reach a cluster. Every node serves everything, so one endpoint is enough to connect. When
-/// its node fails, the client switches to another endpoint, or to a member that it has learned.
+/// The configuration of a [`Client`](crate::Client). Every node serves all requests, so one
+/// endpoint is enough to connect. When its node fails, the client switches to another endpoint, or
+/// to a member that it has discovered.
 ///
 /// ```
 /// use std::time::Duration;
@@ -62,14 +63,14 @@ pub struct Config {
     pub(crate) clock: fn() -> Duration,
     pub(crate) network: Option<Arc<dyn Network>>,
     tls: Option<Tls>,
-    /// The TLS settings after they were checked.
+    /// The validated TLS configuration.
     pub(crate) secured: Option<Arc<ClientTls>>,
     pub(crate) key: KeySource,
     pub(crate) cluster: KnownCluster,
 }
 
 impl Config {
-    /// Returns whether this is one of the configured endpoints.
+    /// Returns whether `uri` is one of the configured endpoints.
     pub(crate) fn names(&self, uri: &str) -> bool {
         self.endpoints.iter().any(|endpoint| endpoint == uri)
     }
@@ -83,8 +84,8 @@ impl Config {
         }
     }
 
-    /// A client of the cluster that these nodes belong to. Give at least one address of a client
-    /// port, as `host:port`. A text may have several, with commas between them.
+    /// Creates a configuration with default settings. Pass at least one client port address as
+    /// `host:port`. A string may contain several addresses, separated by commas.
     pub fn new<I, S>(endpoints: I) -> Self
     where
         I: IntoIterator<Item = S>,
@@ -165,14 +166,13 @@ setters!(self: Config {
     /// Default 1 s, at least 1 ms.
     pub fn connect_timeout(timeout: Duration) => self.connect_timeout = timeout;
 
-    /// Sets the time limit of an operation's first attempt. After it, the client repeats the
-    /// operation on another node, under the same request id. After each attempt that took all its
-    /// time, the next one may take twice as long. Default 3 s, at least 1 ms. This limits the delay
-    /// that a node without contact to the others can cause; deadlines limit the whole call.
+    /// Sets the timeout of an operation's first attempt. After a timeout, the client retries on
+    /// another node with the same request id, and doubles the timeout. Default 3 s, at least 1 ms.
+    /// This limits the delay that a partitioned node can cause; the deadline limits the whole call.
     pub fn attempt_timeout(timeout: Duration) => self.attempt_timeout = timeout;
 
-    /// Sets how often a connection in use is probed (HTTP/2 PING), and how long the answer may take
-    /// before the connection counts as broken. Default 1 s, at least 1 ms.
+    /// Sets how often a connection in use is probed (HTTP/2 PING), and how long the response may
+    /// take before the connection counts as broken. Default 1 s, at least 1 ms.
     pub fn keep_alive(interval: Duration) => self.keep_alive = interval;
 
     /// Sends every operation as a separate call instead of sharing one stream. This needs 10 to 20
@@ -197,7 +197,7 @@ setters!(self: Config {
     /// Sets the source of secrets, ids, nonces and jitter. Default [`OsEntropy`].
     pub fn entropy(entropy: Arc<dyn Entropy>) => self.entropy = entropy;
 
-    /// Replaces the clock by which views age. It must never go back. For tests only.
+    /// Sets the monotonic clock that measures the age of revocation views. For tests only.
     pub fn clock(now: fn() -> Duration) => self.clock = now;
 
     /// Connects through a simulated network instead of TCP, without TLS. For tests only.
@@ -214,9 +214,9 @@ setters!(self: Config {
     /// Sends the API key in this file. The client reads the file for each connection, so a new key
     /// applies from the next connection on.
     pub fn api_key_file(file: impl Into<PathBuf>) => self.key = KeySource::File(file.into());
-    /// Sets the pauses between attempts. They are random, below `first` for the first one; each
-    /// attempt doubles that bound, up to `max`. If the cluster names a pause, the client waits at
-    /// least that long. Defaults: 10 ms and 200 ms.
+    /// Sets the exponential backoff between attempts. Each delay is random, below a bound that
+    /// starts at `first` and doubles up to `max`. If the cluster requests a delay, the client waits
+    /// at least that long. Defaults: 10 ms and 200 ms.
     pub fn backoff(first: Duration, max: Duration) => {
         self.backoff_first = first;
         self.backoff_max = max;

@@ -12,8 +12,8 @@ macro_rules! debug_shows {
     ($type:ident: $($field:ident),+) => {
         impl std::fmt::Debug for $type {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                let mut shown = f.debug_struct(stringify!($type));
-                shown$(.field(stringify!($field), &self.$field))+.finish_non_exhaustive()
+                let mut output = f.debug_struct(stringify!($type));
+                output$(.field(stringify!($field), &self.$field))+.finish_non_exhaustive()
             }
         }
     };

@@ -1,7 +1,7 @@
 //! Errors of calls, grouped by what the caller can do about them.
 //!
 //! A *refusal* that callers must handle every day (a spent token, an expired family) is part of the
-//! answer of `rotate` and `validate`, not an error. For other calls it is [`Error::Refused`].
+//! response of `rotate` and `validate`, not an error. For other calls it is [`Error::Refused`].
 
 use std::time::Duration;
 
@@ -11,23 +11,31 @@ pub use jeton_wire::Violation;
 
 use crate::entropy::EntropyError;
 
-/// Why a call returned no answer.
+/// The error of a call.
+///
+/// # Common errors
+///
+/// Every call to the cluster can fail with [`Error::InvalidArgument`], [`Error::DeadlineExceeded`],
+/// [`Error::Unavailable`], [`Error::RateLimited`], [`Error::TooManyOutstanding`],
+/// [`Error::Denied`], [`Error::Failed`] or [`Error::Protocol`]. A write can also fail with
+/// [`Error::Entropy`]. A failed write may still have taken effect: check
+/// [`Error::outcome_unknown`].
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The request itself is wrong and had no effect. Correct it: repeating won't help.
+    /// The request is invalid and had no effect. Retrying won't help.
     #[error(
         "the request is invalid: {}",
         violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     )]
     InvalidArgument {
-        /// Every wrong field that was found.
+        /// The invalid fields.
         violations: Vec<Violation>,
     },
-    /// The cluster refused the request, which had no effect. Repeating won't help.
+    /// The cluster refused the request, which had no effect. Retrying won't help.
     #[error("refused: {}", jeton_wire::refusal::message(.0))]
     Refused(Refusal),
-    /// The deadline passed before an answer arrived.
+    /// The deadline passed before a response arrived.
     #[error(
         "the deadline passed after {attempts} attempts{}; {}",
         last.as_ref().map_or(String::new(), |last| format!(" (the last one: {last})")),
@@ -54,12 +62,14 @@ pub enum Error {
     /// The request exceeds a rate limit and had no effect. Try again later.
     #[error(
         "{message}{}",
-        retry_after.map_or(String::new(), |it| format!("; try again in {} ms", it.as_millis()))
+        retry_after.map_or(String::new(), |delay| {
+            format!("; try again in {} ms", delay.as_millis())
+        })
     )]
     RateLimited {
-        /// How long to wait, if the cluster named a time.
+        /// How long to wait before a retry, if the cluster specified a delay.
         retry_after: Option<Duration>,
-        /// Which limit, in words.
+        /// A description of the exceeded limit.
         message: String,
     },
     /// This client already has the maximum number of outstanding operations. The request had no
@@ -78,7 +88,7 @@ pub enum Error {
         message: String,
     },
     /// The cluster processed the request, and it failed or was rejected for another reason.
-    /// Repeating alone won't help.
+    /// Retrying alone won't help.
     #[error("{message} ({code}{})", if reason.is_empty() || reason == code {
         String::new()
     } else {
@@ -87,21 +97,22 @@ pub enum Error {
     Failed {
         /// The gRPC code's name: `NOT_FOUND`, `INTERNAL`, …
         code: &'static str,
-        /// The reason for programs, in upper case. May be empty.
+        /// The machine-readable reason, in upper case. May be empty.
         reason: String,
         /// The cluster's message.
         message: String,
-        /// Whether the operation may have taken effect all the same.
+        /// Whether the operation may have taken effect despite the error.
         outcome_unknown: bool,
     },
-    /// The answer violates the protocol: a bug in the client or the server, or different versions.
+    /// The response violates the protocol: a bug in the client or the server, or different
+    /// versions.
     #[error("the node's answer violates the protocol: {what}")]
     Protocol {
-        /// What is wrong with the answer.
+        /// A description of the protocol violation.
         what: String,
     },
-    /// What another caller stored can't be opened: the result of a single flight, or a successor.
-    /// After a rotation the presented token is spent, and only that caller has its successor.
+    /// A successor or single-flight result that another caller sealed can't be decrypted. After a
+    /// rotation the presented token is spent, and only the other caller has its successor.
     #[error("what another caller stored can't be opened")]
     Seal(#[from] SealError),
     /// The system provided no randomness, so the client could not mint secrets.
@@ -110,14 +121,14 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether the operation may have taken effect all the same. If so, repeat it under the
-    /// same request id. A read does not settle it: it may take effect later.
+    /// Returns whether the operation may have taken effect despite the error. If so, retry it with
+    /// the same request id. A read can't decide this, because the operation may take effect later.
     #[must_use]
     pub fn outcome_unknown(&self) -> bool {
         match self {
             Self::DeadlineExceeded { outcome_unknown, .. }
             | Self::Failed { outcome_unknown, .. } => *outcome_unknown,
-            // The cluster answered, but the client could not read the answer.
+            // The cluster responded, but the client could not read the response.
             Self::Protocol { .. } | Self::Seal(_) => true,
             _ => false,
         }
@@ -136,9 +147,10 @@ impl Error {
         Self::Protocol { what: what.to_string() }
     }
 
-    /// A refusal that is caused by the caller's own setup, and says nothing about a user.
+    /// Creates the error for a refusal that is the calling server's fault, not the user's.
     pub(crate) fn own_trouble(reason: &str, message: String) -> Self {
-        let (reason, outcome_unknown) = (reason.to_owned(), reason == "STALE_REQUEST");
+        let outcome_unknown = reason == "STALE_REQUEST";
+        let reason = reason.to_owned();
         Self::Failed { code: "FAILED_PRECONDITION", reason, message, outcome_unknown }
     }
 
@@ -146,7 +158,7 @@ impl Error {
         Self::InvalidArgument { violations: vec![Violation::new(field, problem)] }
     }
 
-    /// Puts `path` before the fields that the error names.
+    /// Prefixes the field name of each violation with `path`.
     pub(crate) fn inside(mut self, path: &str) -> Self {
         if let Self::InvalidArgument { violations } = &mut self {
             for violation in violations {

@@ -1,4 +1,4 @@
-//! Lets callers pass identifiers as plain text or as the core's types.
+//! Lets callers pass identifiers as strings or as validated id types.
 
 use jeton_types::ids::{
     ClientId, DeviceId, GrantId, HolderId, IdError, IssuerId, Jti, LockName, RecordKind, SessionId,
@@ -7,16 +7,16 @@ use jeton_types::ids::{
 
 use crate::error::Error;
 
-/// A value that can become a `T`: text, which is checked, or a `T`, which was checked before.
+/// A value that converts to the id type `T`: either a string, which is validated, or a `T`.
 pub trait IntoId<T>: sealed::Sealed {
-    /// Checks the value.
+    /// Validates the value, and returns it as an id.
     ///
     /// # Errors
     /// [`IdError`] if it is not 1 to 256 bytes of UTF-8 without control characters.
     fn into_id(self) -> Result<T, IdError>;
 }
 
-/// Checks the id that a caller gave for `field`.
+/// Validates an id, and reports a failure as a violation of `field`.
 pub(crate) fn checked<T>(field: &str, id: impl IntoId<T>) -> Result<T, Error> {
     id.into_id().map_err(|error| Error::violation(field, error.to_string()))
 }

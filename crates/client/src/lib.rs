@@ -28,7 +28,7 @@
 //!   token.
 //! * All outstanding operations share one stream. `transport` describes how, and what a broken
 //!   connection leaves behind.
-//! * After a failure, the client repeats a mutation with the same request id and the same minted
+//! * After a failure, the client retries a mutation with the same request id and the same minted
 //!   secret, so that it takes effect only once. If the deadline passes first, the error reports
 //!   whether the outcome is unknown.
 //! * With the feature `opentelemetry`, the nodes' spans become children of the caller's current
@@ -47,7 +47,7 @@ mod error;
 mod id;
 mod token;
 
-// How the client reaches nodes.
+// Connection settings and credentials.
 mod api_key;
 mod config;
 mod oauth_secret;

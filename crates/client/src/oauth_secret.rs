@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 use crate::api_key::{drawn, hash};
 use crate::entropy::{Entropy, EntropyError};
 
-/// The prefix of new secrets, by which scanners can find them where they shouldn't be.
+/// The prefix of new secrets, which lets secret scanners detect leaks.
 const PREFIX: &str = "jsec_";
 
 /// The secret that an OAuth client presents at `/oauth2/*`. It can't be printed by mistake:
@@ -15,7 +15,7 @@ const PREFIX: &str = "jsec_";
 pub struct OauthSecret(Zeroizing<String>);
 
 impl OauthSecret {
-    /// Draws a new secret of 256 random bits.
+    /// Generates a new secret of 256 random bits.
     ///
     /// # Errors
     /// [`EntropyError`] if the system provides no randomness.

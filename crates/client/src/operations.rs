@@ -1,6 +1,7 @@
 //! The operations of a [`Tenant`](crate::Tenant), with their arguments and results.
 //!
-//! The root of the crate exports all public items. Operators' calls are in [`crate::admin`].
+//! The root of the crate exports all public items. The administration calls are in
+//! [`crate::admin`].
 
 pub(crate) mod access;
 pub(crate) mod envelope;

@@ -1,4 +1,4 @@
-//! A connection of the Redis protocol, to a node or to a Redis.
+//! A minimal Redis protocol client, which connects to a node or to a Redis server.
 //!
 //! `jeton redis import` copies keys with it. Apps use their language's library for Redis instead.
 
@@ -22,27 +22,27 @@ use crate::config::{Config, uri};
 use crate::tls::Tls;
 use crate::transport::node::dial;
 
-/// Bytes of a line. Errors have the longest ones.
+/// The maximum length of a reply line. Error replies are the longest.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// The longest text that Redis stores.
+/// The maximum size of a Redis string.
 const TEXT_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// How deep lists may be nested in an answer.
+/// The maximum nesting depth of arrays in a reply.
 const DEPTH_MAX: usize = 8;
 
 type Reader = BufReader<ReadHalf<Dialed>>;
 
-/// A connection that sends commands as they are, and returns their answers. After an error it can't
-/// be used any more, and it is unknown which commands were executed.
+/// A Redis connection that sends raw commands and returns their replies. After an error the
+/// connection is unusable, and it is unknown which commands were executed.
 pub struct RedisConnection {
     reader: Reader,
     writer: WriteHalf<Dialed>,
 }
 
 impl RedisConnection {
-    /// Connects to `host:port`, and doesn't log in.
+    /// Connects to `host:port` without authenticating.
     ///
     /// # Errors
-    /// If nothing accepts the connection there, or a file of `tls` can't be used.
+    /// Fails if the address is invalid or unreachable, or a file of `tls` can't be used.
     pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<Self> {
         let dial = match tls {
             Some(tls) => Dial::servers(tls.ready().map_err(io::Error::other)?),
@@ -52,10 +52,10 @@ impl RedisConnection {
         Self::open(dial, address.map_err(invalid)?).await
     }
 
-    /// Connects to the first node that answers, and logs in for the keys of a tenant.
+    /// Connects to the first node that responds, and authenticates for the keys of `tenant`.
     ///
     /// # Errors
-    /// If no node answers, or the login is refused.
+    /// Fails if no node responds, or authentication is refused.
     pub async fn log_in(config: &Config, tenant: &TenantId) -> io::Result<Self> {
         let config = config.clone().checked().map_err(io::Error::other)?;
         let key = config.key.key().map_err(invalid)?;
@@ -89,17 +89,17 @@ impl RedisConnection {
         Ok(Self { reader: BufReader::new(reader), writer })
     }
 
-    /// Sends commands at once, and returns one answer for each. A refusal is an answer, too.
+    /// Sends commands in a pipeline, and returns one reply for each, including error replies.
     ///
     /// # Errors
-    /// If the connection breaks, or the other side doesn't speak the protocol.
+    /// Fails if the connection breaks, or the server violates the protocol.
     pub async fn ask<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
     ) -> io::Result<Vec<RedisAnswer>> {
         let mut bytes = Vec::new();
         for words in commands {
-            // A command is written like a list of texts.
+            // A command is encoded as an array of bulk strings.
             let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref()));
             let words = RedisAnswer::List(words.map(RedisAnswer::Text).collect());
             Version::Two.write(&words, &mut bytes);
@@ -116,7 +116,7 @@ impl RedisConnection {
             }
             Ok(answers)
         };
-        // Either side may have to read before it can go on writing.
+        // Read and write concurrently, or full socket buffers could cause a deadlock.
         tokio::try_join!(sending, receiving).map(|((), answers)| answers)
     }
 }
@@ -127,7 +127,7 @@ fn invalid(why: impl ToString) -> io::Error {
 
 fn answer(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisAnswer>> {
     Box::pin(async move {
-        let foreign = || io::Error::new(io::ErrorKind::InvalidData, "this is no Redis protocol");
+        let foreign = || io::Error::new(io::ErrorKind::InvalidData, "this is not the Redis protocol");
         let mut line = Vec::new();
         (&mut *reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
         if line.is_empty() {

@@ -8,8 +8,8 @@ use jeton_types::text::error_chain;
 
 use crate::builder::setters;
 
-/// How a client uses TLS. It reads the files for each connection, so renewed files apply from the
-/// next connection on.
+/// The TLS settings of a client. The client reads the files for each connection, so renewed files
+/// apply from the next connection on.
 ///
 /// ```
 /// use jeton_client::{Config, Tls};
@@ -31,7 +31,7 @@ impl Tls {
         Self::default()
     }
 
-    /// Returns settings that are ready to connect with, or what is wrong with the files.
+    /// Validates the files, and builds the TLS configuration.
     pub(crate) fn ready(self) -> Result<Arc<ClientTls>, String> {
         let Files { certificate, key, .. } = &self.files;
         let is_set = |path: &Path| !path.as_os_str().is_empty();
@@ -49,8 +49,10 @@ setters!(self: Tls {
     pub fn authorities(file: impl Into<PathBuf>) => self.files.authorities = file.into();
 
     /// Presents this client certificate (PEM files), by which the cluster recognises the caller.
-    pub fn certificate(certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) =>
-        (self.files.certificate, self.files.key) = (certificate.into(), key.into());
+    pub fn certificate(certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) => {
+        self.files.certificate = certificate.into();
+        self.files.key = key.into();
+    };
 
     /// Sets the name that nodes' certificates must have, instead of the host in the address. For
     /// addresses that no certificate contains.

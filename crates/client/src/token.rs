@@ -1,4 +1,4 @@
-//! Refresh tokens as their holders have them.
+//! Native refresh tokens, and the result of issuing a token.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use jeton_wire::token::create_family::Created;
 
 use crate::error::Error;
 
-/// A refresh token. Its holder can continue the authorization that it stands for.
+/// A refresh token in Jeton's native format.
 ///
 /// The token can't be printed. [`RefreshToken::expose`] returns its text, to be sent to the OAuth
 /// client. Comparisons take constant time. The token is erased from memory when the last clone is
@@ -34,8 +34,8 @@ impl RefreshToken {
     /// Parses a token. This checks only the form: the cluster decides whether the token is valid.
     ///
     /// # Errors
-    /// [`TokenError`] if the text is no native token (`jrt_…`). The error never contains any part
-    /// of it.
+    /// [`TokenError`] if the text is not a native token (`jrt_…`). The error never contains any
+    /// part of the text.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         NativeToken::parse(text).map(|native| Self(Arc::new(native)))
     }
@@ -52,7 +52,7 @@ impl RefreshToken {
         self.0.family
     }
 
-    /// Returns the token's place in the chain of its family: 0 for the first.
+    /// Returns the token's generation within its family. The first token has generation 0.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.0.generation
@@ -81,23 +81,24 @@ pub struct Issued<T = RefreshToken> {
     pub token: T,
     /// The token's family.
     pub family: FamilyId,
-    /// The token's place in the chain: 0 for the first.
+    /// The token's generation within its family. The first token has generation 0.
     pub generation: Generation,
     /// Position at which the token was issued. Use it for `AtLeast` reads, and for the claim `jpos`
     /// of access tokens that are made from this token.
     pub position: Position,
-    /// When the family ends at the latest.
+    /// The family's absolute expiry.
     pub expires_at: UnixMs,
-    /// When the family ends if it isn't rotated before.
+    /// When the family expires unless it is rotated first.
     pub idle_expires_at: UnixMs,
-    /// For a new family: the families that its cap revoked to make room, oldest first.
+    /// The families that were revoked to keep a new family within its cap, oldest first.
     pub evicted: Vec<FamilyId>,
-    /// For a new family: whether the tenant has more rows of families than its soft quota.
+    /// Whether the tenant exceeds its soft quota of stored families. Only set for a new family.
     pub over_soft_quota: bool,
 }
 
 impl Issued {
-    /// Builds a native token from its secret and the cluster's answer. The answer must have a mac.
+    /// Builds a native token from its secret and the cluster's response. The response must have a
+    /// MAC.
     pub(crate) fn new(
         tenant: &TenantId,
         secret: Secret,
@@ -118,7 +119,7 @@ impl Issued {
 }
 
 impl<T> Issued<T> {
-    /// Returns the result of a creation, which must describe a first token of `family`.
+    /// Decodes the response to a creation, and checks that it contains the first token of `family`.
     pub(crate) fn first(
         family: FamilyId,
         answered: WriteOutcome<Created>,
@@ -132,7 +133,7 @@ impl<T> Issued<T> {
         Ok(Self { evicted, over_soft_quota, ..issue(&token, answered.position)? })
     }
 
-    /// Combines a token with the cluster's answer.
+    /// Combines a token with the cluster's response.
     pub(crate) fn of(token: T, issued: &answer::Issued, position: Position) -> Self {
         Self {
             token,

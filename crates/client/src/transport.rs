@@ -1,23 +1,22 @@
-//! Sends operations to a node and returns their answers, whatever breaks in between.
+//! Sends operations to the nodes, with retries and failover.
 //!
 //! ```text
 //! call ─▶ retry ─▶ router ─▶ node ─▶ pipe ═══ one stream ═══▶ node's server
 //!   name, deadline   which    unary  tags, queue
 //! ```
 //!
-//! * [`pipe`]: many operations on one stream, answered in any order.
-//! * [`node`]: the connection to one endpoint: its pipe, or unary calls.
-//! * [`router`]: which endpoint to use, and when to leave it.
-//! * [`distances`]: which endpoint is the nearest.
-//! * [`hints`]: which node leads, and whether to go there.
-//! * [`retry`]: what may be repeated, when, and with which error to give up.
-//! * [`trace`]: which span of the caller a call belongs to.
+//! * [`pipe`] multiplexes operations on one stream.
+//! * [`node`] connects to one endpoint, with a pipe or with unary calls.
+//! * [`router`] chooses the endpoint, and fails over.
+//! * [`latency`] finds the nearest endpoint.
+//! * [`hints`] caches the leader's address, and validates redirects.
+//! * [`retry`] decides on retries, backoff and the final error.
+//! * [`trace`] propagates the caller's span.
 //!
-//! When a connection breaks, operations that were not sent have certainly not taken effect. The
-//! outcome of those that were sent is *unknown*. The client repeats them under their own request
-//! id, and the cluster answers a repetition with the result of the first attempt. Nothing here
-//! survives the process. A caller that must survive its own crash chooses the request id itself and
-//! stores it.
+//! When a connection breaks, unsent operations have certainly had no effect. The outcome of sent
+//! operations is *unknown*. The client retries them with the same request id, and the cluster
+//! returns the result of the first attempt. None of this state is persistent. A caller that must
+//! survive its own crash chooses the request id itself and stores it.
 
 pub(crate) mod call;
 mod distances;

@@ -30,28 +30,28 @@ use crate::error::Error;
 use crate::operations::watch::{Begin, Notice};
 use marks::Marks;
 
-/// How often the view removes marks that no longer matter.
+/// The interval at which the view prunes expired marks.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
 
-/// What a view does when it is too old.
+/// The behaviour of a view that is older than [`ViewOptions::max_staleness`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnStale {
     /// Reports no token as active. [`RevocationView::check_or_ask`] asks the cluster.
     #[default]
     Deny,
-    /// The same as [`OnStale::Deny`].
+    /// Reports no token as active. This is an alias of [`OnStale::Deny`].
     Ask,
-    /// Keeps answering from its last state. A server that is cut off then accepts revoked tokens.
-    /// A view that has never loaded still reports no token as active.
+    /// Keeps using the last known state, so a disconnected server may accept revoked tokens. A view
+    /// that has never loaded still reports no token as active.
     Allow,
 }
 
 /// Settings of a view.
 #[derive(Debug, Clone, Copy)]
 pub struct ViewOptions {
-    /// Largest age of the view. Default 3 s.
+    /// The maximum age at which the view counts as fresh. Default 3 s.
     pub max_staleness: Duration,
-    /// What happens when the view is older. Default [`OnStale::Deny`].
+    /// The behaviour when the view is older than `max_staleness`. Default [`OnStale::Deny`].
     pub on_stale: OnStale,
     /// How often the client sends a probe. Default 200 ms.
     pub probe_every: Duration,
@@ -78,9 +78,9 @@ pub enum Verdict {
     Active,
     /// The token must not be used.
     Denied(Denied),
-    /// The view is too old to report the token as active, the token is older than the revocations
-    /// that the view keeps, or a claim is no valid id. Don't use the token without asking the
-    /// cluster. Contains the view's age; `None` if it has never been fresh.
+    /// The view can't decide: it is too old, the token is older than the revocations that it
+    /// retains, or a claim is not a valid id. Don't accept the token without querying the cluster.
+    /// Contains the view's age, or `None` if it has never been fresh.
     Stale(Option<Duration>),
 }
 
@@ -103,7 +103,7 @@ pub struct RevocationView {
 struct Shared {
     marks: ArcSwap<Marks>,
     clock: fn() -> Duration,
-    /// When the newest echoed probe was sent, in nanoseconds of `clock`, plus one; 0 if there was
+    /// The send time of the latest acknowledged probe, in nanoseconds on `clock` plus one. 0 means
     /// none.
     fresh: AtomicU64,
     received: watch::Sender<Position>,
@@ -130,7 +130,7 @@ impl Tenant {
     /// arrived: see [`RevocationView::fresh`].
     ///
     /// # Errors
-    /// [`Error::Entropy`] if no random key can be drawn.
+    /// [`Error::Entropy`] if no random key can be generated.
     pub fn view(&self, options: ViewOptions) -> Result<RevocationView, Error> {
         let seed = u64::from_le_bytes(self.client.random()?);
         let shared = Arc::new(Shared {
@@ -178,16 +178,16 @@ async fn keep(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u
                 }
                 place.position
             }
-            // The tenant or the key may still come, so the view keeps trying.
+            // The tenant or the API key may be created later, so keep retrying.
             Err(error) => {
                 if shared.confirmed().is_none() {
-                    // No task may be waiting.
+                    // Sending fails if no task is waiting, which is fine.
                     let _ = shared.errors.send(error);
                 }
                 continue;
             }
         };
-        // Also if the position is unchanged: tasks that wait for freshness must check again.
+        // Notify even if the position is unchanged: tasks that wait for freshness must check again.
         shared.received.send_replace(position);
     }
 }
@@ -219,10 +219,11 @@ impl RevocationView {
         }
     }
 
-    /// Checks like [`Self::check`], but asks the cluster if the view is stale.
+    /// Checks in memory whether an access token may be used, and queries the cluster if the view is
+    /// stale.
     ///
     /// # Errors
-    /// The errors of [`Tenant::check_access`]. Don't use the token then.
+    /// Fails if the call to [`Tenant::check_access`] fails. Don't accept the token in that case.
     pub async fn check_or_ask(
         &self,
         claims: &Claims<'_>,
@@ -260,7 +261,7 @@ impl RevocationView {
         self.shared.marks.load().len()
     }
 
-    /// Returns the memory that they take, in bytes.
+    /// Returns the memory that the view's revocations use, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.shared.marks.load().bytes()
@@ -304,7 +305,7 @@ impl RevocationView {
     }
 }
 
-/// Returns whether a revocation could name this text. Most ids are plain ASCII, and pass quickly.
+/// Returns whether `text` is a valid id. Printable ASCII takes a fast path.
 fn is_id(text: &str) -> bool {
     let is_plain = text.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
     (1..=ID_BYTES_MAX).contains(&text.len()) && (is_plain || !text.contains(char::is_control))

@@ -1,4 +1,4 @@
-//! Records from the shell.
+//! Tests the `jeton record` commands.
 
 use super::{cluster, code, errors, jeton, json};
 

@@ -1,4 +1,4 @@
-//! Revocations of all that matches from the shell.
+//! Tests `jeton revoke` with criteria, and `jeton revocation`.
 
 use tokio::time::Instant;
 

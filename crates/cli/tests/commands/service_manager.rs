@@ -1,4 +1,4 @@
-//! What a server reports to its service manager.
+//! Tests the notifications that a server sends to its service manager.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -11,7 +11,7 @@ use tokio::process::Child;
 use super::PATIENCE;
 use super::typed::command;
 
-/// The manager's side of the socket, without a runtime.
+/// The service manager's end of the notification socket. Reads block.
 struct Manager(UnixDatagram);
 
 impl Manager {
@@ -21,14 +21,14 @@ impl Manager {
         Self(socket)
     }
 
-    /// The next message.
+    /// Receives the next notification.
     fn next_message(&self) -> String {
         let mut message = [0; 4_096];
         let length = self.0.recv(&mut message).expect("a message in time");
         String::from_utf8(message[..length].to_vec()).expect("UTF-8")
     }
 
-    /// The next message, except reasons for waiting.
+    /// Receives the next notification that is not just a `STATUS` update.
     fn next_change(&self) -> String {
         loop {
             let message = self.next_message();

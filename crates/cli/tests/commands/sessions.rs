@@ -1,4 +1,4 @@
-//! Sessions and suspensions from the shell.
+//! Tests the commands for sessions and suspensions.
 
 use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
 
@@ -55,7 +55,8 @@ async fn what_is_suspended_on_the_command_line_lives_again() {
     let at = cluster.endpoints().join(",");
     json("tenant create acme --rotations-per-s 0", &at).await;
     let (token, _) = json("token create --tenant acme --subject alice --client web", &at).await;
-    let (token, family) = (token["token"].as_str().unwrap(), token["family"].as_str().unwrap());
+    let family = token["family"].as_str().unwrap();
+    let token = token["token"].as_str().unwrap();
     let validate = "token validate --tenant acme -o json -";
     let roots = ["--subject alice".into(), "--client web".into(), "--tenant-wide".into()];
     for root in roots.into_iter().chain([format!("--family {family}")]) {

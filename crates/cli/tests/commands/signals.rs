@@ -1,4 +1,4 @@
-//! Signals: a server reads its configuration again, and nothing outlives what has started it.
+//! Tests Unix signals: a server reloads its configuration, and no child outlives its parent.
 
 #![allow(clippy::disallowed_methods)] // this test writes a file itself, and looks at processes
 
@@ -16,7 +16,7 @@ use super::stopping::nodes_in;
 use super::typed::command;
 use super::{PATIENCE, cluster, code, errors, jeton};
 
-/// How long a certificate of the tests is good.
+/// The validity period of test certificates.
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn signal(child: &Child, signal: Signal) {
@@ -24,7 +24,7 @@ fn signal(child: &Child, signal: Signal) {
     kill_process(pid, signal).expect("it can be signalled");
 }
 
-/// Waits for a line with these words.
+/// Waits for a line that contains `expected`, and returns the line.
 pub async fn says(lines: &mut Lines<BufReader<ChildStderr>>, words: &str) -> String {
     let found = async {
         let mut all = String::new();
@@ -124,13 +124,13 @@ async fn a_hang_up_has_a_server_read_its_log_filter_again() {
     assert!(server.wait().await.unwrap().success());
 }
 
-/// A process of a script that has written its id into a file.
+/// Reads the process id that a script has written to `file`.
 fn id_in(file: &Path) -> Option<i32> {
     std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 fn runs(pid: i32) -> bool {
-    // One that has ended and waits for its parent has no command line.
+    // A zombie process has an empty command line.
     std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
 }
 
@@ -149,7 +149,7 @@ async fn the_command_of_a_lock_ends_with_it_however_it_ends() {
         };
         let script = dir.path().join(name);
         let work = dir.path().join(format!("{name}-work"));
-        // A shell that waits for what does the work: it must not go on alone.
+        // The shell waits for a worker process, which must not outlive the lock holder.
         let text = format!(
             "sh -c 'echo $$ >{}; exec sleep 600' & echo $$ >{}; wait; echo over",
             work.display(),

@@ -1,4 +1,4 @@
-//! Commands that start nodes of their own: after they were stopped, nothing is left.
+//! Tests that commands which start their own nodes leave no processes or files when stopped.
 
 #![allow(clippy::disallowed_methods)] // this test looks at processes and directories itself
 
@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::PATIENCE;
 
-/// Processes whose command line names this directory: nodes that keep their data there.
+/// Counts the nodes that store their data in `dir`, by searching process command lines.
 pub fn nodes_in(dir: &Path) -> usize {
     let dir = dir.to_str().expect("UTF-8");
     let processes = std::fs::read_dir("/proc").expect("processes can be listed");
@@ -22,7 +22,7 @@ pub fn nodes_in(dir: &Path) -> usize {
     lines.filter(|line| String::from_utf8_lossy(line).contains(dir)).count()
 }
 
-/// Starts a command, sends it this signal when it has printed `when`, and checks what is left.
+/// Starts a command, sends it `signal` once it prints `trigger`, and checks that it cleans up.
 async fn stop(words: &str, when: &str, signal: Signal) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut child = Command::new(env!("CARGO_BIN_EXE_jeton"))
@@ -46,7 +46,7 @@ async fn stop(words: &str, when: &str, signal: Signal) {
         panic!("{words} ended without {when:?}:\n{all}");
     };
     tokio::time::timeout(PATIENCE, said).await.expect("it says so in time");
-    // The last one may not have its command line yet.
+    // The last node may not have a command line yet.
     assert!(nodes_in(dir.path()) >= 2, "{words}: no nodes");
 
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");

@@ -1,5 +1,4 @@
-//! A key service or a file that never answers: the process says what it waits for, and can be
-//! stopped.
+//! Tests that a process blocked on a key service or a file logs the cause, and can be stopped.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,7 +11,7 @@ use tokio::time::timeout;
 
 use super::PATIENCE;
 
-/// Runs `jeton` in `dir` until it has said what it waits for, and stops it.
+/// Runs `jeton` in `dir` until it logs that it is waiting for `source`, and then stops it.
 async fn waits(dir: &Path, words: &str, last: &str, what: &str) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_jeton"))
         .args(words.split_whitespace().chain([last]))

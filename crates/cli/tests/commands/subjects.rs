@@ -1,4 +1,4 @@
-//! What is kept of a person, shown and erased from the shell; and a backup behind that.
+//! Tests the export and erasure of personal data, and backups taken after an erasure.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{PATIENCE, cluster, code, errors, jeton, json};
 
-/// Whether rows of this kind in a data directory hold a name.
+/// Returns whether any row of `kind` in the data directory contains `name`.
 async fn has(kind: &str, name: &str, dir: &str) -> bool {
     let rows = jeton(&format!("inspect {dir} --rows {kind}"), "").await;
     assert_eq!(code(&rows), 0, "{}", errors(&rows));
@@ -49,7 +49,7 @@ async fn of_an_erased_subject_new_backups_know_only_that_it_was_revoked() {
     assert_ne!(code(&nobody), 0);
 }
 
-/// All files below a directory, with their content. The node may remove some meanwhile.
+/// Reads all files under `dir` recursively. The node may remove files concurrently.
 #[allow(clippy::disallowed_methods, reason = "the test searches the node's files")]
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -60,7 +60,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     paths.flat_map(read).collect()
 }
 
-/// The bytes of the history that aren't zero. Events are encrypted, so no search finds them.
+/// Counts the nonzero bytes of the login history. Events are encrypted, so they can't be searched.
 fn history_bytes(data: &Path) -> usize {
     let files = files(&data.join("logins"));
     files.iter().flat_map(|(_, content)| content).filter(|byte| **byte != 0).count()
@@ -85,7 +85,7 @@ async fn no_file_keeps_an_erased_subject_after_a_requested_base() {
     };
     log_in().await;
     assert_eq!(json("subject erase alice --tenant acme", &at).await.1, 0);
-    // The node may not have begun; the next one must finish it by itself.
+    // The node may not have started the erasure yet, and must finish it after the restart.
     cluster.kill(0).await.expect("it is killed");
     cluster.restart(0).expect("it starts");
     cluster.wait_ready(PATIENCE).await.expect("it gets ready");
@@ -94,7 +94,7 @@ async fn no_file_keeps_an_erased_subject_after_a_requested_base() {
         assert!(Instant::now() < until, "the history keeps {} bytes", history_bytes(&data));
     }
 
-    // Rows in a base, in a redo file and in the log, and the rest of a transfer.
+    // Put the subject into a base file, a redo file, the log and a partially transferred file.
     log_in().await;
     for words in ["cluster checkpoint --base", "tenant create other", "cluster checkpoint"] {
         assert_eq!(json(words, &at).await.1, 0, "{words}");

@@ -1,4 +1,4 @@
-//! Tenants and tokens from the shell.
+//! Tests the `jeton tenant` and `jeton token` commands.
 
 use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
 

@@ -1,4 +1,4 @@
-//! Transactions from the shell.
+//! Tests `jeton record transact`.
 
 use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
 
@@ -28,11 +28,11 @@ async fn a_code_is_exchanged_in_one_document_on_the_command_line() {
     let (valid, _) = json(&format!("token validate {token}"), &at).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
 
-    // Once more: the consent is there, and there is no other branch.
+    // The second run fails: the consent exists now, and the document has no other branch.
     let again = jeton_with(transact, &at, exchange).await;
     assert_eq!((code(&again), parsed(&again)["unmet"].as_u64()), (1, Some(0)));
 
-    // A rotation and a record, and a refusal of the record that leaves the token as it was.
+    // If the record write is refused, the rotation in the same transaction has no effect.
     let rotate = |version: u64| {
         format!(
             r#"{{"then": [{{"rotate": {{"token": "{token}", "client": "web"}}}},

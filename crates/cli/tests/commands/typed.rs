@@ -1,4 +1,4 @@
-//! Text as people type, paste and save it.
+//! Tests the handling of input that users type, paste or save in files.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use super::{PATIENCE, cluster, code, errors, jeton, jeton_with, parsed};
 
-/// `jeton` with these words as they are, in a clean environment but for `variables`.
+/// Builds a `jeton` command with `args` and `variables`, without inherited `JETON_` variables.
 pub fn command(words: &[&str], variables: &[(&str, &str)]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jeton"));
     for (name, _) in std::env::vars_os() {
@@ -194,7 +194,7 @@ async fn a_backup_goes_through_a_pipe_and_its_passphrase_is_what_was_typed() {
         let opened = jeton(&format!("backup verify {sealed} --passphrase-file {under}"), "").await;
         assert_eq!(code(&opened), 0, "{under}: {}", errors(&opened));
     }
-    // Releases that knew no marks took them for a part of the passphrase.
+    // Older releases treated a byte order mark as part of the passphrase.
     let old = dir.path().join("old");
     let with_mark = Passphrase::new("\u{feff}correct hörse".as_bytes().to_vec());
     let mut incoming = Incoming::create(&old, with_mark).unwrap();
@@ -218,7 +218,7 @@ async fn a_closed_pipe_ends_quietly() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    // It may not watch yet.
+    // Retry, because the watch may not have started yet.
     let line = loop {
         jeton("revoke --subject alice", &at).await;
         let line = tokio::time::timeout(Duration::from_millis(500), lines.next_line()).await;
@@ -228,7 +228,7 @@ async fn a_closed_pipe_ends_quietly() {
     };
     assert!(line.contains("CUTOFF"), "{line}");
     drop(lines);
-    // Nothing more is revoked: it ends all the same.
+    // The command exits even though no further revocation arrives.
     let ended = tokio::time::timeout(PATIENCE, watch.wait()).await.expect("it ends in time");
     assert_eq!(ended.unwrap().code(), Some(0));
     let mut complaints = String::new();

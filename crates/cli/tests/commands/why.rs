@@ -1,4 +1,4 @@
-//! Why a user was logged out: each way in which a login can end.
+//! Tests `jeton why` with each way in which a login can end.
 
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::{PATIENCE, cluster, code, errors, jeton, jeton_with, json, parsed};
 
-/// How a login begins and ends, and what `jeton why` must name. `SUBJECT` is its user, `PARENT` an
-/// earlier login.
+/// Each case has the flags that create a login, the command that ends it, and the expected output
+/// of `jeton why`. `SUBJECT` is replaced by the user, and `PARENT` by an earlier login.
 const ENDS: [(&str, &str, &str); 12] = [
     ("", "revoke --tenant acme --subject SUBJECT --reason stolen", "everywhere. Reason: stolen."),
     ("", "revoke --tenant acme --region SUBJECT", "matched a search"),
@@ -77,13 +77,13 @@ async fn each_end_of_a_login_has_its_reason() {
     assert_eq!(code(&jeton("why --tenant acme", &at).await), 2, "whose login?");
 }
 
-/// The family of a token.
+/// Returns the id of the token's family.
 async fn family(at: &str, token: &str) -> String {
     let known = parsed(&jeton_with("why --tenant acme -o json -", at, token).await);
     known["logins"][0]["family"].as_str().expect("a family").to_owned()
 }
 
-/// How a login or its session is created, and what `jeton why` must name when it expires.
+/// Each case has session flags, login flags, and the expected output of `jeton why` after expiry.
 const EXPIRIES: [(&str, &str, &str); 3] = [
     ("", "--idle 1s", "nothing refreshed it in time"),
     ("", "--lifetime 1s", "its lifetime was over"),
@@ -113,7 +113,7 @@ async fn each_expiry_of_a_login_has_its_reason() {
     }
 }
 
-/// The times in the history of alice's logins, and how many nodes have it from the beginning.
+/// Returns the number of events in alice's login history, and of nodes that have all of them.
 async fn history(at: &str) -> (usize, usize) {
     let (answer, exit) = json("why --subject alice", at).await;
     assert_eq!((exit, answer["logins"].as_array().map(Vec::len)), (0, Some(1)), "{answer}");
@@ -137,7 +137,7 @@ async fn the_history_of_a_login_is_known_while_one_node_has_it() {
     let (login, _) = json("token create --subject alice --client web --ip 203.0.113.7", &at).await;
     let token = login["token"].as_str().unwrap();
     json(&format!("token revoke --client web {token}"), &at).await;
-    // Signed in, revoked. A busy node may not answer at once.
+    // Expect two events: the login and the revocation. A busy node may not respond at once.
     let until = Instant::now() + PATIENCE;
     while history(&at).await != (2, 3) {
         assert!(Instant::now() < until, "not every node has the history");

@@ -1,4 +1,4 @@
-//! The clients, leases, views and watches that stories keep under a name.
+//! The named clients, leases, views and watchers that conformance stories create.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -18,15 +18,15 @@ use tokio::time::{Instant, sleep};
 use crate::operations;
 use crate::question::{NoResult, Question, Result, with};
 
-/// The client has no default for the time of a call. This is the one that its manual uses.
+/// The call timeout that the manual uses. The client itself has no default.
 const CALL_TIME: Duration = Duration::from_secs(5);
 
-/// A client, and the time for its calls.
+/// A client and its call timeout.
 #[derive(Clone)]
 pub struct Connection(Client, Duration);
 
 impl Connection {
-    /// Connects, and tries again as long as a call would.
+    /// Connects, and retries until `timeout` has passed.
     pub async fn open(config: Config, time: Duration) -> std::result::Result<Self, Error> {
         let deadline = Instant::now() + time;
         loop {
@@ -48,11 +48,11 @@ pub struct Handles {
     leases: Named<Lease>,
     views: Named<Rc<RevocationView>>,
     watchers: Named<Rc<Mutex<Watcher>>>,
-    /// The calls in progress, by the ids of their questions.
+    /// The calls in progress, by request id.
     pub running: Named<AbortHandle>,
 }
 
-/// No program can use what it has dropped.
+/// Looks up a handle. A dropped handle is `Untypable`, because no Rust program could use it.
 fn find<T: Clone>(all: &Named<T>, name: &str) -> Result<T> {
     all.borrow().get(name).cloned().ok_or(NoResult::Untypable)
 }

@@ -1,7 +1,7 @@
 //! Lets `conformance/run` perform its stories with this client: see `conformance/README.md`.
 //!
-//! It passes each argument on as it came, so that the stories test the client's own checks. An
-//! argument that Rust's types rule out is `untypable`, and so is a handle that was dropped.
+//! The driver passes arguments on unchanged, so that the stories test the client's validation. It
+//! reports `untypable` for an argument that Rust's types rule out, and for a dropped handle.
 
 mod handles;
 mod operations;
@@ -38,7 +38,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     LocalSet::new().run_until(serving).await
 }
 
-/// Makes the call in a task of its own, which may panic or be cancelled.
+/// Handles a request and prints the response. The call runs in a separate task, because it may
+/// panic or be cancelled.
 async fn respond(handles: Rc<Handles>, question: Value) {
     let id = question["id"].clone();
     let own = Rc::clone(&handles);

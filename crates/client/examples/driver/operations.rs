@@ -1,5 +1,5 @@
-//! The questions that are one operation of a tenant. Listings return their first page, which holds
-//! all that a story makes.
+//! Handles the requests that map to one tenant operation. Listings return only their first page,
+//! which is enough for every story.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::question::{NoResult, Question, Result, with};
 
-/// Each group of operations passes the verbs that it doesn't know on to the next one.
+/// Executes a request. Each group of operations passes unknown verbs on to the next group.
 pub async fn perform(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
     Ok(match asked.text("do")? {
         "issue" => {
@@ -277,7 +277,7 @@ fn families(asked: Question<'_>) -> Result<Families> {
     })
 }
 
-/// A suspension takes an id that was checked before, so a wrong one never reaches the call.
+/// Parses the subject to suspend. `suspend` takes a validated id, so an invalid id is `Untypable`.
 fn root(asked: Question<'_>) -> Result<Suspendable> {
     let subject = SubjectId::new(asked.text("subject")?);
     subject.map(Suspendable::Subject).map_err(|_| NoResult::Untypable)

@@ -1,4 +1,4 @@
-//! Reads the fields of a question as the types that the client takes.
+//! Converts the fields of a JSON request to the client's types.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use jeton_client::{
 };
 use serde_json::Value;
 
-/// Why a question has no result.
+/// The reason why the driver could not complete a request.
 pub enum NoResult {
     Untypable,
     Unsupported,
@@ -29,7 +29,7 @@ impl From<Refusal> for NoResult {
 
 pub type Result<T> = std::result::Result<T, NoResult>;
 
-/// A question, or a part of it. A `null` becomes the empty text or zero.
+/// A JSON request, or a value nested in it. A `null` is read as an empty string or zero.
 #[derive(Clone, Copy)]
 pub struct Question<'a>(pub &'a Value);
 
@@ -43,7 +43,7 @@ impl<'a> Question<'a> {
         self.0[name].as_array().into_iter().flatten().map(Self)
     }
 
-    /// Reads a field with `read`, if the question has it.
+    /// Reads a field with `read`. Returns `None` if the field is absent.
     pub fn given<T>(self, name: &str, read: fn(Self, &str) -> Result<T>) -> Result<Option<T>> {
         self.0.get(name).map(|_| read(self, name)).transpose()
     }
@@ -56,7 +56,7 @@ impl<'a> Question<'a> {
         self.part(name).as_text()
     }
 
-    /// Returns the members of an object of texts.
+    /// Returns the entries of a JSON object whose values are strings.
     pub fn pairs(self, name: &str) -> Result<Vec<(&'a str, &'a str)>> {
         let members = self.0[name].as_object().into_iter().flatten();
         members.map(|(name, value)| Ok((name.as_str(), Self(value).as_text()?))).collect()
@@ -92,7 +92,8 @@ impl<'a> Question<'a> {
         self.text(name)?.as_bytes().try_into().map(RequestId).map_err(|_| NoResult::Untypable)
     }
 
-    /// The manual responds with `invalid_grant` to a text that is no token.
+    /// Parses the token. A malformed token is `NotFound`, as the manual maps both to
+    /// `invalid_grant`.
     pub fn token(self) -> Result<RefreshToken> {
         RefreshToken::parse(self.text("token")?).map_err(|_| Refusal::NotFound.into())
     }
@@ -112,12 +113,13 @@ impl<'a> Question<'a> {
     }
 }
 
-/// Calls a builder's method for each of these fields that the question has.
+/// Calls the builder's setter for each listed field that is present in the request.
 macro_rules! with {
-    ($builder:expr, $asked:expr, $($method:ident = $read:ident($name:literal)),*) => {{
-        let (mut builder, asked) = ($builder, $asked);
-        $(if asked.0.get($name).is_some() {
-            builder = builder.$method(asked.$read($name)?);
+    ($builder:expr, $request:expr, $($method:ident = $read:ident($name:literal)),*) => {{
+        let mut builder = $builder;
+        let request = $request;
+        $(if request.0.get($name).is_some() {
+            builder = builder.$method(request.$read($name)?);
         })*
         builder
     }};

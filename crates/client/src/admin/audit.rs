@@ -1,4 +1,4 @@
-//! Nodes' audit logs, and checks that they are complete.
+//! Downloads and verifies the audit logs of nodes.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::transport::retry::Repeat;
 /// The parts of an audit log's line that the cluster needs to check it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditLine {
-    /// The chain that the line names.
+    /// The id of the chain that the line belongs to.
     pub chain: ChainId,
-    /// SHA-256 of the line up to its code.
+    /// SHA-256 of the line up to its MAC.
     pub sha256: [u8; 32],
-    /// The line's code.
+    /// The line's MAC.
     pub code: Mac,
 }
 
@@ -34,9 +34,9 @@ pub struct AuditChain {
     pub node: u64,
     /// Number of the log's last line.
     pub sequence: u64,
-    /// When the cluster received that number.
+    /// When the cluster received `sequence`.
     pub told_at: UnixMs,
-    /// The code of that line.
+    /// The MAC of the log's last line.
     pub code: Mac,
 }
 
@@ -48,10 +48,11 @@ pub struct AuditLogStream {
 }
 
 impl Admin {
-    /// Most lines for one call of [`Admin::check_audit_lines`].
+    /// The maximum number of lines in one call of [`Admin::check_audit_lines`].
     pub const AUDIT_LINES_MAX: usize = 4_096;
 
-    /// Returns the audit log of the first endpoint that answers.
+    /// Streams the audit log of the first endpoint that responds. `silence_max` is the timeout for
+    /// each chunk.
     ///
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
@@ -66,10 +67,11 @@ impl Admin {
         })
     }
 
-    /// Checks which lines a node really wrote. Also returns the state of all audit logs.
+    /// Verifies audit lines. Returns whether each line is authentic, and the state of all audit
+    /// logs.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn check_audit_lines(
         &self,
         lines: &[AuditLine],

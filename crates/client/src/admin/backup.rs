@@ -21,7 +21,7 @@ pub struct BackupStream {
 }
 
 impl Admin {
-    /// Makes a node create a backup of everything acknowledged so far. The first node that answers
+    /// Makes a node create a backup of everything acknowledged so far. The first node that responds
     /// creates and sends all of it, so a failed transfer has to start again. `begin` limits how
     /// long the node may take to create the backup, `silence_max` the wait for each further part.
     ///
@@ -32,11 +32,12 @@ impl Admin {
         self.begin_backup(begin, silence_max, false)
     }
 
-    /// As [`Admin::backup`], but a node whose files are encrypted also encrypts the backup, with
-    /// the same key.
+    /// Streams a backup like [`Admin::backup`]. If the node's files are encrypted, the node
+    /// encrypts the backup with the same key.
     ///
     /// # Errors
-    /// Those of [`Admin::backup`].
+    /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
+    /// creates a backup, with the reason of the last one.
     pub fn encrypted_backup(
         &self,
         begin: Duration,

@@ -1,4 +1,4 @@
-//! Lists and figures for people, as the console shows them.
+//! The listings and statistics that the console displays.
 
 use jeton_wire::pb::admin_v1 as pb;
 pub use jeton_wire::pb::admin_v1::{
@@ -14,7 +14,7 @@ impl Admin {
     /// Returns the cluster's health, and its traffic within the last hour.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn overview(&self, deadline: impl Into<Deadline>) -> Result<Overview, Error> {
         self.read(deadline, pb::GetOverviewRequest {}).await
     }
@@ -23,7 +23,7 @@ impl Admin {
     /// is empty.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn list_events(
         &self,
         tenant: &str,
@@ -40,7 +40,7 @@ impl Admin {
     /// empty.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn list_locks(
         &self,
         tenant: &str,

@@ -1,4 +1,4 @@
-//! Identities: who may call, and with which permissions.
+//! Manages the identities of callers and their permissions.
 
 use jeton_types::identity::{Grant, KeyHash, Role};
 use jeton_types::ids::{TenantId, UnixMs};
@@ -10,7 +10,7 @@ use crate::client::Deadline;
 use crate::error::Error;
 use crate::transport::retry::Repeat;
 
-/// An identity that may call, as the cluster stores it.
+/// A caller's identity, as the cluster stores it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Identity {
@@ -26,11 +26,11 @@ pub struct Identity {
     pub version: u64,
 }
 
-/// An API key of an identity. Only its holder has the key itself.
+/// The metadata of an API key. The cluster does not store the key itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HeldKey {
-    /// The key's number among those of its identity.
+    /// The key's sequence number within its identity.
     pub number: u32,
     /// When the key was added.
     pub made_at: UnixMs,
@@ -46,17 +46,17 @@ pub struct ReleasedStream {
     pub tenant: String,
     /// The stream's id.
     pub id: String,
-    /// Whether it was disabled, because the owner had created or redirected it.
+    /// Whether the stream was disabled because its owner had created or redirected it.
     pub disabled: bool,
 }
 
-/// Decodes released streams from the cluster's answer.
+/// Decodes released streams from the cluster's response.
 pub(super) fn released(streams: Vec<pb::ReleasedStream>) -> Vec<ReleasedStream> {
     let of = |pb::ReleasedStream { tenant, id, disabled }| ReleasedStream { tenant, id, disabled };
     streams.into_iter().map(of).collect()
 }
 
-/// The identity as which a node recognises this client.
+/// The identity that a node has authenticated for this client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Caller {
@@ -68,7 +68,7 @@ pub struct Caller {
 }
 
 impl Identity {
-    /// An identity that doesn't exist yet and has no permissions.
+    /// Creates an identity without permissions. [`Admin::set_identity`] stores it in the cluster.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
@@ -103,7 +103,7 @@ impl Identity {
     }
 }
 
-/// Encodes the keys to keep, and a new one.
+/// Encodes the existing `keys`, followed by the `new` key if there is one.
 pub(super) fn to_pb(keys: &[HeldKey], new: Option<(KeyHash, Option<UnixMs>)>) -> Vec<pb::ApiKey> {
     let kept = keys.iter().map(|key| pb::ApiKey {
         number: key.number,
@@ -118,7 +118,7 @@ pub(super) fn to_pb(keys: &[HeldKey], new: Option<(KeyHash, Option<UnixMs>)>) ->
     kept.chain(new).collect()
 }
 
-/// Decodes keys from the cluster's answer.
+/// Decodes keys from the cluster's response.
 pub(super) fn held(keys: &[pb::ApiKey]) -> Vec<HeldKey> {
     let held = |key: &pb::ApiKey| HeldKey {
         number: key.number,
@@ -136,7 +136,7 @@ impl Admin {
     /// Returns all identities, in order of names.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn identities(&self, deadline: impl Into<Deadline>) -> Result<Vec<Identity>, Error> {
         let asked = pb::ListIdentitiesRequest {};
         let all = self.read(deadline, asked).await?;
@@ -147,8 +147,8 @@ impl Admin {
     /// `new_key` adds a key, and sets when it expires.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the errors of
-    /// any call.
+    /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common
+    /// errors](Error#common-errors).
     pub async fn set_identity(
         &self,
         identity: &Identity,
@@ -158,10 +158,12 @@ impl Admin {
         Ok(self.set_identity_with_streams(identity, new_key, deadline).await?.0)
     }
 
-    /// Like [`Admin::set_identity`], and returns the streams that the identity has lost.
+    /// Creates or replaces an identity like [`Admin::set_identity`]. Returns the stored identity
+    /// and the streams that it no longer owns.
     ///
     /// # Errors
-    /// As [`Admin::set_identity`].
+    /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common
+    /// errors](Error#common-errors).
     pub async fn set_identity_with_streams(
         &self,
         identity: &Identity,
@@ -177,7 +179,8 @@ impl Admin {
     /// certificates and keys are not accepted.
     ///
     /// # Errors
-    /// As [`Admin::set_identity`].
+    /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common
+    /// errors](Error#common-errors).
     pub async fn remove_identity(
         &self,
         identity: &Identity,
@@ -186,10 +189,11 @@ impl Admin {
         self.remove_identity_with_streams(identity, deadline).await.map(drop)
     }
 
-    /// Like [`Admin::remove_identity`], and returns the streams that the identity owned.
+    /// Removes an identity if its version is unchanged, and returns the streams that it owned.
     ///
     /// # Errors
-    /// As [`Admin::set_identity`].
+    /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common
+    /// errors](Error#common-errors).
     pub async fn remove_identity_with_streams(
         &self,
         identity: &Identity,
@@ -201,11 +205,11 @@ impl Admin {
         Ok(released(self.call(Repeat::Never, deadline, asked).await?.streams))
     }
 
-    /// Returns the identity as which the answering node recognises this client.
+    /// Returns the identity that the responding node has authenticated for this client.
     ///
     /// # Errors
     /// [`Error::Failed`] with `UNAUTHENTICATED` if the node doesn't recognise the client, and the
-    /// errors of any read.
+    /// [common errors](Error#common-errors).
     pub async fn who_am_i(&self, deadline: impl Into<Deadline>) -> Result<Caller, Error> {
         let asked = pb::WhoAmIRequest {};
         let response = self.read(deadline, asked).await?;

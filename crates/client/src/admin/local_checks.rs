@@ -5,12 +5,12 @@ use jeton_wire::pb::admin_v1 as pb;
 use super::{Admin, Deadline, Error, Repeat};
 
 impl Admin {
-    /// Lets each node say from its own rows that an access token or a session is active. In return,
-    /// revocations wait for all nodes. That covers the adapters' kinds of records, with `more` and
-    /// without `except`. Returns all kinds that it covers.
+    /// Enables local checks: each node confirms from its own state that an access token or a
+    /// session is active, and revocations wait for all nodes. Local checks cover the adapters'
+    /// record kinds, plus `more` and minus `except`. Returns all covered kinds.
     ///
     /// # Errors
-    /// The errors of any call. Repeating it does no harm.
+    /// Fails with the [common errors](Error#common-errors). The call is safe to retry.
     pub async fn enable_local_checks(
         &self,
         more: &[String],
@@ -26,10 +26,10 @@ impl Admin {
         Ok(set.local_checks.unwrap_or_default().record_kinds)
     }
 
-    /// Makes every check linearizable again, as it is by default.
+    /// Disables local checks, so that every check is linearizable. This is the default.
     ///
     /// # Errors
-    /// The errors of any call. Repeating it does no harm.
+    /// Fails with the [common errors](Error#common-errors). The call is safe to retry.
     pub async fn disable_local_checks(&self, deadline: impl Into<Deadline>) -> Result<(), Error> {
         let asked = pb::SetLocalChecksRequest { enabled: Some(false), ..Default::default() };
         self.call(Repeat::Never, deadline, asked).await.map(drop)

@@ -11,7 +11,7 @@ use super::Admin;
 use crate::client::Deadline;
 use crate::error::Error;
 
-/// Whose logins.
+/// Selects the logins whose history [`Admin::login_history`] returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WhoseLogins {
     /// All logins of this subject.
@@ -22,13 +22,13 @@ pub enum WhoseLogins {
     Family(FamilyId),
 }
 
-/// What the members know of logins.
+/// The history of logins, merged from all members.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct LoginHistory {
-    /// The newest events, the oldest first.
+    /// The most recent events, in chronological order.
     pub events: Vec<LoginEvent>,
-    /// The logins in these events that the store still has, with the causes of their ends.
+    /// The families in `events` that are still stored, including why they ended.
     pub logins: Vec<FamilyView>,
     /// How much of the history each member has.
     pub members: Vec<MemberHistory>,
@@ -38,16 +38,17 @@ pub struct LoginHistory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberHistory {
-    /// The member.
+    /// The member's node id.
     pub node_id: u64,
-    /// From when on its history is complete. `None`: it has none, or did not answer.
+    /// The time since which the member's history is complete. `None` if the member has no history
+    /// or did not respond.
     pub since: Option<UnixMs>,
-    /// Events that it could not write since it started.
+    /// The number of events that the member has failed to write since it started.
     pub lost: u64,
 }
 
 impl MemberHistory {
-    /// Whether nothing is missing since then.
+    /// Returns whether the member has every event from `since` on.
     #[must_use]
     pub fn knows_all(&self, since: UnixMs) -> bool {
         self.lost == 0 && self.since.is_some_and(|begun| begun <= since)
@@ -55,10 +56,10 @@ impl MemberHistory {
 }
 
 impl Admin {
-    /// Returns the history of logins, which all members are asked for.
+    /// Queries all members, and returns the history of the selected logins.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn login_history(
         &self,
         tenant: &str,

@@ -35,7 +35,7 @@ pub struct OauthClient {
 }
 
 impl OauthClient {
-    /// A client that doesn't exist yet and has no permissions.
+    /// Creates a client without permissions. [`Admin::set_oauth_client`] stores it in the cluster.
     #[must_use]
     pub fn new(tenant: impl Into<String>, id: impl Into<String>) -> Self {
         Self {
@@ -85,7 +85,7 @@ impl Admin {
     /// Returns all clients of the OAuth endpoints that the cluster stores, by id, then by tenant.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn oauth_clients(
         &self,
         deadline: impl Into<Deadline>,
@@ -99,8 +99,8 @@ impl Admin {
     /// `new_secret` adds a secret by its SHA-256, and sets when it expires.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `ABORTED` if the client was changed meanwhile, and the errors of any
-    /// call.
+    /// [`Error::Failed`] with `ABORTED` if the client was changed meanwhile, and the [common
+    /// errors](Error#common-errors).
     pub async fn set_oauth_client(
         &self,
         client: &OauthClient,
@@ -115,7 +115,8 @@ impl Admin {
     /// Removes a client, if the cluster's copy is still at the same version.
     ///
     /// # Errors
-    /// As [`Admin::set_oauth_client`].
+    /// [`Error::Failed`] with `ABORTED` if the client was changed meanwhile, and the [common
+    /// errors](Error#common-errors).
     pub async fn remove_oauth_client(
         &self,
         client: &OauthClient,
@@ -124,10 +125,11 @@ impl Admin {
         self.remove_oauth_client_with_streams(client, deadline).await.map(drop)
     }
 
-    /// Like [`Admin::remove_oauth_client`], and returns the streams that the client owned.
+    /// Removes a client if its version is unchanged, and returns the streams that it owned.
     ///
     /// # Errors
-    /// As [`Admin::set_oauth_client`].
+    /// [`Error::Failed`] with `ABORTED` if the client was changed meanwhile, and the [common
+    /// errors](Error#common-errors).
     pub async fn remove_oauth_client_with_streams(
         &self,
         client: &OauthClient,

@@ -6,13 +6,13 @@ use jeton_wire::pb::admin_v1::TenantSettings;
 
 use crate::builder::{millis, setters};
 
-/// A change to a tenant's settings. Settings that it doesn't name get their default on a new
-/// tenant, and stay as they are on an existing one.
+/// A change to a tenant's settings. Omitted settings get their default in a new tenant, and are
+/// unchanged in an existing tenant.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SettingsChange(TenantSettings);
 
 impl SettingsChange {
-    /// An empty change.
+    /// Creates an empty change.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -24,35 +24,36 @@ impl SettingsChange {
 }
 
 setters!(self: SettingsChange {
-    /// Sets the grace of families that name none. Default 30 s, at most one hour.
+    /// Sets the default grace of families. Default 30 s, at most one hour.
     pub fn grace_default(grace: Duration) => self.0.grace_default_ms = Some(millis(grace).0);
 
-    /// Lets the grace of new families that name none also last until the successor is first used.
-    /// Default off. Nodes before release 0.4.0 ignore it, so check the returned settings.
+    /// Sets whether the default grace of new families also lasts until the successor is first used.
+    /// Default off. Nodes before release 0.4.0 ignore this setting, so check the returned settings.
     pub fn grace_until_used(until_used: bool) => self.0.grace_until_used = Some(until_used);
 
-    /// Sets the longest absolute lifetime of a family. Default and most 400 days.
+    /// Sets the maximum absolute lifetime of a family. The default and the upper limit are 400
+    /// days.
     pub fn family_lifetime_max(lifetime: Duration) =>
         self.0.family_lifetime_max_ms = Some(millis(lifetime).0);
 
-    /// Sets the idle lifetime of families that name none. Default 30 days.
+    /// Sets the default idle lifetime of families. Default 30 days.
     pub fn idle_default(idle: Duration) => self.0.idle_default_ms = Some(millis(idle).0);
 
     /// Sets the longest lifetime of the tenant's access tokens. Default 24 h, at most 30 days.
     pub fn access_ttl_max(ttl: Duration) => self.0.access_ttl_max_ms = Some(millis(ttl).0);
 
-    /// Sets how many rotations of one family are allowed at once. Default 16, at least 1.
+    /// Sets the burst size of the rotation rate limit per family. Default 16, at least 1.
     pub fn rotation_burst(burst: u32) => self.0.rotation_burst = Some(burst);
 
-    /// Sets how many rotations of one family per second are allowed permanently. Default 1; 0: no
+    /// Sets the sustained rate limit, in rotations per family and second. Default 1; 0 means no
     /// limit.
     pub fn rotations_per_s(rotations: u32) => self.0.rotations_per_s = Some(rotations);
 
     /// Turns on shadow mode: reuse raises its event, but revokes nothing. Default off.
     pub fn shadow(shadow: bool) => self.0.shadow = Some(shadow);
 
-    /// Sets the soft quota: with more rows of families than this, new families are flagged, but not
-    /// rejected. Default 0: none.
+    /// Sets the soft quota of stored families. Above it, new families are flagged but not rejected.
+    /// The default, 0, means no quota.
     pub fn families_max_soft(families: u64) => self.0.families_max_soft = Some(families);
 
     /// Sets how many generations behind its head a new family of opaque tokens remembers. Default

@@ -21,7 +21,7 @@ pub struct Issuer {
     pub tenant: String,
     /// The `iss` of everything that the issuer signs.
     pub url: String,
-    /// The URL under which others reach the HTTP port of the nodes.
+    /// The public URL of the nodes' HTTP port.
     pub endpoints: String,
     /// The issuer's keys, oldest first.
     pub keys: Vec<SigningKey>,
@@ -33,7 +33,7 @@ pub struct Issuer {
 pub struct SigningKey {
     /// The key's `kid`.
     pub id: String,
-    /// The key signs from this time on. It is published before.
+    /// When the key starts signing. The public key is published earlier.
     pub signs_from: UnixMs,
     /// Until when the key is published.
     pub ends_at: Option<UnixMs>,
@@ -44,7 +44,7 @@ pub struct SigningKey {
 pub struct IssuerChange(pb::SetIssuerRequest);
 
 impl IssuerChange {
-    /// An empty change.
+    /// Creates an empty change.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -55,11 +55,10 @@ setters!(self: IssuerChange {
     /// Sets the `iss`. A new issuer needs one.
     pub fn url(url: &str) => self.0.url = url.to_owned();
 
-    /// Sets the URL under which others reach the HTTP port of the nodes. Default: the same as
-    /// `url`.
+    /// Sets the public URL of the nodes' HTTP port. Defaults to `url`.
     pub fn endpoints(endpoints: &str) => self.0.endpoints = endpoints.to_owned();
 
-    /// Replaces the signing key. The new one is published for this long before it signs.
+    /// Rotates the signing key. The new key is published for `ahead` before it starts signing.
     pub fn new_key(ahead: Option<Duration>) => {
         self.0.new_key = true;
         self.0.publish_ahead_ms = ahead.map(|ahead| ahead.as_millis() as u64);
@@ -68,11 +67,11 @@ setters!(self: IssuerChange {
     /// Uses this key instead of a generated one: RSA, P-256, P-384 or Ed25519, in PEM.
     pub fn private_key(pem: &str) => self.0.private_key = pem.to_owned().into();
 
-    /// Sets the `kid` of that key, if others use it with one. Default: its thumbprint.
+    /// Sets the `kid` of the imported private key. Defaults to the key's thumbprint.
     pub fn key_id(id: &str) => self.0.key_id = id.to_owned();
 
-    /// Sets how the new key signs: `RS256`, `PS256`, `ES256`, `ES384` or `EdDSA`. Default: as the
-    /// type of the given key says, else `RS256`.
+    /// Sets the new key's algorithm: `RS256`, `PS256`, `ES256`, `ES384` or `EdDSA`. The default
+    /// follows from the type of an imported key, and is `RS256` for a generated key.
     pub fn algorithm(name: &str) => self.0.algorithm = name.to_owned();
 });
 
@@ -82,27 +81,28 @@ setters!(self: IssuerChange {
 pub enum Delivery {
     /// The receiver polls.
     Poll,
-    /// The cluster calls this URL.
+    /// The cluster pushes events to this URL.
     Push(String),
-    /// The cluster calls this URL when a session ends in which the client's users signed in.
+    /// The cluster sends a back-channel logout to this URL when a session that the client used
+    /// ends.
     Logout(String),
 }
 
-/// Why a receiver lacks events.
+/// A failure to deliver events to a receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeliveryProblem {
     /// How many events the receiver has refused. They are sent again, one by one.
     pub refused: u32,
-    /// Whether all events wait, because the receiver can't be reached or accepts none.
+    /// Whether delivery is blocked, because the receiver is unreachable or refuses all events.
     pub all_wait: bool,
     /// The `jti` of the event that failed last.
     pub jti: String,
-    /// The type of that event, for example `session-revoked`.
+    /// The type of the event that failed last, for example `session-revoked`.
     pub event: String,
-    /// What the receiver answered, or why it could not be called.
+    /// The receiver's response, or the connection error.
     pub reason: String,
-    /// When that event failed.
+    /// The time of the last failure.
     pub at: UnixMs,
 }
 
@@ -116,35 +116,36 @@ pub struct Stream {
     pub id: String,
     /// How the receiver gets its events.
     pub delivery: Delivery,
-    /// The `aud` of the events. Empty: unchanged, and the stream's name for a new stream.
+    /// The `aud` of the events. If empty, an existing stream keeps its value and a new stream uses
+    /// its name.
     pub audience: String,
-    /// The types of events to deliver: full names, their last words, or `all`. Empty: unchanged,
-    /// and all types for a new stream.
+    /// The event types to deliver: full URIs, their last segments, or `all`. If empty, an existing
+    /// stream keeps its types and a new stream delivers all types.
     pub events: Vec<String>,
     /// Whether the stream delivers events.
     pub status: Status,
-    /// A description for people. Empty: unchanged.
+    /// A human-readable description. An empty string keeps the current value.
     pub description: String,
-    /// The identity that may poll and change the stream. Empty: unchanged.
+    /// The identity that may poll and change the stream. An empty string keeps the current owner.
     pub owner: String,
-    /// For logouts: whether the client knows users by pairwise subjects. Then only the session is
-    /// named. `None`: unchanged.
+    /// Whether the client uses pairwise subjects. If so, logouts identify only the session. `None`
+    /// keeps the current value.
     pub pairwise: Option<bool>,
     /// Whether events name users and tokens only as `opaque`, for receivers that can't read
     /// `iss_sub`. `None`: unchanged.
     pub opaque_subjects: Option<bool>,
     /// The receiver has acknowledged everything up to this position.
     pub heard: Position,
-    /// When it acknowledged that.
+    /// When the receiver acknowledged the position `heard`.
     pub heard_at: UnixMs,
-    /// When the oldest event happened that the receiver has yet to acknowledge.
+    /// The time of the oldest unacknowledged event.
     pub behind_since: Option<UnixMs>,
-    /// Why the receiver lacks events, if an attempt to deliver one has failed lately.
+    /// The latest delivery failure, if a delivery has failed recently.
     pub problem: Option<DeliveryProblem>,
 }
 
 impl Stream {
-    /// A stream that delivers all events.
+    /// Creates a stream that delivers all events. [`Admin::set_stream`] stores it in the cluster.
     #[must_use]
     pub fn new(tenant: &str, id: &str, delivery: Delivery) -> Self {
         Self {
@@ -239,7 +240,7 @@ impl Admin {
     /// Sets or changes the issuer that signs for a tenant. A new issuer gets its first key.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn set_issuer(
         &self,
         tenant: &str,
@@ -254,7 +255,7 @@ impl Admin {
     /// Removes the issuer of a tenant, so that nobody signs for the tenant any more.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn remove_issuer(
         &self,
         tenant: &str,
@@ -267,7 +268,7 @@ impl Admin {
     /// Returns all issuers, in order of tenants.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn issuers(&self, deadline: impl Into<Deadline>) -> Result<Vec<Issuer>, Error> {
         let asked = pb::ListIssuersRequest { tenant: String::new() };
         let all = self.read(deadline, asked).await?;
@@ -278,7 +279,7 @@ impl Admin {
     /// the cluster calls the receiver. If it is empty, it stays as it is.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn set_stream(
         &self,
         stream: &Stream,
@@ -292,17 +293,18 @@ impl Admin {
         Ok(Stream::of(set.stream.unwrap_or_default()))
     }
 
-    /// Sends all events again at once that a receiver has refused. Otherwise it gets them later.
+    /// Immediately resends all events that the receiver has refused, instead of waiting for the
+    /// next retry. Returns the stream.
     ///
     /// # Errors
-    /// The errors of any call. A stream that doesn't exist is one.
+    /// Fails with the [common errors](Error#common-errors). Also fails if the stream doesn't exist.
     pub async fn retry_stream(
         &self,
         tenant: &str,
         id: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<Stream, Error> {
-        // Each change of a stream has this effect, also one that changes no field.
+        // Any update of a stream triggers the retry, even if it changes no field.
         let tenant = tenant.to_owned();
         let id = id.to_owned();
         let stream = Some(pb::Stream { tenant, id, ..pb::Stream::default() });
@@ -314,7 +316,7 @@ impl Admin {
     /// Removes a stream.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn remove_stream(
         &self,
         tenant: &str,
@@ -328,7 +330,7 @@ impl Admin {
     /// Returns all streams of a tenant, in order of names.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn streams(
         &self,
         tenant: &str,

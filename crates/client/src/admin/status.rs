@@ -10,13 +10,13 @@ pub use jeton_wire::pb::admin_v1::{MemberChecks, MemberReport};
 
 use crate::error::Error;
 
-/// The cluster's status, as the answering node sees it.
+/// The cluster's status, as the responding node sees it.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ClusterStatus {
     /// The cluster's id; `None` before it is formed.
     pub cluster: Option<ClusterId>,
-    /// The id of the answering node.
+    /// The id of the responding node.
     pub node_id: u64,
     /// The leader's id, as far as the node knows it.
     pub leader_id: Option<u64>,
@@ -33,7 +33,7 @@ pub struct ClusterStatus {
     /// Digests of the node's whole state at recent positions, newest last. At equal positions, all
     /// nodes must have equal digests.
     pub digests: Vec<(Position, String)>,
-    /// Syncs of the node's log since it started.
+    /// The number of fsyncs of the node's log since it started.
     pub log_syncs: u64,
     /// Entries appended to the node's log since it started.
     pub log_entries: u64,
@@ -43,11 +43,11 @@ pub struct ClusterStatus {
     pub checkpoint_index: u64,
     /// Index of the node's newest base file.
     pub base_index: Option<u64>,
-    /// What the node is doing.
+    /// The node's lifecycle state.
     pub state: NodeState,
-    /// While the node waits: peer addresses that don't answer it.
+    /// The peer addresses that don't respond while the node is waiting for its cluster.
     pub missing_members: Vec<String>,
-    /// Why the node doesn't serve; `None` while it does.
+    /// The reason why the node is not ready, or `None` if it is ready.
     pub not_ready: Option<String>,
     /// Problems of the node and, as far as it knows, of its cluster; the worst first.
     pub problems: Vec<Problem>,
@@ -67,9 +67,9 @@ pub struct ClusterStatus {
     /// ten minutes; zero if it didn't. [`Admin::set_clock_back`](super::Admin::set_clock_back)
     /// reverts the jump.
     pub clock_jump: DurationMs,
-    /// What every caller that can reach the node may do or read, in words.
+    /// Descriptions of what any caller that can reach the node may do or read.
     pub unprotected: Vec<String>,
-    /// If local checks are on: the kinds of records that they cover.
+    /// The record kinds that local checks cover, or `None` if local checks are off.
     pub local_checks: Option<Vec<String>>,
 }
 
@@ -125,9 +125,9 @@ pub struct Member {
     pub name: Option<String>,
     /// Version of the member's binary, if a leader reports it.
     pub version: Option<String>,
-    /// What the member reports about itself. Unset fields are unknown.
+    /// The member's self-reported status. Unset fields are unknown.
     pub report: MemberReport,
-    /// What it reports about local checks.
+    /// The member's self-reported state of local checks.
     pub checks: MemberChecks,
     /// The member's setting `leader_priority`, if it is known.
     pub leader_priority: Option<u32>,
@@ -139,16 +139,16 @@ pub struct Member {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
-    /// Whether the node doesn't serve, or the cluster rejects writes. Otherwise everything still
-    /// works, but the next fault may end that.
+    /// Whether the node is not serving or the cluster rejects writes. A non-critical problem has no
+    /// impact yet, but the next fault may cause an outage.
     pub critical: bool,
-    /// The problem's name for programs.
+    /// The machine-readable name of the problem.
     pub kind: String,
-    /// A description for people.
+    /// A human-readable description.
     pub what: String,
-    /// What an operator can do about it.
+    /// The recommended action for the operator.
     pub advice: String,
-    /// The id of the member concerned, if it isn't the answering node.
+    /// The id of the member concerned, if it isn't the responding node.
     pub node_id: Option<u64>,
 }
 

@@ -42,9 +42,9 @@ impl SubjectPage {
 pub struct Erased {
     /// Number of rows that were removed, or no longer name the subject.
     pub rows: u64,
-    /// Until then the store still knows that the subject was revoked.
+    /// When the store removes its record of the subject's revocation.
     pub gone_at: UnixMs,
-    /// The subject was suspended, and still is. The store keeps its name until it is resumed.
+    /// Whether the subject remains suspended. If so, the store keeps its name until it is resumed.
     pub still_suspended: bool,
 }
 
@@ -53,7 +53,7 @@ impl Admin {
     /// if it is `None`.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn export_subject(
         &self,
         tenant: &str,
@@ -76,7 +76,7 @@ impl Admin {
     /// applies to each step. If the call fails, repeat it: finished steps stay done.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn erase_subject(
         &self,
         tenant: &str,
@@ -89,7 +89,7 @@ impl Admin {
             let tenant = tenant.to_owned();
             let subject = subject.to_owned();
             let asked = v1::EraseSubjectRequest { tenant, subject, page_token };
-            // Repeating a step does no harm.
+            // Each step is idempotent.
             let step = self.call(Repeat::Named, deadline, asked).await?;
             rows += step.erased;
             page_token = step.next_page_token;

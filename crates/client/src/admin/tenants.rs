@@ -18,15 +18,15 @@ use crate::transport::retry::Repeat;
 pub struct TenantPage {
     /// The tenants.
     pub tenants: Vec<TenantView>,
-    /// For the next page; `None` on the last one.
+    /// The token of the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
 impl Admin {
-    /// Creates a tenant with its first key. Settings that aren't named get their defaults.
+    /// Creates a tenant with its first key. Omitted settings get their defaults.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `ALREADY_EXISTS`, and the errors of any call.
+    /// [`Error::Failed`] with `ALREADY_EXISTS`, and the [common errors](Error#common-errors).
     pub async fn create_tenant(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -40,7 +40,8 @@ impl Admin {
     /// old one's tokens and requests.
     ///
     /// # Errors
-    /// As [`Admin::create_tenant`], and [`Error::InvalidArgument`] until the deletion has finished.
+    /// [`Error::Failed`] with `ALREADY_EXISTS`, and the [common errors](Error#common-errors). Also
+    /// fails with [`Error::InvalidArgument`] until the deletion has finished.
     pub async fn create_tenant_reusing_name(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -68,12 +69,12 @@ impl Admin {
         tenant_view(made.tenant)
     }
 
-    /// Changes a tenant's settings. If `version` is given, the tenant must still be at it. Settings
-    /// that aren't named stay as they are.
+    /// Changes a tenant's settings. If `version` is given, the tenant must still be at it. Omitted
+    /// settings stay as they are.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `NOT_FOUND`, or `ABORTED` if the version has changed, and the errors
-    /// of any call.
+    /// [`Error::Failed`] with `NOT_FOUND`, or `ABORTED` if the version has changed, and the [common
+    /// errors](Error#common-errors).
     pub async fn set_tenant(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -100,7 +101,8 @@ impl Admin {
     /// Returns the number of rows that were removed.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `NOT_FOUND`, and the errors of any call. Repeating it does no harm.
+    /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors). The call
+    /// is safe to retry.
     pub async fn delete_tenant(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -120,7 +122,7 @@ impl Admin {
     /// Returns one tenant, without its keys.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `NOT_FOUND`, and the errors of any read.
+    /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
     pub async fn get_tenant(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -135,7 +137,7 @@ impl Admin {
     /// page ended.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn list_tenants(
         &self,
         size_max: u32,
@@ -155,7 +157,7 @@ impl Admin {
     /// Creates a new key and returns its number. Tokens under old keys stay valid.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `NOT_FOUND`, and the errors of any call.
+    /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
     pub async fn rotate_tenant_key(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -174,7 +176,7 @@ impl Admin {
     /// nothing.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `NOT_FOUND`, and the errors of any call.
+    /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
     pub async fn mark_key_compromised(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -192,7 +194,8 @@ impl Admin {
     /// now on, and whether misses are counted.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `NOT_FOUND`, [`Error::InvalidArgument`], and the errors of any call.
+    /// [`Error::Failed`] with `NOT_FOUND`, [`Error::InvalidArgument`], and the [common
+    /// errors](Error#common-errors).
     pub async fn set_record_kind(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -207,7 +210,8 @@ impl Admin {
     /// logins, which a logout of all users ends. With `None`, an earlier declaration stays.
     ///
     /// # Errors
-    /// As [`Admin::set_record_kind`].
+    /// [`Error::Failed`] with `NOT_FOUND`, [`Error::InvalidArgument`], and the [common
+    /// errors](Error#common-errors).
     pub async fn set_record_kind_with_logins(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -231,7 +235,7 @@ impl Admin {
     /// Returns the kinds of records that were configured, shorter names first, at most 256.
     ///
     /// # Errors
-    /// [`Error::Failed`] with `NOT_FOUND`, and the errors of any read.
+    /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
     pub async fn record_kinds(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -241,11 +245,11 @@ impl Admin {
         Ok(kinds.into_iter().map(|(kind, settings, _)| (kind, settings)).collect())
     }
 
-    /// Returns the kinds like [`Admin::record_kinds`], each with whether it holds logins, if that
-    /// is declared.
+    /// Returns up to 256 configured record kinds with their settings. The third element is whether
+    /// the kind holds logins, or `None` if that was not declared.
     ///
     /// # Errors
-    /// As [`Admin::record_kinds`].
+    /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
     pub async fn record_kinds_with_logins(
         &self,
         tenant: impl IntoId<TenantId>,
@@ -261,7 +265,7 @@ impl Admin {
         kinds.map_err(Error::protocol)
     }
 
-    /// Sends one mutation with a request id. Its message contains the request's age.
+    /// Sends a mutation that has a request id, and updates the request's age for each attempt.
     fn named<M: Asks + Clone + 'static>(
         &self,
         deadline: impl Into<Deadline>,
@@ -285,6 +289,6 @@ fn name(tenant: impl IntoId<TenantId>) -> Result<String, Error> {
 }
 
 fn tenant_view(tenant: Option<pb::Tenant>) -> Result<TenantView, Error> {
-    let tenant = tenant.ok_or_else(|| Error::protocol("the answer names no tenant"))?;
+    let tenant = tenant.ok_or_else(|| Error::protocol("the response contains no tenant"))?;
     jeton_wire::admin::tenant_view(&tenant).map_err(Error::protocol)
 }

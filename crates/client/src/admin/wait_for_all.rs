@@ -12,11 +12,11 @@ use crate::error::Error;
 use crate::transport::call::Stamp;
 use crate::transport::retry::Repeat;
 
-/// The part of an attempt's time that is reserved for the answer's way back.
+/// The part of an attempt's timeout that is reserved for the response to arrive.
 const WAY_BACK: Duration = Duration::from_millis(250);
-/// With less time than this, the client doesn't ask again.
+/// The minimum time before the deadline for starting another request.
 const LAST_ROUND: Duration = Duration::from_millis(500);
-/// Longest wait of one call.
+/// The maximum time that one request waits on the server.
 const WAIT_MAX_MS: u64 = 60_000;
 
 /// Members that did not confirm in time that they have applied a position.
@@ -24,7 +24,7 @@ const WAIT_MAX_MS: u64 = 60_000;
 pub struct Pending {
     /// The members' ids and client addresses.
     pub nodes: Vec<(u64, String)>,
-    /// How long after the answer these members may still serve a bounded read from before the
+    /// How long after the response these members may still serve a bounded read from before the
     /// position.
     pub bounded_reads_safe_after: Duration,
 }
@@ -35,7 +35,7 @@ impl Admin {
     /// has taken effect in either case.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn wait_for_all(
         &self,
         position: Position,

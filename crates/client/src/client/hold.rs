@@ -20,26 +20,26 @@ pub(crate) struct Hold {
     pub(crate) tenant: Tenant,
     pub(crate) name: LeaseName,
     pub(crate) ttl: Duration,
-    /// The holder's own deadline.
+    /// The holder's local deadline, which is earlier than the lease's expiry in the cluster.
     pub(crate) until: watch::Sender<Instant>,
-    /// When the lease is to be renewed next.
+    /// The time of the next renewal.
     due: Mutex<Instant>,
 }
 
 impl Hold {
-    /// A grant that was requested at `sent`.
+    /// Creates the state of a lease whose acquire request was sent at `sent_at`.
     pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent: Instant) -> Self {
         let until = watch::Sender::new(own_deadline(sent, ttl));
         Self { tenant, name, ttl, until, due: Mutex::new(sent + ttl / RENEW_PART) }
     }
 
-    /// Starts the lease anew from a renewal sent at `sent`, even if its deadline has passed.
+    /// Restarts the lease from a renewal sent at `sent_at`, even if its deadline has passed.
     pub(crate) fn restart(&self, sent: Instant) {
         self.until.send_replace(own_deadline(sent, self.ttl));
         self.set_due(sent + self.ttl / RENEW_PART);
     }
 
-    /// Returns when the lease is to be renewed next.
+    /// Returns the time of the next renewal.
     pub(crate) fn due(&self) -> Instant {
         *self.due.lock()
     }
@@ -48,13 +48,13 @@ impl Hold {
         *self.due.lock() = due;
     }
 
-    /// Returns until when the holder may act on the lease.
+    /// Returns the time at which the holder must stop relying on the lease.
     pub(crate) fn until(&self) -> Instant {
         *self.until.borrow()
     }
 
-    /// Records that the cluster has granted or renewed the lease on a request sent at `sent`. A
-    /// lease that was lost meanwhile stays lost.
+    /// Extends the lease after a successful request that was sent at `sent_at`. A lease that was
+    /// lost in the meantime stays lost.
     pub(crate) fn renewed(&self, sent: Instant) {
         let now = Instant::now();
         self.until.send_if_modified(|until| {
@@ -81,7 +81,7 @@ impl Hold {
     }
 }
 
-/// Returns when a holder that sent its request at `sent` must stop.
+/// Returns the holder's deadline for a request sent at `sent_at`, with a margin for clock drift.
 fn own_deadline(sent: Instant, ttl: Duration) -> Instant {
     sent + ttl * (100 - 2 * RATE_ERROR_PERCENT) / 100
 }

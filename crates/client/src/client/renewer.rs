@@ -25,9 +25,9 @@ use crate::transport::retry::Repeat;
 /// Leases that are due within this fraction (1/n) of their duration are renewed along with those
 /// that are due now.
 const ALONG_PART: u32 = 6;
-/// One node may take this fraction (1/n) of the shortest lease before the client asks another.
+/// The attempt timeout of a renewal is this fraction (1/n) of the shortest lease in the batch.
 const PACE_PART: u32 = 6;
-/// A failed renewal is repeated after this fraction (1/n) of the lease.
+/// A failed renewal is retried after this fraction (1/n) of the lease's duration.
 const AGAIN_PART: u32 = 30;
 
 #[derive(Default)]
@@ -82,7 +82,7 @@ impl Renewer {
         }
         let mut due: BTreeMap<TenantId, Vec<Arc<Hold>>> = BTreeMap::new();
         for hold in held.into_iter().filter(|hold| hold.due() <= now + hold.ttl / ALONG_PART) {
-            // Don't renew it again before this renewal is answered or the lease has ended.
+            // Don't renew the lease again until this renewal completes or the lease expires.
             hold.set_due(hold.until());
             due.entry(hold.tenant.id().clone()).or_default().push(hold);
         }
@@ -102,9 +102,10 @@ impl Renewer {
 
 /// Renews leases of one tenant.
 async fn renew(batch: &[Arc<Hold>]) {
-    let (Some(first), sent) = (batch.first(), Instant::now()) else { return };
+    let Some(first) = batch.first() else { return };
+    let sent_at = Instant::now();
     let shortest = batch.iter().map(|hold| hold.ttl).min().unwrap_or(Duration::ZERO);
-    let until = batch.iter().map(|hold| hold.until()).min().unwrap_or(sent);
+    let until = batch.iter().map(|hold| hold.until()).min().unwrap_or(sent_at);
     let names: Vec<_> = batch.iter().map(|hold| hold.name.clone()).collect();
     let pace = shortest / PACE_PART;
     match first.tenant.renew_paced(&names, pace, Deadline::from(until)).await {
@@ -113,7 +114,7 @@ async fn renew(batch: &[Arc<Hold>]) {
                 if lost.contains(&place) {
                     hold.lose();
                 } else {
-                    hold.renewed(sent);
+                    hold.renewed(sent_at);
                 }
             }
         }
@@ -128,7 +129,8 @@ async fn renew(batch: &[Arc<Hold>]) {
 }
 
 impl Tenant {
-    /// Like [`Self::renew_leases`], but one node may take `pace` before the client asks another.
+    /// Renews leases, and tries another node after `attempt_timeout`. Returns the indexes of lost
+    /// leases.
     pub(crate) async fn renew_paced(
         &self,
         leases: &[LeaseName],

@@ -1,4 +1,4 @@
-//! Lets a caller repeat one write as the same request.
+//! Lets a caller retry a write with the same request id.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ impl Tenant {
         Ok(Self { repeated: Some(Arc::new(write)), ..self.strict() })
     }
 
-    /// Returns the request id that a call has `given`, or else that of a repeatable handle.
+    /// Returns the `explicit` request id if there is one, or else the id of a repeatable handle.
     pub(crate) fn chosen_id(&self, given: Option<RequestId>) -> Result<Option<RequestId>, Error> {
         let Some(write) = &self.repeated else { return Ok(given) };
         if millis(write.began.elapsed()) > REQUEST_TTL.0 {

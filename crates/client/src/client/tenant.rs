@@ -1,5 +1,5 @@
-//! The handle of one tenant, and what all its operations share. The operations are in the files of
-//! their topics.
+//! The tenant handle, and the code that its operations share. The operations themselves are in the
+//! `operations` module.
 
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::transport::router::Toward;
 /// Decodes the response `$variant`. Any other response is a protocol error.
 macro_rules! decoded {
     ($response:expr, $variant:ident, $decode:path) => {
-        crate::client::tenant::answer_or_error(match $response {
+        crate::client::tenant::response_or_error(match $response {
             jeton_wire::pb::v1::operation_result::Response::$variant(response) => {
                 Some($decode(response))
             }
@@ -37,20 +37,20 @@ pub(crate) use decoded;
 
 /// Sends a read whose request is built from these arguments, and decodes its response.
 macro_rules! read {
-    ($tenant:ident, $variant:ident by $module:ident($($asked:expr),*), $deadline:ident) => {{
-        let make = || {
-            let request = $module::encode($tenant.id(), $($asked),*);
+    ($tenant:ident, $variant:ident by $module:ident($($argument:expr),*), $deadline:ident) => {{
+        let build_request = || {
+            let request = $module::encode_request($tenant.id(), $($argument),*);
             jeton_wire::pb::v1::operation::Request::$variant(request)
         };
-        let repeat = crate::transport::retry::Repeat::Read;
-        let response = $tenant.call(repeat, $deadline.into(), make).await?;
-        let seen = crate::client::tenant::decoded!(response, $variant, $module::answer);
-        seen.and_then(crate::answer::Read::of)
+        let policy = crate::transport::retry::RetryPolicy::Read;
+        let response = $tenant.call(policy, $deadline.into(), build_request).await?;
+        let outcome = crate::client::tenant::decoded!(response, $variant, $module::decode_response);
+        outcome.and_then(crate::answer::Read::from_outcome)
     }};
 }
 pub(crate) use read;
 
-/// Returns the decoded answer, or a protocol error.
+/// Returns the decoded response, or a protocol error.
 pub(crate) fn answer_or_error<T>(answer: Option<Result<T, Violation>>) -> Result<T, Error> {
     match answer {
         Some(answer) => answer.map_err(Error::protocol),
@@ -58,19 +58,19 @@ pub(crate) fn answer_or_error<T>(answer: Option<Result<T, Violation>>) -> Result
     }
 }
 
-/// Decodes the answer to a mutation.
+/// Decodes the response to a mutation.
 pub(crate) fn answer_to<M: Mutation>(response: Response) -> Result<M::Answer, Error> {
     answer_or_error(M::answer(response))
 }
 
-/// The operations of one tenant. Cheap to clone.
+/// A handle for calling the operations of one tenant. It is cheap to clone.
 ///
-/// Every call has a deadline, and any number of tasks may call at once. Every mutation has a
-/// request id, which the client draws if the caller gives none. The client repeats a failed
-/// mutation under the same id, so that it takes effect only once.
+/// Every call has a deadline, and any number of tasks may call concurrently. Every mutation has a
+/// request id, which the client generates unless the caller sets it. The client retries a failed
+/// mutation with the same id, so that it takes effect only once.
 ///
-/// Dropping a call's future stops waiting for the answer. A request that was already sent may still
-/// take effect.
+/// Dropping a call's future stops waiting for the response. A request that was already sent may
+/// still take effect.
 #[derive(Debug, Clone)]
 pub struct Tenant {
     pub(crate) client: Client,
@@ -87,18 +87,20 @@ impl Tenant {
         &self.tenant
     }
 
-    /// Returns the same tenant in its strict form, which new programs should use.
+    /// Returns a strict handle to the tenant, which new programs should use.
     ///
-    /// The refusals `TenantUnknown`, `NameReused` and `StaleRequest` are your server's own trouble,
-    /// and no reason to end a user's login. A strict tenant returns them as [`Error::Failed`], with
-    /// the reasons `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`. It also rejects a single
-    /// flight whose secret is too short. Any other tenant only logs a warning.
+    /// The refusals `TenantUnknown`, `NameReused` and `StaleRequest` indicate a fault in your
+    /// server, and should not end a user's login. A strict tenant returns them as
+    /// [`Error::Failed`], with the reasons `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`. It
+    /// also rejects a single flight whose secret is too short. A non-strict tenant only logs a
+    /// warning.
     #[must_use]
     pub fn strict(&self) -> Self {
         Self { is_strict: true, ..self.clone() }
     }
 
-    /// Fails with `error` if the tenant is strict. Otherwise logs it, unless that was `logged`.
+    /// Returns `error` if the tenant is strict. Otherwise logs a warning, at most once per
+    /// `logged`.
     pub(crate) fn fail_if_strict(&self, error: Error, logged: &Once) -> Result<(), Error> {
         if self.is_strict {
             return Err(error);
@@ -109,8 +111,8 @@ impl Tenant {
         Ok(())
     }
 
-    /// Sends one operation through the pipeline, and repeats it as far as that is safe. `make`
-    /// builds the same request each time.
+    /// Sends an operation through the pipeline, and retries it as `policy` allows. `build_request`
+    /// must return the same request for each attempt.
     pub(crate) fn call<'a>(
         &'a self,
         repeat: Repeat,
@@ -120,7 +122,8 @@ impl Tenant {
         self.call_paced(repeat, self.client.config().attempt_timeout, deadline, Box::new(make))
     }
 
-    /// Like [`Self::call`], but the first attempt may take `pace`. All responses pass here.
+    /// Sends an operation with a custom timeout for the first attempt. All pipelined calls end up
+    /// here.
     pub(crate) fn call_paced<'a>(
         &'a self,
         repeat: Repeat,
@@ -146,7 +149,7 @@ impl Tenant {
         })
     }
 
-    /// Sends one mutation, and repeats it under the request id in its header.
+    /// Sends a mutation, and retries it with the request id in `header`.
     pub(crate) async fn change<M: Mutation + Sync>(
         &self,
         header: Header<'_>,
@@ -162,7 +165,7 @@ impl Tenant {
         Ok(Header::new(&self.tenant, self.name(self.chosen_id(given)?)?))
     }
 
-    /// Builds the header of one of several mutations of a call, always with a new request id.
+    /// Builds a header with a new request id, for calls that send several mutations.
     pub(crate) fn new_header(&self) -> Result<Header<'_>, Error> {
         Ok(Header::new(&self.tenant, self.name(None)?))
     }

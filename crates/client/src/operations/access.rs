@@ -22,13 +22,13 @@ impl Tenant {
     /// Revokes an access token (RFC 7009) by its `jti` and the client that it was issued to.
     /// Another client's token with the same `jti` stays valid. The token is denied until five
     /// seconds after `expires_at`, its `exp` claim. Without `expires_at`, it is denied until the
-    /// tenant's `access_ttl_max` has passed. An expired token is no error: the result is `Unknown`.
-    /// An expiry before 2001 has the wrong unit: it counts as none, or is rejected if
-    /// [strict](Tenant::strict).
+    /// tenant's `access_ttl_max` has passed. For an expired token the result is `Unknown`, not an
+    /// error. An expiry before 2001 is assumed to have the wrong unit: it is ignored, or rejected
+    /// if the tenant is [strict](Tenant::strict).
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `expires_at` is further ahead than `access_ttl_max`, and the
-    /// errors of any call.
+    /// [common errors](Error#common-errors).
     pub async fn revoke_access_token(
         &self,
         jti: impl IntoId<Jti>,
@@ -48,13 +48,14 @@ impl Tenant {
         revoked(self.change(self.header(None)?, &revoke, deadline).await?)
     }
 
-    /// Reserves a place in a status list (OAuth's Token Status List) for an access token. Call it
-    /// when you issue the token, and put the place into the token as `status.status_list`. `claims`
-    /// are the claims that the token will have; leave out those that its family already names.
-    /// `expires_at` is its `exp` claim; by default, the tenant's `access_ttl_max` from now.
+    /// Reserves an entry in an OAuth Token Status List for an access token. Call this when you
+    /// issue the token, and put the result into its `status.status_list` claim. `claims` are the
+    /// token's claims; omit those that its family already has. `expires_at` is the token's `exp`
+    /// claim, and defaults to the tenant's `access_ttl_max` from now.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the tenant has no issuer, and the errors of any call.
+    /// [`Error::InvalidArgument`] if the tenant has no issuer, and the [common
+    /// errors](Error#common-errors).
     pub async fn track_access_token(
         &self,
         claims: &Claims<'_>,
@@ -71,8 +72,8 @@ impl Tenant {
     /// object with the event's CAEP fields. Returns the event's position among the revocations.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the event is unknown or lacks details, and the errors of any
-    /// call.
+    /// [`Error::InvalidArgument`] if the event is unknown or lacks details, and the [common
+    /// errors](Error#common-errors).
     pub async fn send_signal(
         &self,
         subject: impl IntoId<SubjectId>,
@@ -87,12 +88,12 @@ impl Tenant {
         positioned(self.change(self.header(None)?, &signal, deadline).await?)
     }
 
-    /// Checks by their claims whether access tokens may still be used, 1 to 256 at once. Returns
-    /// one answer for each, in the same order. The caller must check signature and expiry.
+    /// Checks the claims of 1 to 256 access tokens against the tenant's revocations. Returns one
+    /// result per token, in order. The caller must verify signatures and expiry.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the errors of any
-    /// read.
+    /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the [common
+    /// errors](Error#common-errors).
     pub async fn check_access(
         &self,
         tokens: &[Claims<'_>],
@@ -120,7 +121,8 @@ impl Tenant {
     /// pass it to [`crate::NewFamily::authenticated_at`].
     ///
     /// # Errors
-    /// As [`Tenant::check_access`].
+    /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the [common
+    /// errors](Error#common-errors).
     pub async fn position(&self, deadline: impl Into<Deadline>) -> Result<Position, Error> {
         let nothing = [Claims::default()];
         Ok(self.check_access(&nothing, Consistency::Linearizable, deadline).await?.position)

@@ -31,7 +31,7 @@ const VERSION: u8 = 1;
 const INFO: &[u8] = b"jeton/record/1";
 /// Size of one wrap in bytes.
 const WRAP_BYTES: usize = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
-/// Most keys that can open a value: a record's own key and its index keys.
+/// The maximum number of keys that can open a value: the record's key and its index keys.
 const OPENERS_MAX: usize = 9;
 
 /// A secret that opens a sealed value. It can't be printed, and is erased from memory when dropped.
@@ -39,13 +39,13 @@ const OPENERS_MAX: usize = 9;
 pub struct RecordSecret(Zeroizing<Vec<u8>>);
 
 impl RecordSecret {
-    /// Wraps a key that nobody can guess: 128 random bits or more.
+    /// Creates a secret from an unguessable key of at least 128 random bits.
     #[must_use]
     pub fn new(key: impl AsRef<[u8]>) -> Self {
         Self(Zeroizing::new(key.as_ref().to_vec()))
     }
 
-    /// Wraps a key that could be guessed, like the `user_code` of a device.
+    /// Derives a secret from a pepper and a guessable key, such as a device's `user_code`.
     #[must_use]
     pub fn peppered(pepper: &Pepper, key: impl AsRef<[u8]>) -> Self {
         // Don't use the digest's own bytes: the cluster has half of them.
@@ -72,12 +72,12 @@ pub enum RecordSealError {
         /// The value's version.
         version: u8,
     },
-    /// The value was changed on its way, or sealed for other keys or another record.
+    /// The value was altered, or was sealed for other keys or another record.
     #[error("the value can't be opened with this key: it was altered, or sealed with another key")]
     Authentication,
 }
 
-/// Returns the place of a value, which is part of the seal: the value opens nowhere else.
+/// Returns the associated data that binds a sealed value to its record.
 fn context(tenant: &TenantId, kind: &RecordKind, key: &KeyDigest) -> Vec<u8> {
     [&named(&[tenant.as_str(), kind.as_str()]), &key.0[..]].concat()
 }
@@ -237,7 +237,7 @@ mod tests {
         assert!(Pepper::new([7; 15]).is_err());
     }
 
-    /// The test vector in `docs/reference/records.md`, which another program made.
+    /// Checks the independently generated test vector in `docs/reference/records.md`.
     #[test]
     fn the_documented_vector_is_what_is_made() {
         let page = include_str!("../../../../docs/reference/records.md");

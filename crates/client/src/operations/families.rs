@@ -28,8 +28,8 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `Revoked` (a cutoff
-    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the errors
-    /// of any call.
+    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the [common
+    /// errors](Error#common-errors).
     pub async fn create_family(
         &self,
         new: NewFamily,
@@ -57,7 +57,8 @@ impl Tenant {
     /// of them rotates it, and all get the identical successor.
     ///
     /// # Errors
-    /// The errors of any call. Refusals are answers: see [`Rotation`].
+    /// Fails with the [common errors](Error#common-errors). Refusals are not errors: see
+    /// [`Rotation`].
     pub async fn rotate(
         &self,
         token: &RefreshToken,
@@ -109,7 +110,7 @@ impl Tenant {
         SealContext { tenant: &self.tenant, family, generation, client }
     }
 
-    /// Builds the result of a rotation from the answer.
+    /// Builds the result of a rotation from the response.
     pub(crate) fn rotation(
         &self,
         minted: NativeRotationParts,
@@ -147,7 +148,8 @@ impl Tenant {
     /// counts as reuse.
     ///
     /// # Errors
-    /// The errors of any read. Refusals are answers: see [`Validation`].
+    /// Fails with the [common errors](Error#common-errors). Refusals are not errors: see
+    /// [`Validation`].
     pub async fn validate(
         &self,
         token: &impl Token,
@@ -167,12 +169,13 @@ impl Tenant {
         }
     }
 
-    /// Confirms that the OAuth client received a token. After `settle` (5 s), the cluster no longer
-    /// answers the predecessor with this token. Only the head of a family can be confirmed.
+    /// Confirms that the OAuth client received a token. After `settle` (5 s), the predecessor can
+    /// no longer be replayed. Only the head of a family can be confirmed. Returns the write's
+    /// position.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the token isn't the head of an active family, and the errors of any
-    /// call.
+    /// [`Error::Refused`] if the token isn't the head of an active family, and the [common
+    /// errors](Error#common-errors).
     pub async fn touch(
         &self,
         token: &impl Token,
@@ -183,11 +186,12 @@ impl Tenant {
         positioned(self.change(header, &Touch { token }, deadline).await?)
     }
 
-    /// Returns a family, whether it is active, revoked or expired. The answer never contains a
+    /// Returns a family, whether it is active, revoked or expired. The response never contains a
     /// secret, digest or seal.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the [common
+    /// errors](Error#common-errors).
     pub async fn get_family(
         &self,
         family: FamilyId,
@@ -201,7 +205,7 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `VersionMismatch`, `NotFound`, `Revoked` or `Expired`, and the
-    /// errors of any call.
+    /// [common errors](Error#common-errors).
     pub async fn update_family(
         &self,
         family: FamilyId,
@@ -212,12 +216,12 @@ impl Tenant {
         updated(self.change(header, &update.of(family), deadline).await?)
     }
 
-    /// Revokes the family of a token (RFC 7009). Any genuine token of the family will do, the
-    /// newest or an old one. An unknown token is no error: [`Revoked`] reports it.
+    /// Revokes the family of a token (RFC 7009). Any authentic token of the family works, even a
+    /// spent one. An unknown token is not an error, and is reported in [`Revoked`].
     ///
     /// # Errors
     /// [`Error::Refused`] with `ClientMismatch` if the token belongs to another client, and the
-    /// errors of any call.
+    /// [common errors](Error#common-errors).
     pub async fn revoke_token(
         &self,
         token: &impl Token,
@@ -233,7 +237,7 @@ impl Tenant {
     /// Revokes one family. Events and refusals contain the reason, at most 256 bytes.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn revoke_family(
         &self,
         family: FamilyId,
@@ -253,7 +257,7 @@ pub(crate) struct NativeRotation {
     pub(crate) minted: NativeRotationParts,
 }
 
-/// What the client keeps during a rotation, to build a token from the answer.
+/// The state that the client needs to build the successor token from a rotation's response.
 pub(crate) struct NativeRotationParts {
     token: RefreshToken,
     client: ClientId,

@@ -1,5 +1,5 @@
-//! A lock that is held. The client renews it. If the lock is lost, its holder learns of that before
-//! another caller can get it.
+//! Leases on locks, which the client renews automatically. A holder learns that its lease is lost
+//! before another caller can acquire the lock.
 //!
 //! ```text
 //!  sent ──────────────── ttl × (1 − 2ε) ─────────────▶ own deadline: lost() fires
@@ -13,7 +13,7 @@
 //!
 //! A holder that was paused finds on waking that its deadline has passed. Check [`Lease::is_held`]
 //! just before any step that must not happen twice. Send the fence along, so that the guarded
-//! resource can reject a late request all the same.
+//! resource can reject a late request.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::client::hold::Hold;
 use crate::client::tenant::Tenant;
 use crate::error::Error;
 
-/// Time limit for releasing a lock whose lease was dropped.
+/// The timeout for releasing the lock of a dropped lease.
 const DROP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The lease was lost before the work was done.
@@ -39,8 +39,8 @@ const DROP_DEADLINE: Duration = Duration::from_secs(5);
 #[error("the lease was lost: another holder may have the lock")]
 pub struct LeaseLost;
 
-/// A lock that is held. The client renews it together with all its other leases, and releases it
-/// when this is dropped. [`Lease::release`] also releases it, and returns whether that succeeded.
+/// A lease on a lock. The client renews the lease in the background, and releases the lock when the
+/// lease is dropped. Use [`Lease::release`] to learn whether the release succeeded.
 pub struct Lease {
     hold: Arc<Hold>,
     /// Whether dropping the lease releases the lock.
@@ -61,7 +61,8 @@ impl std::fmt::Debug for Lease {
 }
 
 impl Lease {
-    /// A grant that was requested at `sent`. It isn't renewed before [`Lease::keep`].
+    /// Creates a lease that was requested at `sent_at`. [`Lease::start_renewing`] starts its
+    /// renewals.
     pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent: Instant) -> Self {
         let hold = Hold::new(tenant, name, ttl, sent);
         Self { hold: Arc::new(hold), releases: AtomicBool::new(true) }
@@ -78,12 +79,12 @@ impl Lease {
             hold.lose();
             return Ok(false);
         }
-        // The renewal sets the deadline anew, whatever was left of the grant.
+        // A renewal resets the deadline, regardless of how much time was left.
         hold.restart(sent);
         Ok(self.is_held())
     }
 
-    /// Has the client renew the lease from now on.
+    /// Registers the lease for background renewal.
     pub(crate) fn keep(&self) {
         self.hold.tenant.client.renewer.take_in(&self.hold);
     }
@@ -102,8 +103,7 @@ impl Lease {
         self.hold.name.fence
     }
 
-    /// Returns until when the holder may act on the lease, by this process's clock. Each renewal
-    /// moves it.
+    /// Returns the lease's deadline on this process's clock. Each renewal extends the deadline.
     #[must_use]
     pub fn until(&self) -> Instant {
         self.hold.until()
@@ -143,18 +143,18 @@ impl Lease {
     /// Releases the lock. Returns `false` if the lease had ended before.
     ///
     /// # Errors
-    /// The errors of any call. The lease then ends by itself.
+    /// Fails with the [common errors](Error#common-errors). The lease then expires.
     pub async fn release(self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
         // From here on nobody may act on the lease, however long the release takes.
         self.hold.lose();
         let released = self.hold.tenant.release_lease(self.hold.name.clone(), deadline).await;
-        // Only now: if the caller stops waiting, dropping the lease releases the lock.
+        // Clear the flag last, so that `Drop` still releases the lock if this future is cancelled.
         self.releases.store(false, Ordering::Release);
         released
     }
 
-    /// Gives up the lease without releasing the lock, for callers that continue with its name. The
-    /// client no longer renews it, and it ends when its time is over.
+    /// Stops renewing the lease without releasing the lock, and returns the lease's name. The lease
+    /// expires unless the caller renews it by that name.
     #[must_use]
     pub fn into_name(self) -> LeaseName {
         self.releases.store(false, Ordering::Release);
@@ -164,7 +164,8 @@ impl Lease {
 }
 
 impl Drop for Lease {
-    /// Best effort. Without a runtime or without the cluster, the lease ends by itself.
+    /// Tries to release the lock. If there is no runtime or the cluster is unreachable, the lease
+    /// expires.
     fn drop(&mut self) {
         self.hold.lose();
         let Ok(runtime) = Handle::try_current() else { return };

@@ -33,63 +33,63 @@ impl Families {
         }
     }
 
-    /// Families of a subject.
+    /// Creates a query for the families of a subject.
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
         Self::new().subject(subject)
     }
 
-    /// Families of a client.
+    /// Creates a query for the families of an OAuth client.
     pub fn of_client(client: impl IntoId<ClientId>) -> Self {
         Self::new().client(client)
     }
 
-    /// Families on a device.
+    /// Creates a query for the families on a device.
     pub fn on_device(device: impl IntoId<DeviceId>) -> Self {
         Self::new().device(device)
     }
 
-    /// Families that are bound to a session.
+    /// Creates a query for the families that are bound to a session.
     pub fn of_session(session: impl IntoId<SessionId>) -> Self {
         Self::new().session(session)
     }
 
-    /// Families that belong to a grant.
+    /// Creates a query for the families that belong to a grant.
     pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
         Self::new().grant(grant)
     }
 }
 
 setters!(self: Families {
-    /// Only families that belong to this grant.
+    /// Matches only families that belong to this grant.
     pub fn grant(grant: impl IntoId<GrantId>) =>
         self.query.grant = self.checks.id("filter.grant", grant);
 
-    /// Only families of this subject.
+    /// Matches only families of this subject.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
         self.query.subject = self.checks.id("filter.subject", subject);
 
-    /// Only families of this client.
+    /// Matches only families of this client.
     pub fn client(client: impl IntoId<ClientId>) =>
         self.query.client = self.checks.id("filter.client", client);
 
-    /// Only families on this device.
+    /// Matches only families on this device.
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.query.device = self.checks.id("filter.device", device);
 
-    /// Only families that are bound to this session.
+    /// Matches only families that are bound to this session.
     pub fn session(session: impl IntoId<SessionId>) =>
         self.query.session = self.checks.id("filter.session", session);
 
-    /// Includes revoked, expired and suspended families, for the 24 hours in which answers name
-    /// their cause.
+    /// Includes revoked, expired and suspended families, during the 24 hours in which the cluster
+    /// reports why they ended.
     pub fn include_dead() => self.query.include_dead = true;
 
     /// Sets the page size, 1 to 1,000. Default 100.
     pub fn page_size(families: u32) => self.page_size = families;
 
-    /// Sets how fresh the answer must be. Default: linearizable.
+    /// Sets the read consistency. Default: linearizable.
     pub fn consistency(consistency: Consistency) => self.consistency = consistency;
-    /// Only families whose attribute has exactly this value. Can be used up to 16 times.
+    /// Matches only families whose attribute has exactly this value. Can be used up to 16 times.
     pub fn attribute(name: &str, value: &str) => {
         self.query.attributes.push((name.into(), value.into()));
         self.query.attributes.sort();
@@ -102,11 +102,11 @@ pub struct FamilyPage {
     /// The families, without their payloads. May be fewer than requested, or none, although more
     /// follow.
     pub families: Vec<FamilyView>,
-    /// For the next page; `None` on the last one.
+    /// The token of the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
-/// How many families there are.
+/// The result of [`Tenant::count_families`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FamilyCount {
     /// The number of families. Exact up to 10,000, unless `at_least` is set.
@@ -122,7 +122,7 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if there are no criteria or `page` belongs to another listing,
-    /// [`Error::Refused`] with `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `TenantUnknown`, and the [common errors](Error#common-errors).
     pub async fn list_families(
         &self,
         families: &Families,
@@ -143,12 +143,12 @@ impl Tenant {
         Ok(page.map(|page| FamilyPage { families: page.rows, next: page.next }))
     }
 
-    /// Counts the families that match. It looks at each family once, while others are created and
-    /// end.
+    /// Counts the matching families. The scan visits each family once, but is not a snapshot:
+    /// families may be created or end concurrently.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if there are no criteria, [`Error::Refused`] with
-    /// `TenantUnknown`, and the errors of any read.
+    /// `TenantUnknown`, and the [common errors](Error#common-errors).
     pub async fn count_families(
         &self,
         families: &Families,

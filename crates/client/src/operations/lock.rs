@@ -27,7 +27,7 @@ use crate::transport::retry::Repeat;
 
 /// Default duration of a lease.
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
-/// Time limit for withdrawing an acquisition whose caller has gone.
+/// The timeout for withdrawing a cancelled acquisition.
 const WITHDRAW_DEADLINE: Duration = Duration::from_secs(5);
 /// If a grant took longer than this fraction (1/n) of its lease, it is renewed before it is used.
 const OLD_PART: u32 = 10;
@@ -43,7 +43,8 @@ pub struct NewLease {
 }
 
 impl NewLease {
-    /// Requests this lock. Its name has 1 to 256 bytes, which the callers agree on.
+    /// Creates a request for a lock. The lock's name has 1 to 256 bytes, and is chosen by the
+    /// callers.
     pub fn new(lock: impl IntoId<LockName>) -> Self {
         let mut checks = Checks::default();
         let lock = checks.required("lock", lock);
@@ -73,7 +74,7 @@ pub enum Acquisition {
     Held {
         /// The lock's current holder.
         holder: HolderId,
-        /// How much longer the hold lasts if it isn't renewed.
+        /// The time until the current lease expires unless it is renewed.
         remaining: Duration,
     },
 }
@@ -83,7 +84,7 @@ pub enum Acquisition {
 pub enum Awaited {
     /// The result was published.
     Landed {
-        /// The grant under which it was made.
+        /// The fence of the lease under which the result was published.
         fence: Fence,
         /// The result, as its publisher sealed it.
         sealed: Bytes,
@@ -97,19 +98,16 @@ pub enum Awaited {
     Grounded,
 }
 
-/// Withdraws an acquisition when its caller has gone.
+/// A drop guard that withdraws an acquisition if its call is cancelled.
 struct Withdrawal {
     armed: Option<(Tenant, LockName, RequestId)>,
 }
 
 impl Drop for Withdrawal {
-    /// Best effort. If this fails, the wait or the lease ends by itself.
+    /// Tries to withdraw the acquisition. If that fails, the wait times out or the lease expires.
     fn drop(&mut self) {
-        let (Some((tenant, lock, acquire)), Ok(runtime)) =
-            (self.armed.take(), Handle::try_current())
-        else {
-            return;
-        };
+        let Some((tenant, lock, acquire)) = self.armed.take() else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(async move {
             if let Err(error) = tenant.withdraw(lock, acquire).await {
                 tracing::debug!(%error, "a cancelled request for a lock was not withdrawn");
@@ -119,16 +117,16 @@ impl Drop for Withdrawal {
 }
 
 impl Tenant {
-    /// Acquires a lock, waiting as long as `new` allows. Waiting callers stand in a queue, first
-    /// come, first served. `deadline` is the time that the call may take beyond that wait.
+    /// Acquires a lock, waiting as long as `new` allows. Waiting callers are served in FIFO order.
+    /// `deadline` is the time that the call may take beyond that wait.
     ///
-    /// The client renews the lease until you release or drop it. Dropping the call's future gives
-    /// up the place in the queue.
+    /// The client renews the lease until you release or drop it. Dropping the call's future removes
+    /// the caller from the queue.
     ///
     /// # Errors
     /// [`Error::Refused`] with `TenantUnknown`, `LimitReached` (10,000 callers wait already) or
-    /// `Lost` (the lock was granted, but the answer took longer than the lease), and the errors of
-    /// any call.
+    /// `Lost` (the lock was granted, but the response took longer than the lease), and the [common
+    /// errors](Error#common-errors).
     pub async fn acquire(
         &self,
         new: NewLease,
@@ -187,8 +185,8 @@ impl Tenant {
         let armed = Some((self.clone(), acquire.lock.clone(), name.id));
         let mut withdrawal = Withdrawal { armed };
         let make = Box::new(|| acquire.request(Header::new(self.id(), name)));
-        // An attempt lasts as long as the wait: a repetition would only find the same place in the
-        // queue.
+        // One attempt covers the whole wait, because a retry would only rejoin the same queue
+        // entry.
         let pace = wait + self.client.config().attempt_timeout;
         let response = self.call_paced(Repeat::Named, pace, deadline, make).await;
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
@@ -201,7 +199,7 @@ impl Tenant {
     /// of those that were lost.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn renew_leases(
         &self,
         leases: &[LeaseName],
@@ -214,7 +212,7 @@ impl Tenant {
     /// Releases a lock. Returns `false` if its lease had ended before; then nothing changed.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn release_lease(
         &self,
         lease: LeaseName,
@@ -234,7 +232,7 @@ impl Tenant {
     /// ended before; then nothing changed.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn publish_result(
         &self,
         lease: LeaseName,
@@ -251,7 +249,7 @@ impl Tenant {
     /// the lock. `deadline` is the time that the call may take beyond that wait.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `TenantUnknown`, and the [common errors](Error#common-errors).
     pub async fn await_result(
         &self,
         lock: impl IntoId<LockName>,
@@ -280,7 +278,7 @@ impl Tenant {
     /// Returns a lock's holder, and how many callers wait for it.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `TenantUnknown`, and the [common errors](Error#common-errors).
     pub async fn get_lock(
         &self,
         lock: impl IntoId<LockName>,
@@ -292,7 +290,7 @@ impl Tenant {
     }
 }
 
-/// Returns `false` if the lease had ended before.
+/// Converts a response to whether the lease was still held.
 fn unless_lost(answered: WriteOutcome<()>) -> Result<bool, Error> {
     match answered.outcome {
         Ok(()) => Ok(true),

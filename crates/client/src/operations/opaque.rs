@@ -72,7 +72,7 @@ pub enum OpaqueTokenError {
 pub struct OpaqueToken(Arc<Zeroizing<String>>);
 
 impl OpaqueToken {
-    /// Wraps a text. The randomness can't be checked: draw at least 128 bits.
+    /// Creates a token from its text. The caller must ensure that it has at least 128 random bits.
     ///
     /// # Errors
     /// [`OpaqueTokenError`] if the text can't be an opaque token.
@@ -101,7 +101,7 @@ impl OpaqueToken {
         opaque_digest(&self.0).expect("its length was checked")
     }
 
-    /// Combines the token with the cluster's answer.
+    /// Combines the token with the cluster's response.
     pub(crate) fn issued(&self, it: &answer::Issued, at: Position) -> Result<Issued<Self>, Error> {
         if it.key.is_some() {
             return Err(Error::protocol("an opaque token has a mac"));
@@ -132,7 +132,7 @@ impl OpaqueDigest {
         Self(SecretDigest(first))
     }
 
-    /// Returns the bytes.
+    /// Returns the 16 bytes of the digest.
     #[must_use]
     pub fn expose(&self) -> &[u8; 16] {
         &self.0.0
@@ -145,7 +145,7 @@ impl From<&OpaqueToken> for OpaqueDigest {
     }
 }
 
-/// What the client keeps during a rotation, to build a token from the answer.
+/// The state that the client needs to build the successor token from a rotation's response.
 pub(crate) struct OpaqueRotationParts {
     token: OpaqueToken,
     successor: OpaqueToken,
@@ -156,7 +156,7 @@ pub(crate) struct OpaqueRotationParts {
 pub(crate) mod sealed {
     use super::{Mac, Presented};
 
-    /// How a token is presented to the cluster.
+    /// Converts a token to the form in which requests carry it.
     pub trait Shown {
         fn shown(&self) -> (Presented, Option<Mac>);
     }
@@ -197,10 +197,10 @@ pub enum OpaqueRotation {
     Superseded {
         /// Generation of the newest token.
         head: Generation,
-        /// Position of that decision.
+        /// The position at which the cluster evaluated the request.
         position: Position,
     },
-    /// The token was refused. This is an answer, not a failure: don't retry.
+    /// The token was refused. A refusal is final, so don't retry.
     Refused(Refusal),
 }
 
@@ -209,7 +209,9 @@ impl Tenant {
     /// opaque.
     ///
     /// # Errors
-    /// As [`Tenant::create_family`], and [`Error::Refused`] with `DigestInUse`.
+    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `Revoked` (a cutoff
+    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the [common
+    /// errors](Error#common-errors). Also fails with [`Error::Refused`] with `DigestInUse`.
     pub async fn create_opaque_family(
         &self,
         new: NewFamily,
@@ -227,7 +229,9 @@ impl Tenant {
     /// [`NewFamily::issued_at`], so that the import undoes no logout.
     ///
     /// # Errors
-    /// As [`Tenant::create_opaque_family`].
+    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `Revoked` (a cutoff
+    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the [common
+    /// errors](Error#common-errors). Also fails with [`Error::Refused`] with `DigestInUse`.
     pub async fn import_opaque_family(
         &self,
         new: NewFamily,
@@ -255,7 +259,8 @@ impl Tenant {
     /// keep their own with [`RotateContext::adopt`].
     ///
     /// # Errors
-    /// The errors of any call. Refusals are answers: see [`OpaqueRotation`].
+    /// Fails with the [common errors](Error#common-errors). Refusals are not errors: see
+    /// [`OpaqueRotation`].
     pub async fn rotate_opaque(
         &self,
         token: &OpaqueToken,
@@ -268,7 +273,7 @@ impl Tenant {
         self.opaque_rotation(&brought, self.change(header, &rotate, deadline).await?)
     }
 
-    /// Builds the rotation command, and what is needed to read its answer.
+    /// Builds the rotation command, and the state needed to decode its response.
     pub(crate) fn opaque_rotation_asked(
         &self,
         token: &OpaqueToken,
@@ -294,7 +299,7 @@ impl Tenant {
         Ok((rotate, OpaqueRotationParts { token, successor, client, losers }))
     }
 
-    /// Builds the result of a rotation from the answer.
+    /// Builds the result of a rotation from the response.
     pub(crate) fn opaque_rotation(
         &self,
         brought: &OpaqueRotationParts,
@@ -328,10 +333,11 @@ impl Tenant {
     }
 
     /// Returns the family of a token, which may be the newest or an old one. The family may be
-    /// active, revoked or expired. The answer doesn't say whether the token itself is valid.
+    /// active, revoked or expired. The response doesn't say whether the token itself is valid.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the [common
+    /// errors](Error#common-errors).
     pub async fn get_family_of(
         &self,
         token: &impl Token,

@@ -25,7 +25,8 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `Already` (it was consumed), `AlreadyExists`, `NotFound`,
-    /// `VersionMismatch`, `Revoked`, `Suspended` or `LimitReached`, and the errors of any call.
+    /// `VersionMismatch`, `Revoked`, `Suspended` or `LimitReached`, and the [common
+    /// errors](Error#common-errors).
     pub async fn put_record(
         &self,
         new: NewRecord,
@@ -39,7 +40,8 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, [`Error::InvalidArgument`] in kinds
-    /// that count misses (see [`Tenant::look_up_record`]), and the errors of any read.
+    /// that count misses (see [`Tenant::look_up_record`]), and the [common
+    /// errors](Error#common-errors).
     pub async fn get_record(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -56,7 +58,9 @@ impl Tenant {
     /// only to find what a logout must end, never to grant access.
     ///
     /// # Errors
-    /// As [`Tenant::get_record`].
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, [`Error::InvalidArgument`] in kinds
+    /// that count misses (see [`Tenant::look_up_record`]), and the [common
+    /// errors](Error#common-errors).
     pub async fn get_record_including_suspended(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -72,8 +76,10 @@ impl Tenant {
     /// Returns the newest record that has an index key, among at most 1,000.
     ///
     /// # Errors
-    /// As [`Tenant::get_record`], and [`Error::Refused`] with `LimitReached` if more records have
-    /// the key.
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, [`Error::InvalidArgument`] in kinds
+    /// that count misses (see [`Tenant::look_up_record`]), and the [common
+    /// errors](Error#common-errors). Also fails with [`Error::Refused`] with `LimitReached` if more
+    /// records have the key.
     pub async fn newest_record(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -86,11 +92,12 @@ impl Tenant {
         read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
 
-    /// Changes a record. Everything that the update doesn't name stays as it is.
+    /// Updates a record, and returns its new version. Fields that `update` doesn't set stay
+    /// unchanged.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound`, `Already` (it was consumed), `VersionMismatch`,
-    /// `Expired` or `Suspended`, and the errors of any call.
+    /// `Expired` or `Suspended`, and the [common errors](Error#common-errors).
     pub async fn update_record(
         &self,
         update: RecordUpdate,
@@ -105,7 +112,8 @@ impl Tenant {
     /// exactly once; others may appear.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] in kinds that count misses, and the errors of any read.
+    /// [`Error::InvalidArgument`] in kinds that count misses, and the [common
+    /// errors](Error#common-errors).
     pub async fn find_records(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -129,7 +137,8 @@ impl Tenant {
     /// it only to find what a logout must end, never to grant access.
     ///
     /// # Errors
-    /// As [`Tenant::find_records`].
+    /// [`Error::InvalidArgument`] in kinds that count misses, and the [common
+    /// errors](Error#common-errors).
     pub async fn find_records_including_suspended(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -149,13 +158,13 @@ impl Tenant {
         Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
-    /// Returns a record of a kind that counts misses. `guesser` identifies who asks: a session or
-    /// an address. Each look-up is an entry of the log, so that every one is counted, even a
-    /// thousand at once.
+    /// Returns a record of a kind that counts misses. `guesser` identifies the requester, for
+    /// example by session or address. Each lookup goes through the log, so concurrent guesses are
+    /// all counted.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound` (which counts as a miss) or `AttemptsExceeded`, and the
-    /// errors of any call.
+    /// [common errors](Error#common-errors).
     pub async fn look_up_record(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -173,7 +182,7 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `VersionMismatch`, or `NotFound` if a version was named, and the
-    /// errors of any call.
+    /// [common errors](Error#common-errors).
     pub async fn delete_record(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -190,7 +199,8 @@ impl Tenant {
     /// release it.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` if the record is gone, and the errors of any call.
+    /// [`Error::Refused`] with `NotFound` if the record is gone, and the [common
+    /// errors](Error#common-errors).
     pub async fn delete_record_created_at(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -209,7 +219,7 @@ impl Tenant {
     /// returned position on.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn delete_records(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -220,12 +230,12 @@ impl Tenant {
         positioned(self.change(self.header(None)?, &delete, deadline).await?)
     }
 
-    /// Deletes records that were kept after they expired; if `before` is given, only those that
-    /// expired before it. Deletes some with each command, until all are gone or the deadline
-    /// passes.
+    /// Deletes expired records that their kind retains. If `before` is given, deletes only records
+    /// that expired before it. Works in batches until all are deleted or the deadline passes.
     ///
     /// # Errors
-    /// The errors of any call, if it failed before any record was deleted.
+    /// Fails with the [common errors](Error#common-errors), but only if no record has been deleted
+    /// yet.
     pub async fn collect_expired(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -253,7 +263,8 @@ impl Tenant {
     /// repeated under the same request id gets it again.
     ///
     /// # Errors
-    /// The errors of any call. Refusals are answers: see [`Consumed`].
+    /// Fails with the [common errors](Error#common-errors). Refusals are not errors: see
+    /// [`Consumed`].
     pub async fn consume(
         &self,
         consumption: Consumption,
@@ -273,8 +284,8 @@ impl Tenant {
     /// [`Self::seen_once_issued`].
     ///
     /// # Errors
-    /// [`Error::Refused`] for every refusal that [`Seen`] has no value for, and the errors of any
-    /// call.
+    /// [`Error::Refused`] for every refusal that [`Seen`] has no value for, and the [common
+    /// errors](Error#common-errors).
     pub async fn seen_once(
         &self,
         kind_of: impl IntoId<RecordKind>,
@@ -289,11 +300,13 @@ impl Tenant {
         self.present_proof(&proof, deadline.into()).await
     }
 
-    /// Checks whether a proof is presented for the first time. By `issued_at`, its `iat`, a
-    /// restored cluster knows that the proof is new. Refuse an `iat` that is over a minute ahead.
+    /// Checks whether a proof is presented for the first time. `issued_at` is its `iat`, which lets
+    /// a restored cluster recognise new proofs. The caller must refuse an `iat` that is more than a
+    /// minute in the future.
     ///
     /// # Errors
-    /// As for [`Self::seen_once`].
+    /// [`Error::Refused`] for every refusal that [`Seen`] has no value for, and the [common
+    /// errors](Error#common-errors).
     pub async fn seen_once_issued(
         &self,
         kind_of: impl IntoId<RecordKind>,

@@ -1,4 +1,4 @@
-//! Revocations by criteria: what to revoke, how much matched, and how far the sweep is.
+//! Revocations by criteria, with their match counts and sweep progress.
 
 use std::sync::Once;
 
@@ -24,10 +24,11 @@ use crate::error::Error;
 use crate::id::IntoId;
 use crate::transport::retry::Repeat;
 
-/// The beginning of 2001. An earlier time was given in another unit.
+/// The start of 2001. An earlier timestamp is assumed to be in the wrong unit.
 pub(crate) const TIME_MIN: UnixMs = UnixMs(978_307_200_000);
 
-/// Whether a criterion has replaced another value, which the caller probably meant to revoke, too.
+/// Records whether a criterion was overwritten. The caller then probably meant to revoke both
+/// values.
 #[derive(Debug, Clone)]
 struct Replaced(bool);
 
@@ -56,35 +57,36 @@ impl Cut {
         Self { checks, revoke, grant: None, replaced: Replaced(false), request: None }
     }
 
-    /// Everything of a subject: "log out everywhere".
+    /// Selects everything that belongs to a subject, to log the user out everywhere.
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
         Self::new().subject(subject)
     }
 
-    /// Everything of a client.
+    /// Selects everything that belongs to an OAuth client.
     pub fn of_client(client: impl IntoId<ClientId>) -> Self {
         Self::new().client(client)
     }
 
-    /// Everything on a device.
+    /// Selects everything on a device.
     pub fn of_device(device: impl IntoId<DeviceId>) -> Self {
         Self::new().device(device)
     }
 
-    /// A session, and everything that is bound to it.
+    /// Selects a session, and everything that is bound to it.
     pub fn of_session(session: impl IntoId<SessionId>) -> Self {
         Self::new().session(session)
     }
 
-    /// Everything that belongs to a grant. Can't be combined with other criteria or exceptions.
+    /// Selects everything that belongs to a grant. Can't be combined with other criteria or
+    /// exceptions.
     pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
         let mut cut = Self::new();
         cut.grant = cut.checks.id("grant", grant);
         cut
     }
 
-    /// Every login of the tenant. Records that are no logins stay, such as registered clients,
-    /// consents and lockouts. Can be combined with exceptions, but not with criteria.
+    /// Selects every login of the tenant. Other records, such as registered clients, consents and
+    /// lockouts, are unaffected. Can be combined with exceptions, but not with criteria.
     #[must_use]
     pub fn of_all_users() -> Self {
         let mut cut = Self::new();
@@ -92,7 +94,7 @@ impl Cut {
         cut
     }
 
-    /// Everything of the tenant, including all records. To end only the logins, use
+    /// Selects everything in the tenant, including all records. To revoke only the logins, use
     /// [`Cut::of_all_users`].
     #[must_use]
     pub fn of_whole_tenant() -> Self {
@@ -139,61 +141,62 @@ impl Cut {
 }
 
 setters!(self: Cut {
-    /// Only what belongs to this subject.
+    /// Restricts the revocation to this subject.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
         self.replaced.set(&mut self.revoke.matching.subject, self.checks.id("subject", subject));
 
-    /// Only what belongs to this client.
+    /// Restricts the revocation to this OAuth client.
     pub fn client(client: impl IntoId<ClientId>) =>
         self.replaced.set(&mut self.revoke.matching.client, self.checks.id("client", client));
 
-    /// Only what is on this device.
+    /// Restricts the revocation to this device.
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.replaced.set(&mut self.revoke.matching.device, self.checks.id("device", device));
 
-    /// Only this session, and everything bound to it.
+    /// Restricts the revocation to this session, and everything bound to it.
     pub fn session(session: impl IntoId<SessionId>) =>
         self.replaced.set(&mut self.revoke.matching.session, self.checks.id("session", session));
 
-    /// Only what was created before this time, which must not be in the future.
+    /// Restricts the revocation to objects created before this time, which must not be in the
+    /// future.
     pub fn created_before(before: UnixMs) =>
         self.replaced.set(&mut self.revoke.matching.created_before, Some(before));
 
-    /// Spares this family, if it is active. If it is bound to a revoked session, it ends with that
+    /// Exempts this family, if it is active. If it is bound to a revoked session, it ends with that
     /// session. At most 16 families and sessions together.
     pub fn except_family(family: FamilyId) => self.revoke.except.families.push(family);
 
-    /// Spares this session, if it is active, and everything bound to it.
+    /// Exempts this session, if it is active, and everything bound to it.
     pub fn except_session(session: impl IntoId<SessionId>) =>
         self.revoke.except.sessions.extend(self.checks.id("except_sessions", session));
 
     /// Sets the reason, which events and refusals contain; at most 256 bytes.
     pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
-    /// Only what has this value of the attribute `region`. The value must not be empty, since an
-    /// empty one would mean any region in the request.
+    /// Restricts the revocation to objects with this `region` attribute. The value must not be
+    /// empty, because an empty value would match every region.
     pub fn region(region: &str) => {
         if region.is_empty() {
             self.checks.0.push(Violation::new("region", "is empty: name one, or leave it out"));
         }
         self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
     };
-    /// Only what was last seen at one of these addresses: `10.0.0.0/8`, `2001:db8::/32`, or a
-    /// single address.
+    /// Restricts the revocation to objects last seen in this address range: `10.0.0.0/8`,
+    /// `2001:db8::/32`, or a single address.
     pub fn ip(range: &str) => {
         match range.parse::<IpRange>() {
             Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
             Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
         }
     };
-    /// Only what also has this attribute. At most 16.
+    /// Restricts the revocation to objects with this attribute. Can be used up to 16 times.
     pub fn attribute(name: &str, value: &str) => {
         let attributes = &mut self.revoke.matching.attributes;
         match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
-            Ok(at) => {
-                self.replaced.0 |= *attributes[at].1 != *value;
-                attributes[at].1 = value.into();
+            Ok(index) => {
+                self.replaced.0 |= *attributes[index].1 != *value;
+                attributes[index].1 = value.into();
             }
-            Err(at) => attributes.insert(at, (name.into(), value.into())),
+            Err(index) => attributes.insert(index, (name.into(), value.into())),
         }
     };
 });
@@ -224,11 +227,12 @@ impl From<FullMatchCount> for MatchCount {
 pub struct RevokedMatching {
     /// The revocation's position, which identifies it.
     pub revocation: Position,
-    /// Whether it uses more than exact keys. Then a sweep will mark everything that matched.
+    /// Whether the revocation is a predicate rather than a cutoff. If so, a sweep will mark its
+    /// matches.
     pub predicate: bool,
-    /// The exceptions that were active and stay so.
+    /// The exempted families and sessions that remain active.
     pub kept: Except,
-    /// How much matched; `None` if the count wasn't ready in time.
+    /// The number of matches, or `None` if the count wasn't ready in time.
     pub matched: Option<MatchCount>,
 }
 
@@ -237,7 +241,8 @@ impl Tenant {
     /// the reason, at most 256 bytes. Returns the position from which the logout is in force.
     ///
     /// # Errors
-    /// The errors of any call on a [strict](Tenant::strict) tenant.
+    /// Fails with the [common errors](Error#common-errors), always in [strict](Tenant::strict)
+    /// mode.
     pub async fn log_out(
         &self,
         subject: impl IntoId<SubjectId>,
@@ -249,12 +254,13 @@ impl Tenant {
         self.strict().revoke_where(cut, deadline).await
     }
 
-    /// Logs all users of the tenant out. Records that are no logins stay, such as registered
-    /// clients, consents and lockouts. Returns the position from which the logout is in force.
+    /// Logs out all users of the tenant. Records other than logins, such as registered clients,
+    /// consents and lockouts, are unaffected. Returns the position from which the logout is in
+    /// force.
     ///
     /// # Errors
-    /// The errors of any call on a [strict](Tenant::strict) tenant. The cluster refuses the call
-    /// until all of its nodes run release 0.4.0 or later.
+    /// Fails with the [common errors](Error#common-errors), always in [strict](Tenant::strict)
+    /// mode. The cluster refuses the call until all of its nodes run release 0.4.0 or later.
     pub async fn log_out_all_users(
         &self,
         reason: Option<&str>,
@@ -265,11 +271,11 @@ impl Tenant {
         self.strict().revoke_where(cut, deadline).await
     }
 
-    /// Revokes everything that matches and was made before, in one step, however much it is.
-    /// Returns the position from which the revocation is in force.
+    /// Atomically revokes everything that exists and matches `cut`. Returns the position from which
+    /// the revocation is in force.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn revoke_where(
         &self,
         cut: Cut,
@@ -278,10 +284,11 @@ impl Tenant {
         Ok(self.revoke_matching(cut, deadline).await?.revocation)
     }
 
-    /// Revokes like [`Tenant::revoke_where`], and also returns how much matched.
+    /// Revokes everything that matches `cut`. Returns the revocation's position, and the number of
+    /// matching families and sessions.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn revoke_matching(
         &self,
         cut: Cut,
@@ -290,10 +297,11 @@ impl Tenant {
         Ok(self.revoke_and_count_all(cut, deadline).await?.0)
     }
 
-    /// Revokes like [`Tenant::revoke_matching`], and also counts records and Redis keys.
+    /// Revokes everything that matches `cut`. Returns the revocation, and the number of matching
+    /// families, sessions, records and Redis keys if the count was ready in time.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn revoke_and_count_all(
         &self,
         cut: Cut,
@@ -316,10 +324,10 @@ impl Tenant {
         Ok((RevokedMatching { revocation, predicate, kept, matched: logins }, matched))
     }
 
-    /// Counts what a revocation would match now. Revokes nothing.
+    /// Counts the families and sessions that `cut` matches, without revoking them.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn count_matching(
         &self,
         cut: &Cut,
@@ -328,10 +336,11 @@ impl Tenant {
         Ok(self.count_all_matching(cut, deadline).await?.into())
     }
 
-    /// Counts like [`Tenant::count_matching`], and also records and Redis keys.
+    /// Counts the families, sessions, records and Redis keys that `cut` matches, without revoking
+    /// them.
     ///
     /// # Errors
-    /// The errors of any read.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn count_all_matching(
         &self,
         cut: &Cut,
@@ -354,7 +363,7 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound`, also from one day after the end of its sweep, and the
-    /// errors of any read.
+    /// [common errors](Error#common-errors).
     pub async fn revocation(
         &self,
         revocation: Position,

@@ -28,9 +28,9 @@ pub struct NewSession {
 }
 
 impl NewSession {
-    /// A session of `subject`, who has just signed in. The caller chooses the session's name
-    /// (`sid`), which nobody may be able to guess. The name stays taken until one day after the
-    /// session's absolute end.
+    /// Describes a session for `subject`, who has just signed in. The caller chooses the session id
+    /// (`sid`), which must be unguessable. The id can't be reused until one day after the session's
+    /// absolute expiry.
     pub fn new(session: impl IntoId<SessionId>, subject: impl IntoId<SubjectId>) -> Self {
         let mut checks = Checks::default();
         let create = CreateSession {
@@ -53,17 +53,19 @@ impl NewSession {
 }
 
 setters!(self: NewSession {
-    /// Names the device that the user signed in on.
+    /// Sets the device that the user signed in on.
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.create.device = self.checks.id("device", device);
 
-    /// Sets the absolute lifetime. Default and most: the tenant's maximum for families.
+    /// Sets the absolute lifetime. The tenant's maximum for families is both the default and the
+    /// upper limit.
     pub fn lifetime(lifetime: Duration) => self.create.lifetime = Some(millis(lifetime));
 
-    /// Sets after how long without a touch the session ends. Default: the tenant's.
+    /// Sets the idle lifetime: the session expires after this long without a touch. Defaults to the
+    /// tenant's setting.
     pub fn idle(idle: Duration) => self.create.idle = Some(millis(idle));
 
-    /// Names the position that was read when the user's credentials were checked. Revocations since
+    /// Sets the position that was read when the user's credentials were checked. Revocations since
     /// then apply to the session. Default: the session's own creation.
     pub fn authenticated_at(position: Position) =>
         self.create.authenticated_at = Some(position);
@@ -75,7 +77,7 @@ setters!(self: NewSession {
 carries!(NewSession);
 request_id!(NewSession, "creation");
 
-/// What a touch changes. With a version, the change applies only if the session is still at it.
+/// The changes that [`Tenant::touch_session`] applies, optionally only at a given version.
 #[derive(Debug, Clone, Default)]
 pub struct SessionChange {
     version: Option<u64>,
@@ -87,13 +89,13 @@ pub struct SessionChange {
 }
 
 impl SessionChange {
-    /// Changes nothing: the touch only reports that the session was used.
+    /// Creates an empty change, with which a touch only restarts the idle lifetime.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Applies the change only if the session is still at `version`.
+    /// Creates a change that applies only if the session is still at `version`.
     #[must_use]
     pub fn at_version(version: u64) -> Self {
         Self { version: Some(version), ..Self::default() }
@@ -192,7 +194,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// The sessions of a subject.
+    /// Creates a query for the sessions of a subject.
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
         let mut checks = Checks::default();
         let subject = checks.required("subject", subject);
@@ -203,13 +205,14 @@ impl Sessions {
 }
 
 setters!(self: Sessions {
-    /// Includes ended and expired sessions, for the 24 hours in which answers name their cause.
+    /// Includes revoked and expired sessions, during the 24 hours in which the cluster reports why
+    /// they ended.
     pub fn include_ended() => self.ended = true;
 
     /// Sets the page size, 1 to 1,000. Default 100.
     pub fn page_size(sessions: u32) => self.page_size = sessions;
 
-    /// Sets how fresh the answer must be. Default: linearizable.
+    /// Sets the read consistency. Default: linearizable.
     pub fn consistency(consistency: Consistency) => self.consistency = consistency;
 });
 
@@ -218,7 +221,7 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `TenantUnknown`, `Suspended`, `Revoked` (since `authenticated_at`)
-    /// or `AlreadyExists`, and the errors of any call.
+    /// or `AlreadyExists`, and the [common errors](Error#common-errors).
     pub async fn create_session(
         &self,
         new: NewSession,
@@ -232,7 +235,7 @@ impl Tenant {
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound`, `Revoked`, `Expired` or `VersionMismatch`, and the
-    /// errors of any call.
+    /// [common errors](Error#common-errors).
     pub async fn touch_session(
         &self,
         session: impl IntoId<SessionId>,
@@ -248,8 +251,8 @@ impl Tenant {
     /// and refusals contain the reason, at most 256 bytes.
     ///
     /// # Errors
-    /// The errors of any call. An unknown session is no error: [`SessionEnded::outcome`] reports
-    /// it.
+    /// Fails with the [common errors](Error#common-errors). An unknown session is not an error:
+    /// [`SessionEnded::outcome`] reports it.
     pub async fn end_session(
         &self,
         session: impl IntoId<SessionId>,
@@ -264,7 +267,8 @@ impl Tenant {
     /// Returns a session, whether it is active or has ended.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the [common
+    /// errors](Error#common-errors).
     pub async fn get_session(
         &self,
         session: impl IntoId<SessionId>,
@@ -275,12 +279,12 @@ impl Tenant {
         read!(self, GetSession by get_session(&session, consistency), deadline)
     }
 
-    /// Returns a page of a subject's sessions: the first page, or the one after `behind` (see
+    /// Returns a page of a subject's sessions: the first page, or the one after `cursor` (see
     /// [`Page::next`]). A session that exists during the whole listing appears exactly once. The
     /// pages contain no payloads.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `TenantUnknown`, and the [common errors](Error#common-errors).
     pub async fn list_sessions(
         &self,
         sessions: &Sessions,
@@ -301,11 +305,12 @@ impl Tenant {
     }
 
     /// Returns a page of the clients for which families were bound to a session: the first page, or
-    /// the one after `behind` (see [`SessionEnded::next`] and [`Page::next`]). The read is
+    /// the one after `cursor` (see [`SessionEnded::next`] and [`Page::next`]). The read is
     /// linearizable, and a page has at most 1,000 clients.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the errors of any read.
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the [common
+    /// errors](Error#common-errors).
     pub async fn list_session_clients(
         &self,
         session: impl IntoId<SessionId>,

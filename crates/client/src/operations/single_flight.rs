@@ -29,7 +29,7 @@ use crate::operations::lock::{Acquisition, Awaited, NewLease};
 
 const VERSION: u8 = 1;
 const INFO: &[u8] = b"jeton/flight/1";
-/// The cluster could guess a shorter secret.
+/// The minimum length of the secret. The cluster could guess a shorter secret.
 const SECRET_BYTES_MIN: usize = 16;
 
 /// The settings of a single flight.
@@ -44,9 +44,9 @@ pub struct SingleFlight {
 crate::debug::debug_shows!(SingleFlight: lease, result_ttl, after);
 
 impl SingleFlight {
-    /// A flight under this lock. `secret` must be known to exactly those callers that may have the
-    /// result: at least 16 bytes that nobody can guess. A [strict](Tenant::strict) tenant rejects
-    /// a shorter one.
+    /// Configures a single flight that uses `lock`. `secret` must be at least 16 unguessable bytes,
+    /// known only to the callers that may read the result. A [strict](Tenant::strict) tenant
+    /// rejects a shorter secret.
     pub fn new(lock: impl IntoId<LockName>, secret: &[u8]) -> Self {
         Self {
             lease: NewLease::new(lock),
@@ -67,8 +67,7 @@ setters!(self: SingleFlight {
     /// 15 s.
     pub fn ttl(ttl: Duration) => self.lease = self.lease.ttl(ttl);
 
-    /// Sets how long the result is available, 1 ms to 1 h. Callers during that time do no work.
-    /// Default 30 s.
+    /// Sets how long the result is cached for later callers, 1 ms to 1 h. Default 30 s.
     pub fn result_ttl(ttl: Duration) => self.result_ttl = ttl;
 
     /// Accepts only the result of a later flight than this one. Use it if a flight's result is
@@ -79,7 +78,7 @@ setters!(self: SingleFlight {
 /// The result of a single flight.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Landed {
-    /// What the work returned.
+    /// The bytes that the work returned.
     pub result: Zeroizing<Vec<u8>>,
     /// Identifies the flight. Pass it to [`SingleFlight::after`] when the result has become stale.
     pub fence: Fence,
@@ -113,9 +112,9 @@ const PUBLISH_WAIT: Duration = Duration::from_secs(5);
 const PUBLISH_TIME: Duration = Duration::from_secs(10 * 60);
 
 impl Tenant {
-    /// Does some work only once for all callers that request it at the same time under the same
-    /// lock, on any node and in any process. All get the result. The work should stop when the
-    /// lease that it is given is lost; the client drops it then.
+    /// Runs `work` once for all concurrent callers that use the same lock, in any process, and
+    /// returns its result to each of them. If the lease is lost, the client drops the work's
+    /// future.
     ///
     /// # Errors
     /// [`FlightError`]. A result of more than 65,495 bytes is [`Error::InvalidArgument`].
@@ -139,7 +138,7 @@ impl Tenant {
                     // grant.
                     let seen = self.await_result(lock, flight.after, Duration::ZERO, deadline);
                     if let Awaited::Landed { fence, sealed } = seen.await? {
-                        // The lock is released in the background: the result is what matters.
+                        // Release the lock in the background, so that the result is not delayed.
                         drop(lease);
                         return Ok(self.open(flight, fence, &sealed)?);
                     }
@@ -147,7 +146,7 @@ impl Tenant {
                 }
                 Acquisition::Held { .. } => {
                     let left = deadline.at().saturating_duration_since(Instant::now());
-                    // The rest is for the way there and back.
+                    // Reserve a tenth of the remaining time for the round trip.
                     let wait = left - left / 10;
                     let now = Deadline::after(left - wait);
                     match self.await_result(lock, flight.after, wait, now).await? {
@@ -188,7 +187,7 @@ impl Tenant {
         Ok(Landed { result: done, fence, shared: false })
     }
 
-    /// Keeps the lock until the others can have the result, since they would repeat the work.
+    /// Publishes the result. Holds the lock until then, or other callers would repeat the work.
     async fn publish(self, lease: Lease, sealed: Bytes, ttl: Duration) -> Result<(), Error> {
         match self.publish_result(lease.name().clone(), sealed, ttl, true, PUBLISH_TIME).await {
             Ok(true) => drop(lease.into_name()),

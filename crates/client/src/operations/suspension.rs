@@ -8,7 +8,7 @@ use crate::client::tenant::{Tenant, done, positioned};
 use crate::error::Error;
 use crate::id::{IntoId, checked};
 
-/// The result of a suspension, or of ending one.
+/// The result of [`Tenant::suspend`] or [`Tenant::resume`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
     /// The position from which the change is in force on every node.
@@ -18,12 +18,12 @@ pub struct Held {
 }
 
 impl Tenant {
-    /// Suspends everything below a root until [`Tenant::resume`]. Lifetimes continue meanwhile.
-    /// Events and refusals contain the reason, at most 256 bytes.
+    /// Suspends a subject, OAuth client, family or tenant until [`Tenant::resume`]. Lifetimes keep
+    /// running during a suspension. Events and refusals contain the reason, at most 256 bytes.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound`, `Revoked` or `Expired` for a family, and the errors of
-    /// any call.
+    /// [`Error::Refused`] with `NotFound`, `Revoked` or `Expired` for a family, and the [common
+    /// errors](Error#common-errors).
     pub async fn suspend(
         &self,
         what: Suspendable,
@@ -38,7 +38,8 @@ impl Tenant {
     /// Ends a suspension. Everything that was not revoked or expired meanwhile is active again.
     ///
     /// # Errors
-    /// As [`Tenant::suspend`].
+    /// [`Error::Refused`] with `NotFound`, `Revoked` or `Expired` for a family, and the [common
+    /// errors](Error#common-errors).
     pub async fn resume(
         &self,
         what: Suspendable,
@@ -49,12 +50,12 @@ impl Tenant {
         Ok(Held { position, already })
     }
 
-    /// Revokes everything from earlier authentications of a subject: sessions, the families bound
-    /// to them, and families that name when their user was authenticated. Returns the position that
-    /// an authentication must not be older than.
+    /// Revokes everything from a subject's earlier authentications: sessions, the families bound to
+    /// them, and families that have an `authenticated_at`. Returns the earliest position at which
+    /// an authentication is valid.
     ///
     /// # Errors
-    /// The errors of any call.
+    /// Fails with the [common errors](Error#common-errors).
     pub async fn require_reauthentication(
         &self,
         subject: impl IntoId<SubjectId>,

@@ -50,13 +50,13 @@ use step::PreparedStep;
 pub struct When(Result<Comparison, Error>);
 
 impl When {
-    /// The record exists and is at this version.
+    /// Requires that the record exists and is at `version`.
     pub fn record_version(kind: impl IntoId<RecordKind>, key: KeyDigest, version: u64) -> Self {
         Self::record(kind, |kind| Comparison::RecordVersion { kind, key, version, created: None })
     }
 
-    /// Adds to [`Self::record_version`] that the record must be the one created at `position`, and
-    /// not a later one under the same key.
+    /// Extends a [`Self::record_version`] condition: the record must have been created at
+    /// `position`. This excludes a later record with the same key.
     #[must_use]
     pub fn created_at(mut self, position: Position) -> Self {
         match &mut self.0 {
@@ -70,12 +70,12 @@ impl When {
         self
     }
 
-    /// The record exists. It may be consumed already.
+    /// Requires that the record exists, whether or not it is consumed.
     pub fn record_exists(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         Self::record(kind, |kind| Comparison::RecordExists { kind, key })
     }
 
-    /// The record doesn't exist.
+    /// Requires that the record doesn't exist.
     pub fn record_absent(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         Self::record(kind, |kind| Comparison::RecordAbsent { kind, key })
     }
@@ -84,19 +84,19 @@ impl When {
         Self(checked("kind", kind).map(of))
     }
 
-    /// The family is neither revoked, nor suspended, nor expired.
+    /// Requires that the family is not revoked, suspended or expired.
     #[must_use]
     pub fn family_alive(family: FamilyId) -> Self {
         Self(Ok(Comparison::FamilyAlive { family }))
     }
 
-    /// This grant of the lock is still held when the cluster applies the transaction.
+    /// Requires that the lock is still held with `fence` when the cluster applies the transaction.
     pub fn lock_held(lock: impl IntoId<LockName>, fence: Fence) -> Self {
         Self(checked("lock", lock).map(|lock| Comparison::LockHeld { lock, fence }))
     }
 
-    /// This lease is still held when the cluster applies the transaction. So a write that arrives
-    /// too late has no effect, even if its sender still counts on the lease.
+    /// Requires that `lease` is still held when the cluster applies the transaction. A late write
+    /// then has no effect, even if its sender believes that it holds the lease.
     #[must_use]
     pub fn held(lease: &Lease) -> Self {
         let name = lease.name();
@@ -122,11 +122,12 @@ pub struct Transacted {
     /// Index of the first condition that did not hold; then the steps of `otherwise` ran. `None` if
     /// all conditions held and the steps of `then` ran.
     pub unmet: Option<usize>,
-    /// What each step did, in order; or the step that was refused, and then no step took effect.
+    /// The results of the steps, in order. If a step was refused, contains that step, and no step
+    /// took effect.
     pub outcome: Result<Vec<Performed>, Stopped>,
 }
 
-/// Why a transaction had no effect. This is an answer, not a failure: don't retry.
+/// The refused step that aborted a transaction. A refusal is final, so don't retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stopped {
     /// Index of the refused step in its branch.
@@ -135,7 +136,7 @@ pub struct Stopped {
     pub why: StoppedBy,
 }
 
-/// What stopped a transaction.
+/// The reason why a step aborted its transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoppedBy {
@@ -169,8 +170,8 @@ crate::builder::setters!(self: Transaction {
     pub fn then(step: Step) => self.then.push(step);
     /// Adds a step that runs if a condition does not hold, at most 32.
     pub fn otherwise(step: Step) => self.otherwise.push(step);
-    /// Sets the request id of the transaction. By default the client draws one and keeps it for its
-    /// own retries. Every call mints its tokens anew: if the transaction issues a token, a later
+    /// Sets the request id of the transaction. By default the client generates one and reuses it
+    /// for retries. Every call mints its tokens anew: if the transaction issues a token, a later
     /// call is another transaction, even under the same id.
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
@@ -182,8 +183,8 @@ impl Transaction {
     /// [`Error::InvalidArgument`] contains the path of the field (`then[1].kind`).
     /// [`Error::Refused`] if the transaction as a whole was refused: `NotFound` (it contains a
     /// forged token), `Revoked`, `NameReused`, `LimitReached` or `TenantUnknown`.
-    /// [`Error::RateLimited`] if a family rotates too fast. And the errors of any call. A refused
-    /// step is an answer, not an error: see [`Transacted`].
+    /// [`Error::RateLimited`] if a family rotates too fast. Also fails with the [common
+    /// errors](Error#common-errors). A refused step is not an error: see [`Transacted`].
     pub async fn send(self, deadline: impl Into<Deadline>) -> Result<Transacted, Error> {
         let Self { tenant, compare, then, otherwise, request } = self;
         let name = tenant.name(request)?;

@@ -1,8 +1,8 @@
 //! Watches revocations across nodes, without gaps, repetitions or changes of order.
 //!
 //! ```text
-//!  snapshot ─▶ watch from its place ─▶ events …, echoes …  ─▶ (broken, silent) ─▶ another node,
-//!                   ▲──────────────────────── from the last place received ──────────────────┘
+//!  snapshot ─▶ watch from its cursor ─▶ events …, echoes … ─▶ (broken, silent) ─▶ another node,
+//!                   ▲──────────────────────── from the last cursor received ─────────────────┘
 //! ```
 //!
 //! The watcher sends probes as long as the stream is open. An echo proves that the node had applied
@@ -34,39 +34,40 @@ use crate::error::Error;
 use crate::transport::headers::KeyedChannel;
 use crate::transport::node;
 
-/// Longest pause after a node that could not be watched. It doubles with every round of all nodes.
+/// The initial bound of the reconnect backoff. It doubles after each round through all nodes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Most doublings. Then all nodes refuse the watch, or are down, and would only be kept busy.
+/// The maximum number of times that the backoff doubles while all nodes are down or refuse the
+/// watch.
 const DOUBLINGS_MAX: u32 = 4;
-/// How long no node can be watched before that is logged, and until it is logged again.
+/// How long the watch must fail before the first warning. Further warnings follow at an interval.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// Time limit for a whole snapshot.
+/// The timeout for a whole snapshot.
 const SNAPSHOT_TIME: Duration = Duration::from_secs(60);
-/// Most probes without an echo. Beyond it the watcher sends none.
+/// The maximum number of unacknowledged probes. At this limit the watcher stops probing.
 const PROBES_MAX: usize = 32;
 
-/// Where a watcher begins.
+/// The starting point of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begin {
-    /// With a snapshot of everything in force.
+    /// Starts with a snapshot of all revocations in force.
     Snapshot,
-    /// With the next event.
+    /// Starts with the next event.
     Now,
-    /// After a place that an earlier watcher reached.
+    /// Resumes after a cursor from [`Watcher::place`].
     At(FeedPlace),
 }
 
-/// What a watcher returns.
+/// A notification from a [`Watcher`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Notice {
-    /// Everything in force at a place. It replaces all earlier notices. It comes first with
-    /// [`Begin::Snapshot`]. It is repeated when the watcher's last place is no longer known (more
-    /// than 24 hours ago) or belongs to another cluster.
+    /// A snapshot of all revocations in force, which replaces all earlier notices. It is the first
+    /// notice with [`Begin::Snapshot`]. Another snapshot follows if the watcher's cursor is more
+    /// than 24 hours old or belongs to another cluster.
     Snapshot {
         /// The entries, in the order in which to apply them.
         entries: Vec<FeedEntry>,
-        /// The place that the snapshot reflects.
+        /// The cursor at which the snapshot is complete.
         place: FeedPlace,
     },
     /// The changes of one command.
@@ -76,34 +77,35 @@ pub enum Notice {
     Fresh {
         /// When the probe was sent, by this process's monotonic clock.
         sent: Instant,
-        /// The place to continue from.
+        /// The cursor from which to resume.
         place: FeedPlace,
     },
 }
 
-/// Returns every revocation of a tenant once, in order. See [`Tenant::watch`].
+/// A stream that yields every revocation of a tenant once, in order. See [`Tenant::watch`].
 pub struct Watcher {
     tenant: Tenant,
-    /// Where to continue; `None` for a snapshot or the next event.
+    /// The cursor from which to resume, or `None` to start with a snapshot or the next event.
     place: Option<FeedPlace>,
     snapshot: bool,
     probe_every: Duration,
     silence_max: Duration,
-    /// The endpoint that it tried last.
+    /// The endpoint that the watcher tried last.
     uri: Arc<str>,
     /// The endpoint to try next.
     next: usize,
-    /// How many nodes it has left since the last message.
+    /// The number of failed nodes since the last message.
     left: u32,
     /// When to log that no node can be watched.
     warn_at: Option<Instant>,
     open: Option<OpenStream>,
     why: Option<String>,
-    /// When the newest echoed probe was sent, by [`crate::Config::clock`].
+    /// The send time of the latest acknowledged probe, on [`crate::Config::clock`].
     pub(crate) confirmed: Duration,
     /// The horizon in the newest echo.
     pub(crate) horizon: Horizon,
-    /// The earliest `iat` of a token with a position of this cluster, from the newest echo.
+    /// When the cluster was formed, from the latest echo. Tokens with an earlier `iat` have
+    /// positions of another cluster.
     pub(crate) formed_at: UnixMs,
     /// Whether the newest echo has reported that a sweep has yet to write events.
     pub(crate) is_incomplete: bool,
@@ -112,7 +114,8 @@ pub struct Watcher {
 struct OpenStream {
     requests: mpsc::Sender<v1::WatchRequest>,
     responses: Streaming<v1::WatchResponse>,
-    /// Probes without an echo: the nonce, and when each was sent by both clocks.
+    /// The unacknowledged probes: each nonce, and its send time on tokio's and the configured
+    /// clock.
     sent: VecDeque<(u64, Instant, Duration)>,
     nonce: u64,
     probe_at: Instant,
@@ -150,19 +153,19 @@ impl Tenant {
 }
 
 impl Watcher {
-    /// Returns the watcher's place, for a later [`Begin::At`].
+    /// Returns the watcher's cursor, from which [`Begin::At`] can resume.
     #[must_use]
     pub fn place(&self) -> Option<FeedPlace> {
         self.place
     }
 
-    /// Returns why the watcher left the last node, if it left one.
+    /// Returns the error that last made the watcher switch nodes, if any.
     #[must_use]
     pub fn why_left(&self) -> Option<&str> {
         self.why.as_deref()
     }
 
-    /// Returns the next notice, like [`Self::try_next`]. But it waits, and only logs a warning,
+    /// Waits for the next notice. Unlike [`Self::try_next`], this logs a warning and keeps retrying
     /// while the tenant is unknown or the cluster rejects the client.
     pub async fn next(&mut self) -> Notice {
         loop {
@@ -172,8 +175,8 @@ impl Watcher {
         }
     }
 
-    /// Returns the next notice. While no node can be watched, it tries one after the other.
-    /// Dropping the future loses nothing.
+    /// Waits for the next notice, and reconnects to other nodes as needed. This method is cancel
+    /// safe.
     ///
     /// # Errors
     /// [`Error::Failed`] with the reason `TENANT_UNKNOWN`, and [`Error::Denied`]. Another call
@@ -187,7 +190,7 @@ impl Watcher {
         }
     }
 
-    /// Returns the next notice, with a [`Notice::Fresh`] for an incomplete echo, too.
+    /// Returns the next notice, including a [`Notice::Fresh`] for an incomplete echo.
     pub(crate) async fn receive(&mut self) -> Result<Notice, Error> {
         loop {
             let reached = match self.open {
@@ -197,7 +200,8 @@ impl Watcher {
             match reached {
                 Ok(Some(notice)) => {
                     if !matches!(notice, Notice::Snapshot { .. }) {
-                        (self.left, self.warn_at) = (0, None);
+                        self.left = 0;
+                        self.warn_at = None;
                     }
                     return Ok(notice);
                 }
@@ -207,13 +211,14 @@ impl Watcher {
         }
     }
 
-    /// Leaves a node, and pauses before the next one. Fails if other nodes would answer the same.
+    /// Closes the failed stream and backs off. Returns an error if every node would fail the same
+    /// way.
     async fn leave(&mut self, failure: Failure) -> Result<(), Error> {
         let router = &self.tenant.client.router;
         if self.open.take().is_some() {
             router.log_leaving(&self.uri, &failure.message);
         }
-        // Without the watcher's place, the next stream begins with a snapshot.
+        // If the node can't resume from the cursor, the next stream starts with a snapshot.
         self.snapshot |= [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
         let node = self.tenant.client.config().with_true_scheme(&self.uri);
         let why = format!("{node}: {}", failure.message);
@@ -227,7 +232,7 @@ impl Watcher {
         let rounds = self.left / router.hints.endpoints().len() as u32;
         self.left = self.left.saturating_add(1);
         let bound = PAUSE * (1 << rounds.min(DOUBLINGS_MAX));
-        // Random, so that the watchers of a failed node don't return together.
+        // Add jitter, so that the watchers of a failed node don't reconnect all at once.
         let part = entropy::below(&*router.config().entropy, bound.as_micros() as u64 / 2);
         tokio::time::sleep(bound / 2 + Duration::from_micros(part)).await;
         match failure.code {
@@ -244,7 +249,8 @@ impl Watcher {
         let config = router.config();
         let endpoints = router.hints.endpoints();
         let this = self.next % endpoints.len();
-        (self.uri, self.next) = (Arc::clone(&endpoints[this]), this + 1);
+        self.uri = Arc::clone(&endpoints[this]);
+        self.next = this + 1;
         let channel = timeout(config.connect_timeout, node::channel(&self.uri, config)).await;
         let channel = channel.map_err(|_| Status::unavailable("it did not answer in time"))?;
         let mut client = WatchServiceClient::new(channel.map_err(Status::unavailable)?);
@@ -253,7 +259,9 @@ impl Watcher {
                 timeout(SNAPSHOT_TIME, self.take_snapshot(&mut client))
                     .await
                     .map_err(|_| Status::unavailable("the snapshot did not come in time"))??;
-            (self.place, self.snapshot, self.next) = (Some(place), false, this);
+            self.place = Some(place);
+            self.snapshot = false;
+            self.next = this;
             return Ok(Some(Notice::Snapshot { entries, place }));
         }
         let open = timeout(self.silence_max, self.start(&mut client)).await;
@@ -289,7 +297,7 @@ impl Watcher {
         let tenant = self.tenant.tenant.as_str().to_owned();
         let from = self.place.as_ref().map(wire::place);
         let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
-        // The channel is new, so it has room, and its receiver still exists.
+        // This can't fail: the channel is empty, and its receiver still exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
         let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
         let first = responses.message().await?.and_then(|message| message.response);
@@ -351,7 +359,7 @@ fn garbled(wrong: Violation) -> Status {
 }
 
 impl OpenStream {
-    /// Sends a probe, unless too many are without an echo.
+    /// Sends a probe, unless too many are unacknowledged.
     fn probe(&mut self, every: Duration, clock: Duration) {
         let now = Instant::now();
         self.probe_at = now + every;
@@ -365,7 +373,7 @@ impl OpenStream {
         }
     }
 
-    /// Returns the probe. Earlier probes need no echo any more.
+    /// Removes the probe with `nonce` and all earlier probes. Returns the acknowledged probe.
     fn echoed(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
         self.last_message_at = Instant::now();
         let found = self.sent.iter().position(|(sent, ..)| *sent == nonce)?;

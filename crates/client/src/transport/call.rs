@@ -1,4 +1,4 @@
-//! One attempt at an operation: its timing, and the errors instead of an answer.
+//! The timing and the errors of a single attempt at an operation.
 
 use jeton_types::ids::millis;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::{Failure, operation};
 use tokio::time::Instant;
 
-/// When the first attempt at an operation began, and when this one ends.
+/// The start time of an operation, and the deadline of its current attempt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempt {
     /// Start of the first attempt. The operation's age counts from it.
@@ -43,7 +43,7 @@ impl Attempt {
     }
 }
 
-/// The values that differ between attempts at a call outside the pipeline.
+/// The age and remaining time of a unary call, which change with each attempt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stamp {
     /// Time since the first attempt began.
@@ -52,7 +52,7 @@ pub(crate) struct Stamp {
     pub left: Duration,
 }
 
-/// Why an attempt got no answer.
+/// The error of a single attempt.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     /// The operation was never sent.
@@ -73,10 +73,10 @@ pub(crate) enum CallError {
         /// The limit.
         max: usize,
     },
-    /// The cluster answered with a failure.
+    /// The cluster responded with a failure.
     #[error("{0}")]
     Failed(Failure),
-    /// The answer can't be decoded.
+    /// The response can't be decoded.
     #[error("{0}")]
     Garbled(String),
 }

@@ -1,6 +1,6 @@
-//! Measures how far away the configured endpoints are.
+//! Measures the round-trip latency to the configured endpoints.
 //!
-//! A measurement has a connection of its own, so no call ever waits for it.
+//! Each measurement uses a separate connection, so it never delays a call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use tokio::time::{Instant, timeout};
 use super::node;
 use crate::config::Config;
 
-/// An endpoint that is at most this much further away than the nearest one is near, too.
+/// An endpoint within this margin of the lowest latency counts as equally near.
 const NEAR: Duration = Duration::from_millis(5);
-/// The shortest of this many calls counts.
+/// The number of calls per measurement. The fastest call gives the latency.
 const CALLS: u32 = 3;
-/// How long a distance is kept.
+/// The interval between measurements of a ready node.
 const KNOWN_FOR: Duration = Duration::from_secs(60);
-/// Pause before a node that doesn't serve is measured again.
+/// The delay before an unavailable node is measured again.
 const UNKNOWN_FOR: Duration = Duration::from_secs(2);
 
-/// An endpoint's distance if it serves, and when to measure again.
+/// An endpoint's latency, or `None` if it is unavailable, and the time of the next measurement.
 type Measured = (Option<Duration>, Instant);
 
-/// What is known of each endpoint.
+/// The latest latency measurement of each endpoint.
 #[derive(Default)]
 pub(super) struct Distances(Mutex<BTreeMap<Arc<str>, Measured>>);
 
@@ -43,7 +43,7 @@ impl Distances {
         join_all(measured).await;
     }
 
-    /// Notes an endpoint's distance, or that it doesn't serve.
+    /// Records an endpoint's latency. `None` marks the endpoint as unavailable.
     pub fn note(&self, uri: &str, distance: Option<Duration>) {
         let due = Instant::now() + if distance.is_some() { KNOWN_FOR } else { UNKNOWN_FOR };
         self.0.lock().insert(uri.into(), (distance, due));

@@ -9,13 +9,14 @@ use tonic::{Request, Status};
 
 use crate::config::KnownCluster;
 
-/// A connection that adds the headers.
+/// A gRPC channel that adds the API key and the cluster id to each request.
 pub(crate) type KeyedChannel = InterceptedService<Channel, Headers>;
 
 #[derive(Clone)]
 pub(crate) struct Headers {
     pub key: Option<AsciiMetadataValue>,
-    /// Only for a learned address, which may have passed to another cluster.
+    /// The expected cluster id. Only set for a discovered address, which another cluster may have
+    /// taken over.
     pub cluster: Option<KnownCluster>,
 }
 

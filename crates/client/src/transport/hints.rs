@@ -1,13 +1,13 @@
-//! Remembers which node leads, and decides which addresses the client may follow.
+//! Caches the leader's address, and decides which leader hints the client may follow.
 //!
 //! A failure names the leader (`ErrorInfo.metadata["leader"]`), but an attacker between client and
 //! node could forge a failure. So a hint alone opens no connection. Its address must be configured,
 //! or must be a member's address in the status of a node that the client already uses.
 //! [`Reach::Configured`] forbids the latter, too.
 //!
-//! The client forgets a hint after a while, when it leaves the named node, and when nobody answers
-//! there. Behind an address translation, the members' own addresses may be unreachable. The client
-//! then skips such an address for [`UNREACHABLE_FOR`].
+//! The client drops a hint when it expires, when the client fails over from that node, or when the
+//! node is unreachable. Behind NAT, the members' own addresses may be unreachable. The client then
+//! skips such an address for [`UNREACHABLE_BACKOFF`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 use crate::config::{Config, ENDPOINTS_MAX, Reach};
 
-/// How long the client skips an address at which nobody answered.
+/// How long the client skips an unreachable address.
 pub(crate) const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
-/// How often the client asks for a status because a hint names an unknown address.
+/// The minimum interval between status requests that verify an unknown address.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether to follow a hint.
@@ -28,7 +28,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum HintDecision {
     /// Follow the hint.
     Follow,
-    /// Follow it only if the status of the node that gave it lists a member there.
+    /// Follow the hint only if the sending node's status lists the address as a member.
     Ask,
     /// Ignore the hint.
     Pass,
@@ -50,7 +50,7 @@ struct State {
     /// When the client last asked for a status because of a hint.
     asked: Option<Instant>,
     leader: Option<KnownLeader>,
-    /// Addresses at which nobody answered.
+    /// The addresses that were recently unreachable.
     unreachable: HashMap<Arc<str>, Unreachable>,
 }
 
@@ -60,7 +60,7 @@ struct KnownLeader {
 }
 
 struct Unreachable {
-    /// The address is skipped until then.
+    /// When the address may be tried again.
     until: Instant,
     why: String,
 }
@@ -77,8 +77,8 @@ impl Hints {
         }
     }
 
-    /// Decides whether to go to `uri`. Returns [`HintDecision::Ask`] only once in a while, so that
-    /// hints to foreign addresses don't make every failure cost a status request.
+    /// Decides whether to follow a hint to `uri`. [`HintDecision::Verify`] is rate limited, so that
+    /// hints to unknown addresses don't cause a status request for every failure.
     pub fn check_hint(&self, uri: &str, now: Instant) -> HintDecision {
         let mut state = self.state.lock();
         if state.unreachable.get(uri).is_some_and(|failed| now < failed.until) {
@@ -115,7 +115,7 @@ impl Hints {
         leader.take_if(|known| !endpoints.contains(&known.uri));
     }
 
-    /// Remembers which node leads.
+    /// Caches the leader's address.
     pub fn learn(&self, uri: &Arc<str>, now: Instant) {
         let until = now + self.lifetime;
         self.state.lock().leader = Some(KnownLeader { uri: Arc::clone(uri), until });
@@ -127,12 +127,12 @@ impl Hints {
         state.leader.as_ref().filter(|known| now < known.until).map(|known| Arc::clone(&known.uri))
     }
 
-    /// Forgets that the node at `uri` leads.
+    /// Clears the cached leader if its address is `uri`.
     pub fn forget(&self, uri: &str) {
         self.state.lock().leader.take_if(|known| *known.uri == *uri);
     }
 
-    /// Records that nobody answered at `uri`, the leader's reported address.
+    /// Records that the reported leader at `uri` is unreachable.
     pub fn unreachable(&self, uri: &Arc<str>, why: String, now: Instant) {
         self.forget(uri);
         let mut state = self.state.lock();
@@ -141,7 +141,7 @@ impl Hints {
         state.unreachable.insert(Arc::clone(uri), failed);
     }
 
-    /// Returns why the leader can't be reached, if the client tried lately.
+    /// Returns the latest error from connecting to the leader, if it is recent.
     pub fn why_unreachable(&self, now: Instant) -> Option<String> {
         let state = self.state.lock();
         let failed = state.unreachable.iter().filter(|(_, failed)| now < failed.until);
@@ -178,7 +178,7 @@ mod tests {
         hints.name_members([OTHER.to_owned()].into_iter());
         assert_eq!(hints.check_hint(OTHER, now), HintDecision::Follow);
         hints.name_members(std::iter::empty());
-        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Pass, "it is no member any more");
+        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Pass, "it is no longer a member");
     }
 
     #[test]
@@ -194,7 +194,8 @@ mod tests {
     fn a_leader_is_forgotten_after_the_lifetime_and_when_it_is_left() {
         let hints = hints(Reach::Members);
         let now = Instant::now();
-        let (own, other): (Arc<str>, Arc<str>) = (OWN.into(), OTHER.into());
+        let own: Arc<str> = OWN.into();
+        let other: Arc<str> = OTHER.into();
         hints.learn(&own, now);
         assert_eq!(hints.leader(now + SECOND * 2), Some(Arc::clone(&own)));
         assert_eq!(hints.leader(now + SECOND * 3), None);

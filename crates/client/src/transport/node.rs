@@ -28,9 +28,9 @@ use crate::config::Config;
 /// Largest message that the client accepts. Nodes send at most about one megabyte.
 const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// What a port that requires TLS answers to callers without it.
+/// The text by which a TLS-only port's response to a plaintext request is recognised.
 const SAYS_TLS_ONLY: &str = "speaks TLS only";
-/// The error message for that case.
+/// The error message for a plaintext connection to a TLS-only port.
 const TLS_ONLY: &str = "it speaks TLS only: turn TLS on here, too";
 
 /// A connection to one node. Dropping it closes the connection.
@@ -49,7 +49,7 @@ enum Route {
     /// All operations share one stream.
     Piped(Piped),
     /// The node accepts no operations: it waits for its cluster, has its maximum number of clients,
-    /// or rejects this client. It still answers operators' calls.
+    /// or rejects this client. It still responds to administration calls.
     Closed(Failure),
 }
 
@@ -68,7 +68,7 @@ impl Node {
     /// Connects, and opens the pipe unless the configuration asks for unary calls.
     ///
     /// # Errors
-    /// The reason: the node can't be reached, doesn't speak the protocol, or takes too long.
+    /// Fails if the node is unreachable, doesn't speak the protocol, or times out.
     pub async fn connect(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
         let connecting = Self::connect_unhurried(uri, config);
         let connected = tokio::time::timeout(config.connect_timeout, connecting).await;
@@ -82,8 +82,8 @@ impl Node {
         } else {
             match Piped::open(channel.clone()).await {
                 Ok(piped) => Route::Piped(piped),
-                // If the port refuses a connection before the stream begins, the status only says
-                // that it is gone.
+                // If the port closes the connection before the stream starts, the status has no
+                // cause.
                 Err(status) if status.code() == Code::Cancelled && wants_tls(uri, config).await => {
                     return Err(TLS_ONLY.to_owned());
                 }
@@ -96,8 +96,8 @@ impl Node {
         Ok(Self { uri: Arc::clone(uri), channel, way })
     }
 
-    /// Returns why no more operations can be sent, if that is so. Channels of unary calls reconnect
-    /// by themselves.
+    /// Returns why the connection is closed, or `None` if it is usable. Unary channels reconnect
+    /// automatically.
     pub fn why_closed(&self) -> Option<Arc<str>> {
         match &self.way {
             Route::Unary => None,
@@ -119,7 +119,7 @@ impl Node {
     /// Makes one attempt at an operation.
     ///
     /// # Errors
-    /// [`CallError`]: what came instead of an answer.
+    /// [`CallError`] if the attempt fails.
     pub async fn call(&self, request: Request, attempt: Attempt) -> Result<Response, CallError> {
         match &self.way {
             Route::Piped(piped) => piped.pipe.call(request, attempt).await,
@@ -144,8 +144,8 @@ impl Piped {
     }
 }
 
-/// Keeps the connection to a node that gave a reason for taking no operations: it can still answer
-/// other calls.
+/// Handles a rejected stream. If the node gave a known reason, the connection is kept for
+/// administration calls.
 fn closed(status: &Status) -> Result<Route, String> {
     let failure = Failure::from(status);
     match &*failure.reason {
@@ -153,13 +153,13 @@ fn closed(status: &Status) -> Result<Route, String> {
         | reason::UNAUTHENTICATED
         | reason::PERMISSION_DENIED
         | reason::OVERLOADED => Ok(Route::Closed(failure)),
-        // The port's answer to callers without TLS.
+        // The port's response to callers without TLS.
         _ if error_chain(status).contains(SAYS_TLS_ONLY) => Err(TLS_ONLY.to_owned()),
         _ => Err(format!("{:?}: {}", status.code(), status.message())),
     }
 }
 
-/// Finds out whether a port requires TLS, with the simplest request without it.
+/// Returns whether a port requires TLS, by sending it a plaintext HTTP request.
 async fn wants_tls(uri: &str, config: &Config) -> bool {
     let Ok(uri) = uri.parse::<Uri>() else { return false };
     let (Some(host), Some(port), None) = (uri.host(), uri.port_u16(), &config.secured) else {
@@ -179,7 +179,8 @@ async fn wants_tls(uri: &str, config: &Config) -> bool {
     String::from_utf8_lossy(&answer).contains(SAYS_TLS_ONLY)
 }
 
-/// Asks a port whether it refuses this client's certificate, and why. HTTP/2 loses that reason.
+/// Repeats the TLS handshake to learn why the client certificate was rejected. HTTP/2 hides the
+/// reason.
 async fn refused_certificate(uri: &str, config: &Config) -> Option<String> {
     let tls = config.secured.clone().filter(|_| config.network.is_none())?;
     let mut port = Dial::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
@@ -226,7 +227,7 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
     Ok(InterceptedService::new(channel, Headers { key, cluster }))
 }
 
-/// Returns how to connect to a node, unless others could read the API key on the way.
+/// Returns the connector for a node. Fails if the API key would cross the network unencrypted.
 pub(crate) fn dial(uri: &Uri, config: &Config, with_key: bool) -> Result<Dial, String> {
     if with_key && config.secured.is_none() && !is_near(uri) {
         return Err(
@@ -241,7 +242,7 @@ pub(crate) fn dial(uri: &Uri, config: &Config, with_key: bool) -> Result<Dial, S
     })
 }
 
-/// Returns whether the connection stays within this machine.
+/// Returns whether the host of `uri` is a loopback address.
 fn is_near(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let ip = host.parse::<IpAddr>().map(|ip| ip.to_canonical().is_loopback());

@@ -1,4 +1,4 @@
-//! Sends many operations on one stream and receives their answers in any order.
+//! Sends many operations on one stream and receives their responses in any order.
 //!
 //! ```text
 //! call ── submit ─▶ queue ── outbox: all that waits, one message ─▶ stream
@@ -7,7 +7,7 @@
 //!
 //! There is no timer. The stream asks the outbox for the next message when it can take one, and the
 //! outbox puts all waiting operations into it. When the first operation wakes the outbox, it first
-//! lets every other ready task run once. So callers whose answers arrived together also send
+//! lets every other ready task run once. So callers whose responses arrived together also send
 //! together.
 //!
 //! The client writes an operation's age and remaining time into it when it is sent, so that the
@@ -36,12 +36,12 @@ use tokio::time::Instant;
 use super::call::{Attempt, CallError};
 use super::trace;
 
-/// Most operations of one connection that may wait for their answers at once.
+/// The maximum number of operations in flight on one connection.
 pub(crate) const OUTSTANDING_MAX: usize = 65_536;
 
-/// Every node accepts messages of this many bytes.
+/// The message size that every node accepts.
 const TAKEN_BYTES: usize = 128 * 1024;
-/// Larger operations are checked before they are sent.
+/// The size above which the client validates an operation before sending it.
 const LARGE_BYTES: usize = 64 * 1024;
 
 type PipeResult = Result<Response, CallError>;
@@ -60,7 +60,7 @@ struct State {
     slots: HashMap<u64, Slot>,
     /// Wakes the outbox after it found nothing to send.
     outbox: Option<Waker>,
-    /// Why nothing more can be sent, if the stream is broken.
+    /// The reason why the stream is closed, or `None` while it is open.
     broken: Option<Arc<str>>,
 }
 
@@ -80,7 +80,7 @@ struct Slot {
 
 /// Why a pipe accepts no more operations.
 pub(crate) enum End {
-    /// The stream has ended, whatever was on it.
+    /// The stream ended for a reason unrelated to its messages.
     Broken(Arc<str>),
     /// The node rejected a message because of its size.
     TooLarge(Failure),
@@ -100,25 +100,24 @@ impl Pipe {
         (Self { shared: Arc::clone(&shared) }, outbox, Inbox { shared })
     }
 
-    /// Returns why no more operations can be sent, if that is so.
+    /// Returns why the pipe is closed, or `None` if it is open.
     pub fn why_broken(&self) -> Option<Arc<str>> {
         self.shared.0.lock().broken.clone()
     }
 
-    /// Sends one operation and waits for its answer, until the attempt's deadline.
+    /// Sends one operation and waits for its response, until the attempt's deadline.
     ///
     /// # Errors
-    /// [`CallError`]: whether the operation was sent, and what came instead of an answer.
+    /// [`CallError`] if the attempt fails. The error reports whether the operation was sent.
     pub async fn call(&self, request: Request, attempt: Attempt) -> PipeResult {
         let (ticket, mut answer) = self.shared.submit(request, attempt)?;
         match tokio::time::timeout_at(attempt.deadline, &mut answer).await {
             Ok(Ok(answered)) => answered,
-            // A slot that is removed is always answered, so this happens only when the runtime
-            // ends.
+            // Every removed slot gets a result, so the sender is dropped only at runtime shutdown.
             Ok(Err(_)) => Err(CallError::Lost("the runtime is shutting down".into())),
             Err(_) => match ticket.give_up() {
                 Some(sent) => Err(CallError::TimedOut { sent }),
-                // The answer arrived just when the time ran out.
+                // The response arrived just when the time ran out.
                 None => answer.try_recv().unwrap_or(Err(CallError::TimedOut { sent: true })),
             },
         }
@@ -158,7 +157,7 @@ impl Shared {
         Ok((Ticket { shared: Arc::clone(self), tag }, receiver))
     }
 
-    /// Answers all outstanding operations with "lost" or "not sent", and accepts no more.
+    /// Closes the pipe, and fails all outstanding operations.
     fn close(&self, end: &End) {
         let why: Arc<str> = match end {
             End::Broken(why) => Arc::clone(why),
@@ -183,7 +182,7 @@ impl Shared {
                 }
                 (Some(_), _) => CallError::Lost(Arc::clone(&why)),
             };
-            // The caller may have gone.
+            // The call may have been cancelled.
             let _ = slot.answer.send(Err(error));
         }
         if let Some(outbox) = outbox {
@@ -192,14 +191,15 @@ impl Shared {
     }
 }
 
-/// Holds one slot, and frees it when the caller goes away.
+/// A guard that frees an operation's slot when the call ends or is cancelled.
 struct Ticket {
     shared: Arc<Shared>,
     tag: u64,
 }
 
 impl Ticket {
-    /// Stops waiting. Returns whether the operation was sent, or `None` if it was answered already.
+    /// Frees the slot. Returns whether the operation was sent, or `None` if it has already
+    /// completed.
     fn give_up(&self) -> Option<bool> {
         self.shared.0.lock().slots.remove(&self.tag).map(|slot| slot.sent.is_some())
     }
@@ -247,8 +247,8 @@ impl Stream for Outbox {
 }
 
 impl State {
-    /// Takes waiting operations that still have a caller, as many as fit into one message. That is
-    /// at most a batch's bytes plus one operation, far below what nodes accept.
+    /// Dequeues as many operations as fit into one message, skipping cancelled calls. The message
+    /// exceeds the batch size by at most one operation, which is far below the nodes' limit.
     fn take_message(&mut self, now: Instant) -> Vec<Operation> {
         let mut operations = Vec::with_capacity(self.queue.len().min(limits::BATCH_COMMANDS_MAX));
         let mut bytes = 0;
@@ -256,8 +256,7 @@ impl State {
             let Some(mut outgoing) = self.queue.pop_front() else { break };
             let Some(slot) = self.slots.get_mut(&outgoing.tag) else { continue };
             let Some(deadline_ms) = outgoing.attempt.stamp(&mut outgoing.request, now) else {
-                // The operation was never sent, and its caller is about to notice that its time is
-                // over.
+                // The attempt expired in the queue. The caller's timeout is about to fire.
                 continue;
             };
             let OutgoingRequest { tag, request, traceparent, .. } = outgoing;
@@ -267,7 +266,7 @@ impl State {
                 && let Err(wrong) = operation::decode(operation.request.clone())
             {
                 if let Some(slot) = self.slots.remove(&tag) {
-                    // The caller may have gone.
+                    // The call may have been cancelled.
                     let _ = slot.answer.send(Err(CallError::Failed(wrong.into())));
                 }
                 continue;
@@ -280,13 +279,13 @@ impl State {
     }
 }
 
-/// Receives the answers. Dropping it breaks the pipe.
+/// Receives the responses. Dropping it breaks the pipe.
 pub(crate) struct Inbox {
     shared: Arc<Shared>,
 }
 
 impl Inbox {
-    /// Hands every answer to its caller. Drops answers whose caller has gone.
+    /// Delivers each response to its caller, and drops the responses to cancelled calls.
     pub fn deliver(&self, message: PipelineResponse) {
         let mut answers = Vec::with_capacity(message.results.len());
         let mut state = self.shared.0.lock();
@@ -302,7 +301,7 @@ impl Inbox {
                 Some(response) => Ok(response),
                 None => Err(CallError::Garbled("the node sent an empty answer".into())),
             };
-            // The caller may have gone.
+            // The call may have been cancelled.
             let _ = caller.send(answer);
         }
     }

@@ -1,25 +1,25 @@
-//! Decides what may be repeated, when, and which error the caller gets in the end.
+//! Decides whether and when to retry a call, and which error the caller finally gets.
 //!
-//! | what came back | repeat? | may it have taken effect? |
+//! | result of the attempt | retry? | may it have taken effect? |
 //! |---|---|---|
-//! | never left, or the cluster reports `not_executed` | yes | no |
+//! | never sent, or the cluster reports `not_executed` | yes | no |
 //! | connection broke, or the attempt timed out | if it has a request id or is a read | yes |
-//! | `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED` | the same | yes |
-//! | the family's rotation limit | after an attempt that may have happened | – |
-//! | one of these, and it names a leader | at once, at the leader (see below) | the same |
-//! | anything else | no | as before; yes if it is `INTERNAL` |
+//! | `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED` | if it has a request id or is a read | yes |
+//! | the family's rotation limit | after an attempt with an unknown outcome | – |
+//! | one of the above, with a leader hint | at once, at the leader (see below) | as above |
+//! | anything else | no | only if an earlier attempt may have, or for `INTERNAL` |
 //!
 //! Once an attempt may have taken effect, no later failure rules that out: the first request may
-//! still be on its way. Only an answer settles it.
+//! still be in flight. Only a successful response settles the outcome.
 //!
-//! Pauses are random below a bound that doubles, so that the many clients of a failed node don't
-//! all return at once. If the cluster names a pause (`RetryInfo`), the client waits at least that
+//! Retries use exponential backoff with jitter, so that the clients of a failed node don't all
+//! retry at once. If the cluster requests a delay (`RetryInfo`), the client waits at least that
 //! long.
 //!
-//! If a failure names the leader, the next attempt goes there without a pause, since a pause
-//! protects a node from being asked again. Leaders change, so that node may name another one.
-//! Before those further hops the client makes the ordinary pause, and after [`HOPS_MAX`] hops it
-//! tries the endpoints in turn again. So two nodes that name each other cause no tight loop.
+//! If a failure names the leader, the client follows the redirect at once, since backoff only
+//! protects the node that failed. Leaders change, so that node may redirect again. Further
+//! redirects use the normal backoff, and after [`REDIRECTS_MAX`] the client returns to trying the
+//! endpoints in order. So two nodes that redirect to each other cause no tight loop.
 
 use std::time::Duration;
 
@@ -33,77 +33,78 @@ use crate::config::Config;
 use crate::entropy;
 use crate::error::Error;
 
-/// How an operation may be repeated.
+/// Whether an operation is safe to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
     /// The operation changes nothing.
     Read,
-    /// The cluster recognises a repetition by its request id.
+    /// Retries are safe, usually because the cluster deduplicates them by request id.
     Named,
-    /// A repetition would be another operation.
+    /// A retry could apply the operation twice, so it is allowed only if no attempt had an effect.
     Never,
 }
 
-/// How often one operation may follow the leader that a failure named.
+/// The maximum number of leader redirects that one operation follows.
 pub(crate) const HOPS_MAX: u32 = 3;
-/// The least time for a further attempt, if the cluster has answered an earlier one.
+/// The minimum time that must remain for a retry after the cluster has returned an error.
 const LAST_TRY: Duration = Duration::from_millis(50);
 
-/// What to do after an attempt without an answer.
+/// The action to take after a failed attempt.
 #[derive(Debug)]
 pub(crate) struct RetryDecision {
     /// The leader to try next, if the client may go there.
     pub hop: Option<Hop>,
-    /// What to do otherwise.
+    /// The action to take if no redirect is followed.
     pub next: Next,
-    /// Whether to leave the node then. After the last attempt, that helps the next call.
+    /// Whether to fail over if no redirect is followed. After the last attempt, this helps the next
+    /// call.
     pub leave: bool,
 }
 
-/// A hop to the leader that a failure named.
+/// A redirect to the leader that a failure named.
 #[derive(Debug)]
 pub(crate) struct Hop {
     /// The leader's client address, as the failure names it.
     pub address: String,
-    /// How long to wait first.
+    /// The delay before following the redirect.
     pub pause: Duration,
-    /// Whether the node that failed is useless for other operations, too.
+    /// Whether other operations should also switch away from the failed node.
     pub leave: bool,
 }
 
-/// What to do after an attempt without an answer, if no leader is known.
+/// The action to take after a failed attempt if there is no redirect.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Try again after this pause.
+    /// Retry after this delay.
     Again(Duration),
     /// Give up with this error.
     Stop(Error),
 }
 
-/// The attempts at one operation so far.
+/// The retry state of one operation.
 pub(crate) struct Retry<'a> {
     config: &'a Config,
     repeat: Repeat,
     deadline: Instant,
-    /// The time limit of the first attempt.
+    /// The timeout of the first attempt.
     pace: Duration,
     attempts: u32,
-    /// Attempts that took all their time.
+    /// The number of attempts that timed out.
     timeouts: u32,
-    /// When the latest attempt has to end.
+    /// The deadline of the latest attempt.
     end: Instant,
-    /// How often an attempt followed the leader that a failure named.
+    /// The number of redirects followed so far.
     hops: u32,
     /// Whether any attempt reached a node.
     reached: bool,
     /// Whether any attempt may have taken effect.
     unknown: bool,
-    /// The latest error message of the cluster itself.
+    /// The latest error message from the cluster.
     said: Option<String>,
 }
 
 impl<'a> Retry<'a> {
-    /// Before the first attempt, whose time limit is `pace`.
+    /// Creates the retry state. `attempt_timeout` limits the first attempt.
     pub fn new(config: &'a Config, repeat: Repeat, pace: Duration, deadline: Instant) -> Self {
         Self {
             config,
@@ -120,24 +121,24 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// Begins an attempt. Returns when it ends.
+    /// Starts an attempt, and returns its deadline.
     pub fn begin(&mut self, now: Instant) -> Instant {
-        // Only an attempt that took all its time shows that answers need more. After quick failures
-        // a silent node must not get the time in which another one would answer.
+        // Double the timeout only after a timeout. If quick failures raised it, an unresponsive
+        // node could use up the time in which another node would respond.
         let limit = self.pace.saturating_mul(1 << self.timeouts.min(16));
         self.attempts += 1;
         self.end = now.checked_add(limit).map_or(self.deadline, |end| end.min(self.deadline));
         self.end
     }
 
-    /// Records that the next attempt follows the leader that a failure named.
+    /// Records that the next attempt follows a redirect.
     pub fn followed(&mut self) {
         self.hops += 1;
     }
 
-    /// Decides what to do after an attempt without an answer, which ended `now`.
+    /// Decides whether and how to retry an attempt that failed at `now`.
     pub fn decide_retry(&mut self, error: CallError, now: Instant) -> RetryDecision {
-        // A node reports that the time is over a little before the attempt has to end.
+        // A node reports a timeout slightly before the attempt's deadline.
         let late = matches!(&error, CallError::Failed(it) if it.code == Code::DeadlineExceeded);
         self.timeouts += u32::from(late || now >= self.end);
         let why = error.to_string();
@@ -175,9 +176,10 @@ impl<'a> Retry<'a> {
         if passing || overloaded || (limited && self.unknown) {
             let leader = failure.metadata.remove(LEADER).filter(|_| passing);
             let leave = failure.reason != reason::NOT_LEADER;
-            // Another node may be able to do what this one can't. A limit is the same on all nodes.
+            // Another node may succeed where this node failed, but limits are the same on all
+            // nodes.
             let words = failure.message.into_owned();
-            // An attempt that began too late explains nothing.
+            // Keep the earlier message if this attempt merely started too late.
             let late = failure.not_executed && failure.code == Code::DeadlineExceeded;
             if !late || self.said.is_none() {
                 self.said = Some(words.clone());
@@ -189,7 +191,7 @@ impl<'a> Retry<'a> {
         RetryDecision { hop: None, next: Next::Stop(self.error_of(failure)), leave: false }
     }
 
-    /// Returns the hop to the leader, if it is allowed and there is time for it.
+    /// Returns a redirect to the leader, if the policy and the deadline allow one.
     fn hop(&self, address: String, leave: bool, next: &Next, now: Instant) -> Option<Hop> {
         let repeatable = self.repeat != Repeat::Never || !self.unknown;
         if !repeatable || self.hops >= HOPS_MAX || now >= self.deadline {
@@ -239,7 +241,7 @@ impl<'a> Retry<'a> {
         self.unknown |= self.repeat != Repeat::Read;
     }
 
-    /// Returns the error of an operation that got no answer in time.
+    /// Returns the error of an operation that got no response in time.
     fn give_up(&self, last: Option<String>) -> Error {
         if !self.reached {
             return Error::Unavailable { why: last.unwrap_or_default() };

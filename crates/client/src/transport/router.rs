@@ -1,16 +1,17 @@
-//! Chooses the endpoint for each operation, and decides when to leave it.
+//! Chooses the endpoint for each operation, and fails over between endpoints.
 //!
 //! One node is *current*, and all operations go there, so that one stream carries them all. When
 //! that node's connection breaks or it reports that it can't serve, the next endpoint becomes
-//! current. Connections that still work are kept for later. With `prefer_leader`, a scout asks once
-//! a second which node leads and makes that node current. A failure that names the leader has the
-//! same effect.
+//! current. Working connections stay in a pool. With `prefer_leader`, a discovery task polls for
+//! the leader once a second and makes it current. A failure that names the leader has the same
+//! effect.
 //!
-//! Without `prefer_leader`, the scout makes the nearest endpoint current, and only the operation
-//! that failed goes to the named leader. So clients in one data centre stay spread over all nodes.
+//! Without `prefer_leader`, discovery makes the nearest endpoint current, and only the failed
+//! operation is redirected to the leader. So clients in one data centre stay spread over all nodes.
 //!
-//! The scout also learns the members' addresses, which are endpoints as long as the newest status
-//! lists them. Operators' calls don't start it: some of them concern the one node that was named.
+//! Discovery also adds the members' addresses as endpoints, as long as the latest status lists
+//! them. Administration calls don't start discovery, because some of them are meant for one
+//! specific node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Once, Weak};
@@ -29,11 +30,11 @@ use crate::config::{Config, Reach, uri};
 use crate::entropy;
 use crate::error::Error;
 
-/// How often the scout chooses the current node.
+/// The interval at which the discovery task re-evaluates the current node.
 const SCOUT_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest pause between two requests for the members, unless the leader is preferred.
+/// The maximum interval between refreshes of the member list, unless the leader is preferred.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(30);
-/// How often it may be logged that the client leaves one node.
+/// The minimum interval between failover warnings for the same node.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The destination of an operation's first attempt.
@@ -51,10 +52,11 @@ pub(crate) struct Router {
     pub hints: Hints,
     distances: Distances,
     current: RwLock<Option<Arc<Node>>>,
-    /// Locked while a connection is made, so that one task connects for all that wait.
+    /// The connection pool. It stays locked while connecting, so that waiting tasks share one
+    /// attempt.
     pool: Mutex<Pool>,
     scout: Once,
-    /// When it was last logged that the client leaves a node.
+    /// The time of the last failover warning for each node.
     logged: parking_lot::Mutex<BTreeMap<Arc<str>, Instant>>,
 }
 
@@ -65,10 +67,10 @@ struct Pool {
 }
 
 impl Router {
-    /// Connects to the first endpoint that answers, beginning with a random one.
+    /// Connects to the first endpoint that responds, beginning with a random one.
     ///
     /// # Errors
-    /// The message of each endpoint.
+    /// Returns the connection errors of all endpoints.
     pub async fn connect(mut config: Config) -> Result<Arc<Self>, String> {
         // Other clients may have a clone of this configuration.
         config.cluster = Arc::default();
@@ -89,7 +91,7 @@ impl Router {
         Ok(router)
     }
 
-    /// Starts the scout, unless it runs already or has nothing to find.
+    /// Starts the discovery task, unless it is running or the configuration allows only one node.
     pub fn start_scout(self: &Arc<Self>) {
         let config = &self.config;
         if config.prefer_leader || config.reach == Reach::Members || config.endpoints.len() > 1 {
@@ -104,7 +106,7 @@ impl Router {
     /// Returns the node to use now, and connects to one if necessary.
     ///
     /// # Errors
-    /// The message of each endpoint, or that the deadline passed first.
+    /// Fails if no endpoint is reachable before the deadline.
     pub async fn node(&self, deadline: Instant) -> Result<Arc<Node>, String> {
         if let Some(node) = self.open_current() {
             return Ok(node);
@@ -121,11 +123,11 @@ impl Router {
         }
     }
 
-    /// Returns the node at `leader`, or the current one if nobody answers there. An unreachable
-    /// leader costs at most half of the remaining time.
+    /// Returns the node at `leader`, or the current node if the leader is unreachable. Spends at
+    /// most half of the remaining time on the leader.
     ///
     /// # Errors
-    /// As [`Router::node`].
+    /// Fails if no endpoint is reachable before the deadline.
     pub async fn node_at(&self, leader: &Arc<str>, deadline: Instant) -> Result<Arc<Node>, String> {
         let now = Instant::now();
         let half = now + deadline.saturating_duration_since(now) / 2;
@@ -138,7 +140,8 @@ impl Router {
         self.node(deadline).await
     }
 
-    /// Decides whether to go to the leader that a failure of `from` names. Returns its URI if so.
+    /// Validates a leader hint that the node `from` sent. Returns the leader's URI if it may be
+    /// followed.
     pub async fn follow(&self, address: &str, from: &Node, deadline: Instant) -> Option<Arc<str>> {
         let leader: Arc<str> = uri(address).ok()?.into();
         // A node that names itself may be about to step down: wait before asking it again.
@@ -159,8 +162,8 @@ impl Router {
         Some(leader)
     }
 
-    /// Adds to an operation's last error why the leader can't be reached. Without that, the
-    /// leader's address alone doesn't help the caller.
+    /// Appends the reason why the leader is unreachable to an operation's final error. The leader's
+    /// address alone would not help the caller.
     pub fn explain(&self, mut error: Error) -> Error {
         if let Error::DeadlineExceeded { last: Some(last), .. } = &mut error
             && let Some(why) = self.hints.why_unreachable(Instant::now())
@@ -179,7 +182,7 @@ impl Router {
         }
     }
 
-    /// Logs that calls or a watch leave a node, if there is another one to go to.
+    /// Logs a failover from `node`, if there is another endpoint. The warning is rate limited.
     pub fn log_leaving(&self, node: &Arc<str>, why: &str) {
         let mut logged = self.logged.lock();
         let now = Instant::now();
@@ -195,7 +198,7 @@ impl Router {
         self.current.read().as_ref().filter(|node| node.why_closed().is_none()).cloned()
     }
 
-    /// Makes the next endpoint that answers the current one. A node that waits for its cluster is
+    /// Makes the next endpoint that responds the current one. A node that waits for its cluster is
     /// used only if there is nothing better, and doesn't become current.
     async fn switch(&self) -> Result<Arc<Node>, String> {
         let mut pool = self.pool.lock().await;
@@ -247,7 +250,7 @@ impl Router {
 
     async fn open_in(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
         let opened = pool.open(leader, &self.config).await;
-        // A client with a working node stays there.
+        // Don't switch from a working node to a leader that is at its connection limit.
         let opened = opened.and_then(|node| {
             if node.is_full() {
                 Err("all its client connections are in use".to_owned())
@@ -267,7 +270,7 @@ impl Router {
         Some(node)
     }
 
-    /// Asks a node for its status, and keeps the addresses of the members in it.
+    /// Fetches a node's status, and updates the member addresses from it.
     async fn status_of(&self, node: &Node, deadline: Instant) -> Option<GetStatusResponse> {
         let mut cluster = ClusterServiceClient::new(node.channel.clone());
         let until = deadline.min(Instant::now() + self.config.connect_timeout);
@@ -296,7 +299,7 @@ impl Router {
         self.distances.update(&self.config).await;
         let Some(from) = self.open_current() else { return };
         let Some(uri) = self.distances.nearer_than(&from.uri) else { return };
-        // Operations that are under way at the other node still get their answers.
+        // Operations in flight on the previous node still get their responses.
         let mut pool = self.pool.lock().await;
         match pool.open(&uri, &self.config).await {
             Ok(node) if !node.waits() => *self.current.write() = Some(node),
@@ -318,7 +321,7 @@ impl Router {
         if let Some(leader) = leader
             && let Some(uri) = self.follow(&leader.client_address, &node, deadline).await
         {
-            // If the leader doesn't answer, the current node stays.
+            // If the leader doesn't respond, the current node stays.
             self.open_leader(&uri).await;
         }
     }
@@ -337,7 +340,7 @@ impl Pool {
     }
 }
 
-/// Follows the members, and the leader or the nearest endpoint, until the client is dropped.
+/// Tracks the members, and the leader or the nearest endpoint, until the client is dropped.
 async fn scout(router: Weak<Router>) {
     let mut pause = SCOUT_INTERVAL;
     let mut explore_at = Instant::now();
@@ -345,7 +348,8 @@ async fn scout(router: Weak<Router>) {
         let Config { prefer_leader, reach, .. } = router.config;
         if prefer_leader || reach == Reach::Members && explore_at <= Instant::now() {
             router.explore().await;
-            (explore_at, pause) = (Instant::now() + pause, MEMBERS_INTERVAL.min(pause * 2));
+            explore_at = Instant::now() + pause;
+            pause = MEMBERS_INTERVAL.min(pause * 2);
         }
         if !prefer_leader {
             router.approach().await;

@@ -3,7 +3,7 @@
 #[cfg(feature = "opentelemetry")]
 use opentelemetry::trace::{TraceContextExt as _, TraceFlags};
 
-/// Returns the current span as a `traceparent` header has it, or an empty text without a span.
+/// Returns the `traceparent` header of the current span, or an empty string if there is no span.
 #[cfg(feature = "opentelemetry")]
 pub(crate) fn parent() -> String {
     opentelemetry::Context::map_current(|context| {
@@ -17,7 +17,7 @@ pub(crate) fn parent() -> String {
     })
 }
 
-/// Without the feature `opentelemetry` there is none.
+/// Returns an empty `traceparent`, because the `opentelemetry` feature is off.
 #[cfg(not(feature = "opentelemetry"))]
 pub(crate) const fn parent() -> String {
     String::new()

@@ -21,7 +21,7 @@ use crate::transport::headers::KeyedChannel;
 /// Sends one operation.
 ///
 /// # Errors
-/// [`CallError`]: what came instead of an answer.
+/// [`CallError`] if the attempt fails.
 pub(crate) async fn call(
     channel: &KeyedChannel,
     mut request: Request,
@@ -37,11 +37,11 @@ pub(crate) async fn call(
     operation::response_from_bytes(kind, answer).map_err(CallError::Failed)
 }
 
-/// Calls a method with an encoded message. Returns the answer as bytes, too.
+/// Calls a method with an encoded request, and returns the encoded response.
 ///
 /// # Errors
-/// [`CallError`]: what came instead of an answer. A call that was passed to the channel counts as
-/// sent, since the client doesn't know whether it was.
+/// [`CallError`] if the attempt fails. A request that was passed to the channel counts as sent,
+/// since the client can't know whether it was.
 pub(crate) async fn ask(
     channel: &KeyedChannel,
     path: &'static str,
@@ -72,7 +72,7 @@ pub(crate) fn error_of(status: &Status) -> CallError {
         failure.code,
         Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal
     );
-    // The cluster's own statuses carry a reason. Those without one were created on the way.
+    // Statuses from the cluster carry a reason. A status without one comes from the transport.
     if broken && failure.reason == reason::TRANSPORT {
         return CallError::Lost(status.message().into());
     }

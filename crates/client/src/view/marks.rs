@@ -1,8 +1,8 @@
-//! The revocations in force, in memory: one mark for each, found by a keyed hash of the names in
-//! it.
+//! An in-memory index of the revocations in force. Each revocation is one mark, looked up by a
+//! keyed hash of its ids.
 //!
-//! A mark stores only 72 bits of a hash under a key of this process, not the names. With a million
-//! marks, a name without a mark is mistaken for one that has a mark once in 10¹⁵ checks.
+//! A mark stores 72 bits of the hash instead of the ids, and each process has its own hash key.
+//! With a million marks, one in 10¹⁵ checks is a false positive.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -19,11 +19,10 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::table::{Row, Table};
 
-/// Outdated marks are removed when they make up this fraction (1/n) of all.
+/// Expired marks are pruned once they make up this fraction (1/n) of all marks.
 const FORGET_PART: usize = 8;
 
-/// An odd factor: multiplying by it loses nothing, and keeps a key's names in different places
-/// apart.
+/// The multiplier that makes a key depend on the order of its ids. It is odd, so no bits are lost.
 const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// The type of the object that a mark is about.
@@ -52,7 +51,8 @@ pub(super) struct Marks {
     kinds: AtomicU16,
     /// The exceptions of cutoffs, by the cutoffs' keys. Few cutoffs have any.
     spared: ArcSwap<HashMap<u128, CutoffExceptions>>,
-    /// Marks that have ended by this time don't count, even if they are not removed yet.
+    /// The cluster time. Marks that have expired by this time are ignored even before they are
+    /// pruned.
     clock: AtomicU64,
     /// The parts of the [`Horizon`]. Both are [`NO_HORIZON`] until the first echo.
     horizon_unix_ms: AtomicU64,
@@ -90,15 +90,16 @@ impl Marks {
         }
     }
 
-    /// Sets the horizon of an echo. Call it before [`Self::forget`] with the time of that echo.
+    /// Stores the horizon from an echo. Call this before passing the echo's time to
+    /// [`Self::prune`].
     pub(super) fn set_horizon(&self, horizon: Horizon, formed_at: UnixMs) {
         self.formed_unix_ms.store(formed_at.0, Ordering::Release);
         self.horizon_position.store(horizon.position.0, Ordering::Release);
         self.horizon_unix_ms.store(horizon.issued_at.0, Ordering::Release);
     }
 
-    /// Returns whether a token without a mark is active: the marks are loaded, and the token is not
-    /// behind their horizon. Call it after the search for a mark.
+    /// Returns whether the absence of a mark proves that a token is active: the marks are loaded,
+    /// and the token is not older than their horizon. Call this after the lookup.
     pub(super) fn can_judge(&self, claims: &Claims<'_>) -> bool {
         let horizon_unix_ms = self.horizon_unix_ms.load(Ordering::Acquire);
         match (claims.issued_at, claims.position) {
@@ -120,8 +121,8 @@ impl Marks {
         marks
     }
 
-    /// Adds the changes of one command. If there is no room, returns larger marks that contain the
-    /// changes and replace these.
+    /// Applies the changes of one command. If the table is full, returns a larger copy with the
+    /// changes, which must replace `self`.
     #[must_use]
     pub(super) fn take(&self, entry: &FeedEntry) -> Option<Self> {
         let changes = entry.changes.len();
@@ -134,8 +135,7 @@ impl Marks {
         Some(grown)
     }
 
-    /// Returns new marks without those that no longer matter to any access token, if there are
-    /// enough of them.
+    /// Returns a copy without the expired marks, or `None` if too few have expired.
     #[must_use]
     pub(super) fn forget(&self, clock: UnixMs) -> Option<Self> {
         self.clock.store(clock.0, Ordering::Release);
@@ -221,8 +221,8 @@ impl Marks {
                 // Decoding rejects changes that are newer than this file.
                 _ => continue,
             };
-            // A suspension lasts until it is taken back. But a suspended family gets no new access
-            // tokens, and older ones have expired by then.
+            // A suspension lasts until it is lifted. A family's mark can expire, because the family
+            // gets no new access tokens and its existing ones have expired by `entry.until`.
             let lasts = match change {
                 Change::Suspended { what } => !matches!(what, Suspendable::Family(_)),
                 _ => false,
@@ -232,8 +232,8 @@ impl Marks {
         }
     }
 
-    /// Records the exceptions of a cutoff. This happens before its mark is set, so that no
-    /// exception is denied for a moment. Exceptions don't count for the mark of a later cutoff.
+    /// Records the exceptions of a cutoff. This must precede setting its mark, or an exempt token
+    /// would briefly be denied. The exceptions don't apply to later cutoffs.
     fn spare(&self, key: u128, entry: &FeedEntry, except: &Except) {
         let position = entry.position;
         let until = entry.until;
@@ -251,7 +251,7 @@ impl Marks {
         self.spared.store(Arc::new(all));
     }
 
-    /// Returns whether the cutoff under this key has an exception that the claims name.
+    /// Returns whether the claims match an exception of the cutoff at `key`.
     fn spares(&self, key: u128, mark: &Mark, claims: &Claims<'_>) -> bool {
         let all = self.spared.load();
         let Some(spared) = all.get(&key).filter(|spared| spared.position >= mark.position) else {
@@ -262,7 +262,8 @@ impl Marks {
             || claims.session.is_some_and(|name| sessions.iter().any(|id| id.as_str() == name))
     }
 
-    /// Returns the key for some names. For one kind, their number and order are always the same.
+    /// Hashes ids into a table key. Each kind must always pass the same number of ids in the same
+    /// order.
     fn key(&self, kind: u8, names: &[Option<&str>]) -> u128 {
         let mut seed = self.seed ^ (u64::from(kind) << 32);
         // Keys of different kinds differ even without any names.
@@ -280,8 +281,8 @@ impl Marks {
         xxh3_128_with_seed(&family.0, self.seed ^ ((kind as u64) << 32))
     }
 
-    /// Returns the key for a rare kind, and notes the kind, so that checks can skip kinds without
-    /// marks.
+    /// Returns the key for a rare kind, and records that the kind is in use. Checks skip unused
+    /// kinds.
     fn of_kind(&self, kind: Kind, name: Option<&str>) -> u128 {
         self.kinds.fetch_or(1 << kind as u16, Ordering::Release);
         self.key(kind as u8, &[name])

@@ -1,14 +1,13 @@
 //! A hash table that one task writes while any number of others read. Readers never wait.
 //!
 //! ```text
-//!   tags   a byte of hash for each place, eight in a word: small enough to stay in a cache
-//!   rows   the key and what is kept for it, half a cache line each, written once
+//!   tags   a byte of hash for each slot, eight in a word: small enough to stay in a cache
+//!   rows   the key and its value, half a cache line each, written once
 //! ```
 //!
-//! So a key that isn't in the table costs no wait for memory, and one that is costs one. A change
-//! writes a new row behind the old one and then removes the old row's tag: a reader sees one of the
-//! two. The places of old rows become free when the table is rebuilt, which happens when it is
-//! full.
+//! Looking up an absent key causes no cache miss, and a present key causes one. An update writes a
+//! new row after the old row and then clears the old tag, so a reader sees one of the two. The
+//! slots of old rows are reclaimed when the table is full and gets rebuilt.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,27 +16,27 @@ use jeton_types::access::Mark;
 use jeton_types::ids::{Position, UnixMs};
 use jeton_types::reply::RevocationCause;
 
-/// Places whose tags share a word.
+/// The number of slots whose tags share a word.
 const GROUP: usize = 8;
-/// Of this many places, at most [`TAKEN_MAX`] are taken, so that searches stay short.
+/// The denominator of the maximum load factor, which keeps probe sequences short.
 const PLACES: usize = 16;
-/// See [`PLACES`].
+/// The numerator of the maximum load factor.
 const TAKEN_MAX: usize = 13;
-/// The tag of a free place.
+/// The tag of a free slot.
 const FREE: u8 = 0;
-/// The tag of a place whose row was replaced.
+/// The tag of a slot whose row was replaced.
 const REPLACED: u8 = 1;
 
 /// The entry of one key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Row {
-    /// Only the first 72 bits count.
+    /// The key's hash, of which only the top 72 bits are stored.
     pub key: u128,
     pub position: Position,
     pub at: UnixMs,
-    /// When the entry stops to matter. It is stored as the following second.
+    /// When the entry expires. The stored value is rounded up to a second.
     pub until: UnixMs,
-    /// `None`: the revocation was taken back.
+    /// The cause of the revocation, or `None` if it was lifted.
     pub cause: Option<RevocationCause>,
 }
 
@@ -81,13 +80,13 @@ impl PackedRow {
     }
 }
 
-/// The part of a key that is stored and compared.
+/// Returns the 72 bits of a key that are stored and compared.
 fn kept(key: u128) -> [u8; 9] {
     let [a, b, c, d, e, f, g, h, i, ..] = key.to_be_bytes();
     [a, b, c, d, e, f, g, h, i]
 }
 
-/// The first six bytes of an instant: enough for 8,900 years.
+/// Truncates a timestamp to its low six bytes, which cover 8,900 years.
 fn first_six(ms: u64) -> [u8; 6] {
     let [a, b, c, d, e, f, ..] = ms.to_le_bytes();
     [a, b, c, d, e, f]
@@ -97,7 +96,7 @@ fn whole([a, b, c, d, e, f]: [u8; 6]) -> u64 {
     u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
 }
 
-/// A second since 1970, up to the year 2106. The largest value stands for all later ones.
+/// A Unix time in seconds, which saturates in the year 2106.
 struct Second([u8; 4]);
 
 impl Second {
@@ -113,7 +112,7 @@ impl Second {
     }
 }
 
-/// Aligned so that it never crosses a cache line: reading a row costs one wait for memory.
+/// A row that is aligned within a cache line, so that reading it causes at most one cache miss.
 #[derive(Default)]
 #[repr(align(32))]
 struct AlignedRow(OnceLock<PackedRow>);
@@ -124,14 +123,14 @@ const _: () = assert!(size_of::<AlignedRow>() == 32);
 pub(super) struct Table {
     tags: Box<[AtomicU64]>,
     rows: Box<[AlignedRow]>,
-    /// Places that are not free.
+    /// The number of occupied slots, including those of replaced rows.
     taken: AtomicU64,
-    /// Marks in force.
+    /// The number of marks in force.
     len: AtomicU64,
 }
 
 impl Table {
-    /// Creates a table for this many rows and a quarter more.
+    /// Creates a table with capacity for `rows`, plus 25 % headroom.
     pub(super) fn with_room(rows: usize) -> Self {
         let rows = rows + rows / 4 + GROUP;
         let groups = (rows * PLACES / TAKEN_MAX).div_ceil(GROUP);
@@ -143,7 +142,8 @@ impl Table {
         }
     }
 
-    /// Builds a new table with the rows in force that `keep` selects, and room for `more`.
+    /// Builds a new table with the rows in force that `keep` selects, and capacity for `additional`
+    /// rows.
     pub(super) fn anew(&self, more: usize, keep: impl Fn(&Row) -> bool) -> Self {
         let kept = || self.rows().filter(|row| row.cause.is_some() && keep(row));
         let table = Self::with_room(kept().count() + more);
@@ -161,14 +161,14 @@ impl Table {
         rows.filter_map(|(place, _)| self.rows[place].0.get()).map(PackedRow::row)
     }
 
-    /// Returns whether `more` rows still fit.
+    /// Returns whether `additional` rows fit.
     pub(super) fn has_room(&self, more: usize) -> bool {
         let taken = usize::try_from(self.taken.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
         taken.saturating_add(more) <= self.rows.len() * TAKEN_MAX / PLACES
     }
 
-    /// Sets a key's row, unless the table has a newer one. Only one task may call this, and only if
-    /// there is room.
+    /// Sets a key's row, unless the table has a newer one. Requires a single writer and free
+    /// capacity.
     pub(super) fn set(&self, row: Row) {
         let known = self.seek(row.key);
         if known.is_some_and(|(_, known)| known.position > row.position) {
@@ -180,7 +180,7 @@ impl Table {
             Some(group * GROUP + nth)
         });
         let Some(free) = free else { return };
-        // No other task writes here, and each place is taken once.
+        // This can't fail: there is one writer, and each slot is written once.
         let _ = self.rows[free].0.set(PackedRow::of(&row));
         self.tag(free, tag(row.key));
         self.taken.fetch_add(1, Ordering::Relaxed);
@@ -206,14 +206,14 @@ impl Table {
 
     /// Returns the groups that may contain a key, in the order in which they are filled.
     fn groups(&self, key: u128) -> impl Iterator<Item = (usize, u64)> {
-        // The key's first word, as a fraction of the whole table.
+        // Map the key's high word proportionally onto the groups.
         let count = self.tags.len();
         let first = (((key >> 64) * count as u128) >> 64) as usize;
         let groups = (first..count).chain(0..first);
         groups.map(|group| (group, self.tags[group].load(Ordering::Acquire)))
     }
 
-    /// Returns a key's place and row.
+    /// Returns a key's slot index and row.
     fn seek(&self, key: u128) -> Option<(usize, Row)> {
         let kept = kept(key);
         let wanted = EACH * u64::from(tag(key));
@@ -255,8 +255,8 @@ fn zeros(word: u64) -> u64 {
     word.wrapping_sub(EACH) & !word & (EACH << 7)
 }
 
-/// Returns a key's tag, from bits that don't determine its place. Never equals the tag of a place
-/// without a row.
+/// Returns a key's tag, from bits that don't determine its slot. The tag is never `FREE` or
+/// `REPLACED`.
 fn tag(key: u128) -> u8 {
     (key >> 56) as u8 | 0x80
 }
@@ -268,14 +268,15 @@ mod tests {
     use super::*;
 
     fn row(key: u128, position: u64, in_force: bool) -> Row {
-        let (position, at) = (Position(position), UnixMs(position));
+        let at = UnixMs(position);
+        let position = Position(position);
         let cause = in_force.then_some(RevocationCause::Token);
         Row { key, position, at, until: UnixMs(4_000_000_000_000), cause }
     }
 
     #[test]
     fn it_holds_what_a_map_would() {
-        // Keys that collide in their places and tags, set and taken back many times.
+        // Insert and remove keys with colliding slots and tags many times.
         let key = |n: u128| (n % 3) << 126 | n << 64 | (n % 5) << 56;
         let keys: Vec<u128> = (0..40).map(key).collect();
         let mut table = Table::with_room(0);

@@ -1,4 +1,4 @@
-//! Tests that a view answers as the cluster does, whichever way it received its state.
+//! Tests that a view agrees with the cluster, however it received its state.
 //!
 //! For a longer run: `PROPTEST_CASES=20000 cargo test --lib view`.
 
@@ -24,26 +24,26 @@ const CLUSTER: ClusterId = ClusterId([5; 16]);
 /// Number of nodes that can be watched.
 const NODES: usize = 3;
 
-/// What happens in the cluster, and then what the watchers do.
+/// One test step: operations in the cluster, followed by an action of each watcher.
 #[derive(Debug, Clone)]
 struct Step {
     acts: Vec<Act>,
     pause_ms: u64,
-    /// What each watcher does.
+    /// Each watcher's action, with a random argument.
     watchers: Vec<(Action, u8)>,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Action {
-    /// Loses its connection, and continues at this node.
+    /// The watcher loses its connection, and resumes at a random node.
     CutOff,
-    /// Its node applies this many more entries, and sends this many rows.
+    /// The watcher's node applies a few more entries, and sends a few rows.
     Receive,
-    /// Receives the echo of a probe: then nothing that was committed is missing.
+    /// The watcher receives a probe's echo, after all committed events.
     Echo,
-    /// Removes marks that no longer matter.
+    /// The watcher prunes expired marks.
     Forget,
-    /// Starts from nothing.
+    /// The watcher restarts with an empty state.
     Anew,
 }
 
@@ -62,7 +62,7 @@ fn step() -> impl Strategy<Value = Step> {
     let pause_ms = prop_oneof![
         20 => 0_u64..2_000,
         4 => 0_u64..1_800_000,
-        // Longer than any place is remembered.
+        // Longer than the feed's retention period.
         1 => 80_000_000_u64..100_000_000,
     ];
     let acts = prop::collection::vec(act(), 1..4);
@@ -83,11 +83,11 @@ fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
 #[derive(Default)]
 struct Viewer {
     node: usize,
-    /// Where it continues; `None` if it needs a snapshot.
+    /// The cursor from which to resume, or `None` if a snapshot is needed.
     place: Option<(Position, UnixMs)>,
     taking: Option<PartialSnapshot>,
     marks: Option<Marks>,
-    /// It must receive everything after this position.
+    /// The position after which the viewer must receive every event.
     from: Position,
     received: Vec<(Position, Change)>,
     snapshots: usize,
@@ -112,7 +112,7 @@ impl Viewer {
             Action::CutOff => {
                 self.node = usize::from(pick) % NODES;
                 self.taking = None;
-                // The first barrier.
+                // A new stream starts with a read barrier, so the node catches up.
                 nodes[self.node].apply(&history.committed, usize::MAX);
                 let clock = nodes[self.node].machine.meta().clock;
                 if !self.place.is_some_and(|(_, at)| feed::reaches_back_to(at, clock)) {
@@ -171,7 +171,7 @@ impl Viewer {
     /// Receives the next part of a snapshot.
     fn take_part(&mut self, node: &Replica, rows_max: usize) -> bool {
         let meta = node.machine.meta();
-        // Nobody waits that long for a snapshot.
+        // Abandon a snapshot that has taken longer than the feed's retention period.
         self.taking = self.taking.take().filter(|it| feed::reaches_back_to(it.since, meta.clock));
         let taking = self.taking.get_or_insert_with(|| PartialSnapshot {
             snapshot: feed::Snapshot::default(),
@@ -186,13 +186,14 @@ impl Viewer {
             self.taking = None;
             self.marks = Some(Marks::of(rows_max as u64, &entries));
             self.place = Some((meta.position, meta.clock));
-            (self.from, self.received) = (meta.position, Vec::new());
+            self.from = meta.position;
+            self.received = Vec::new();
             self.snapshots += 1;
         }
         last
     }
 
-    /// Returns whether it received exactly what happened between its start and its place.
+    /// Returns whether the viewer received exactly the events between its start and its cursor.
     fn received_all(&self, history: &History) -> bool {
         let Some((place, _)) = self.place else { return true };
         let expected = history.expected.iter();
@@ -201,16 +202,19 @@ impl Viewer {
             .eq(&self.received)
     }
 
-    /// Returns whether its marks are up to date with its node.
+    /// Returns whether the viewer has caught up with `node`.
     fn is_level(&self, node: &Replica) -> bool {
         self.place.is_some_and(|(place, _)| place == node.machine.meta().position)
     }
 }
 
-/// Returns both answers for every access token that was made by then and has not expired, at the
+/// Returns the cluster's and the view's verdict on every issued, unexpired access token, at the
 /// same position.
 fn both(viewer: &Viewer, node: &Replica, tokens: &[Token]) -> Vec<(AccessClaims, Access, Access)> {
-    let (Some(marks), true) = (&viewer.marks, viewer.is_level(node)) else { return Vec::new() };
+    let Some(marks) = &viewer.marks else { return Vec::new() };
+    if !viewer.is_level(node) {
+        return Vec::new();
+    }
     let meta = node.machine.meta();
     let clock = meta.clock;
     let alive = tokens.iter().filter(|it| it.made_at <= meta.position && clock < it.ends_at);
@@ -223,7 +227,7 @@ fn both(viewer: &Viewer, node: &Replica, tokens: &[Token]) -> Vec<(AccessClaims,
     asked.collect()
 }
 
-/// Returns a token's claims without those whose bit is not set.
+/// Returns only the claims whose bit is set in `mask`.
 fn lacking(claims: &AccessClaims, kept: u8) -> AccessClaims {
     fn keep<T: Clone>(claim: &Option<T>, kept: u8, bit: u8) -> Option<T> {
         claim.clone().filter(|_| kept & (1 << bit) != 0)
@@ -238,7 +242,7 @@ fn lacking(claims: &AccessClaims, kept: u8) -> AccessClaims {
         session: keep(&claims.session, kept, 4),
         family: keep(&claims.family, kept, 5),
         position: keep(&claims.position, kept, 6),
-        // Tokens without any time are another case.
+        // Keep `issued_at` if the position is dropped. Tokens with neither are not tested here.
         issued_at: keep(&claims.issued_at, kept, 7).or(claims.issued_at.filter(|_| kept & 64 == 0)),
     }
 }
@@ -258,7 +262,7 @@ impl Run {
         Self { history, nodes, viewers }
     }
 
-    /// Returns the viewers and their nodes after the step.
+    /// Applies a step to the cluster and to every viewer.
     fn step(&mut self, step: &Step) {
         self.history.step(&step.acts, DurationMs(step.pause_ms));
         for (viewer, (doing, pick)) in self.viewers.iter_mut().zip(&step.watchers) {
@@ -295,7 +299,8 @@ proptest! {
         }
     }
 
-    /// The same for other tokens, except for what only the rows of families and sessions contain.
+    /// For tokens with missing claims, a view differs from `CheckAccess` only where the cluster
+    /// uses the rows of families and sessions.
     #[test]
     fn claims_that_are_missing_cost_what_the_documents_say(
         steps in steps(60),
@@ -345,8 +350,7 @@ proptest! {
     }
 }
 
-/// Random histories in which nothing is denied, or no watcher loses its connection, would prove
-/// nothing.
+/// Guards against vacuous property tests, in which nothing is denied or no watcher reconnects.
 #[test]
 fn random_histories_reach_every_answer() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();

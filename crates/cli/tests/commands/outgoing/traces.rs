@@ -1,4 +1,4 @@
-//! A hosted collector of traces, behind a proxy.
+//! Tests the export of traces to a hosted collector through a proxy.
 
 use jeton_harness::caller::Call;
 use jeton_harness::ports::free_address;
@@ -11,7 +11,7 @@ use super::protections::certificates;
 use super::{Node, log, until};
 use crate::{PATIENCE, code, jeton};
 
-/// Accepts a tunnel to `collector`, as a proxy that wants a password.
+/// Acts as a proxy that requires a password, and accepts a tunnel to `collector`.
 async fn tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
     let (mut stream, _) = timeout(PATIENCE, proxy.accept()).await.unwrap().unwrap();
     let mut head = String::new();

@@ -29,7 +29,7 @@ pub struct NewFamily {
 }
 
 impl NewFamily {
-    /// The authorization that `subject` gave to `client`.
+    /// Describes a family for the authorization that `subject` gave to `client`.
     pub fn new(subject: impl IntoId<SubjectId>, client: impl IntoId<ClientId>) -> Self {
         let mut checks = Checks::default();
         let subject = checks.required("subject", subject);
@@ -40,7 +40,7 @@ impl NewFamily {
         Self { checks, create, family: None, code: None }
     }
 
-    /// Builds the command, under the id `drawn` unless the caller chose one.
+    /// Builds the command. The family gets `generated_id` unless the caller has set an id.
     pub(crate) fn command(
         self,
         drawn: FamilyId,
@@ -56,10 +56,10 @@ impl NewFamily {
 
 setters!(self: NewFamily {
     /// Sets the family's id: 16 random bytes that were never used before. By default the client
-    /// draws it.
+    /// generates it.
     pub fn family(family: FamilyId) => self.family = Some(family);
 
-    /// Names the device that the family is for.
+    /// Sets the device that the family is for.
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.create.device = self.checks.id("device", device);
 
@@ -73,37 +73,39 @@ setters!(self: NewFamily {
     /// Sets the address that the request came from.
     pub fn ip(ip: &str) => self.create.ip = Some(ip.into());
 
-    /// For an [import](crate::Tenant::import_opaque_family): says when the other store issued the
-    /// token. The family is refused if a revocation since then applies to it. Give `UnixMs(0)` if
-    /// the time is unknown.
+    /// Sets when the other store issued the token, for an
+    /// [import](crate::Tenant::import_opaque_family). The family is refused if a later revocation
+    /// applies to it. Pass `UnixMs(0)` if the time is unknown.
     pub fn issued_at(at: UnixMs) => self.create.issued_at = Some(at);
 
-    /// Sets the absolute lifetime. Default and most: the tenant's maximum.
+    /// Sets the absolute lifetime. The tenant's maximum is both the default and the upper limit.
     pub fn lifetime(lifetime: Duration) => self.create.lifetime = Some(millis(lifetime));
 
-    /// Sets after how long without a rotation the family ends. Default: the tenant's.
+    /// Sets the idle lifetime: the family expires after this long without a rotation. Defaults to
+    /// the tenant's setting.
     pub fn idle(idle: Duration) => self.create.idle = Some(millis(idle));
 
-    /// Sets how long a spent token is still answered with its successor: at most one hour. During
-    /// that time, a thief can't be distinguished from a sibling. Default: the tenant's.
+    /// Sets the grace period in which a spent token still returns its successor, at most one hour.
+    /// Within it, theft can't be distinguished from a concurrent refresh. Defaults to the tenant's
+    /// setting.
     pub fn grace(grace: Duration) => self.create.grace = Grace::of(
         Some(millis(grace)),
         self.create.grace.is_some_and(Grace::is_until_used),
     );
 
-    /// Answers the last spent token until its successor is first used, however late that is. For
-    /// apps that may be killed before they receive an answer. A thief who keeps pace with the owner
-    /// is not detected during that time, so bind such families to a key. [`Self::grace`] applies as
-    /// well, here with a default of 30 seconds.
+    /// Extends the grace of the last spent token until its successor is first used, without a time
+    /// limit. Use this for apps that may be killed before they receive a response. A thief who
+    /// refreshes in step with the owner goes undetected, so bind such families to a key.
+    /// [`Self::grace`] applies as well, here with a default of 30 seconds.
     pub fn grace_until_used() =>
         self.create.grace = Grace::of(self.create.grace.map(Grace::time), true);
 
-    /// Names the position that was read when the user's credentials were checked. Revocations since
+    /// Sets the position that was read when the user's credentials were checked. Revocations since
     /// then apply to the family.
     pub fn authenticated_at(position: Position) => self.create.authenticated_at = Some(position);
 
-    /// Limits how many families may be active at once, including this one. The creation itself
-    /// checks it.
+    /// Limits how many families may be active at once, including this one. The cluster checks the
+    /// cap atomically with the creation.
     pub fn cap(cap: FamilyCap) => self.create.cap = Some(cap);
 
     /// Binds the family to a session of its subject; it ends with that session at the latest.
@@ -111,13 +113,13 @@ setters!(self: NewFamily {
     pub fn session(session: impl IntoId<SessionId>) =>
         self.create.session = self.checks.id("session", session);
 
-    /// Names the family's grant: a name of your own, which needs no row. The family ends when the
-    /// grant is revoked ([`crate::Cut::of_grant`]). Default: the grant of its code, if that has
-    /// one. A grant can have at most 1,000 families.
+    /// Sets the family's grant, a name of your choice that need not be created first. Revoking the
+    /// grant ([`crate::Cut::of_grant`]) revokes the family. Defaults to the grant of the family's
+    /// code, if any. A grant can have at most 1,000 families.
     pub fn grant(grant: impl IntoId<GrantId>) => self.create.grant = self.checks.id("grant", grant);
 
-    /// Names the family that the token is exchanged for (RFC 8693). The new family ends with it at
-    /// the latest, whatever the reason. At most 64 in a row.
+    /// Sets the parent family in a token exchange (RFC 8693). The new family ends when its parent
+    /// ends, for any reason. A chain of exchanges is at most 64 deep.
     pub fn parent(family: FamilyId) => self.create.parent = Some(family);
 
     /// Consumes this code in the same command. If that fails, no family is created.
@@ -126,7 +128,7 @@ setters!(self: NewFamily {
 
 carries!(NewFamily);
 
-/// The client that rotates, and where the request comes from.
+/// The OAuth client that requests a rotation, and the origin of its request.
 #[derive(Debug, Clone)]
 pub struct RotateContext {
     checks: Checks,
@@ -138,7 +140,7 @@ pub struct RotateContext {
 }
 
 impl RotateContext {
-    /// The client that presents the token.
+    /// Creates the context for the OAuth client that presents the token.
     pub fn new(client: impl IntoId<ClientId>) -> Self {
         let mut checks = Checks::default();
         let client = checks.required("client", client);
@@ -159,26 +161,26 @@ impl RotateContext {
 
 setters!(self: RotateContext {
     /// If another call rotates first, accepts the successor of this call as well. Only for opaque
-    /// tokens, for frameworks that mint before the store answers.
+    /// tokens, for frameworks that mint before the store responds.
     pub fn adopt() => self.losers = Losers::Adopt;
 
-    /// Names the device that presents the token. Only for events: it has no influence on the
-    /// answer.
+    /// Sets the device that presents the token. It appears in events, and does not affect the
+    /// result.
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.origin.device = self.checks.id("origin.device", device);
 
-    /// Sets the address that the token comes from. Only for events: it has no influence on the
-    /// answer.
+    /// Sets the address that the token comes from. It appears in events, and does not affect the
+    /// result.
     pub fn ip(ip: &str) => self.origin.ip = Some(ip.into());
 
     /// Sets the request id. Use the same one to continue a rotation with an unknown outcome, for
-    /// example after a crash. By default the client draws one and keeps it for its own retries.
+    /// example after a crash. By default the client generates one and reuses it for retries.
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
 
 proves_keys!(RotateContext);
 
-/// What a token must prove to be valid, and how fresh the answer must be.
+/// The options of a token validation: the expected client and keys, and the read consistency.
 #[derive(Debug, Clone, Default)]
 pub struct Check {
     pub(crate) checks: Checks,
@@ -188,7 +190,8 @@ pub struct Check {
 }
 
 impl Check {
-    /// A linearizable check for any client. It checks a token's keys only if you name one.
+    /// Creates a linearizable check that accepts any client. Key bindings are checked only if you
+    /// set a key.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -199,13 +202,13 @@ setters!(self: Check {
     /// Accepts the token only if it belongs to this client.
     pub fn client(client: impl IntoId<ClientId>) => self.client = self.checks.id("client", client);
 
-    /// Sets how fresh the answer must be.
+    /// Sets the read consistency.
     pub fn consistency(consistency: Consistency) => self.consistency = consistency;
 });
 
 proves_keys!(Check);
 
-/// A change to a family that was read at `version`. Fields that it doesn't name stay as they are.
+/// A change to a family that was read at `version`. Fields that are not set stay unchanged.
 #[derive(Debug, Clone)]
 pub struct FamilyUpdate {
     pub(crate) version: u64,
@@ -217,7 +220,7 @@ pub struct FamilyUpdate {
 }
 
 impl FamilyUpdate {
-    /// Applies the change only if the family is still at `version`.
+    /// Creates an update that applies only if the family is still at `version`.
     #[must_use]
     pub fn new(version: u64) -> Self {
         let attributes = None;
@@ -240,7 +243,7 @@ setters!(self: FamilyUpdate {
     /// as well.
     pub fn grace(grace: Duration) => self.grace = Some(millis(grace));
 
-    /// See [`NewFamily::grace_until_used`].
+    /// Extends the grace until the successor is first used. See [`NewFamily::grace_until_used`].
     pub fn grace_until_used() => self.grace_until_used = true;
 });
 

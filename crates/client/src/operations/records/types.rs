@@ -78,7 +78,7 @@ pub struct NewRecord {
 }
 
 impl NewRecord {
-    /// A new record of this kind under this key.
+    /// Describes a record of `kind` with the key `key`.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut checks = Checks::default();
         let put = PutRecord {
@@ -116,8 +116,8 @@ setters!(self: NewRecord {
     pub fn at_version(version: u64) => self.put.when = PutWhen::Version(version);
 
     /// Replaces the record only if it was created at this position (see
-    /// [`crate::RecordView::created`]). A later record under the same key is another one, whatever
-    /// its version is.
+    /// [`crate::RecordView::created`]). A later record under the same key does not match,
+    /// regardless of its version.
     pub fn created_at(position: Position) => self.put.created = Some(position);
 
     /// Sets the value, at most 256 KiB. Seal it first: see [`crate::Tenant::seal_value`].
@@ -130,39 +130,40 @@ setters!(self: NewRecord {
     /// Sets when the record expires, instead of [`Self::lifetime`]: at most 400 days ahead.
     pub fn expires_at(at: UnixMs) => self.put.ends_at = Some(at);
 
-    /// Ends the record earlier if it is neither read by its key nor updated for this long: 1 s or
-    /// more.
+    /// Sets the idle lifetime, at least 1 s. The record expires if it is neither read by its key
+    /// nor updated for this long.
     pub fn idle(idle: Duration) => self.put.idle = Some(millis(idle));
 
-    /// Adds a key to find the record by, besides its own: at most 8.
+    /// Adds a secondary index key. A record can have at most 8.
     pub fn index_key(key: KeyDigest) => self.put.index.push(key);
 
-    /// Names the record's grant: a name of your own, which needs no row. The record ends when the
-    /// grant is revoked ([`crate::Cut::of_grant`]).
+    /// Sets the record's grant, a name of your choice that need not be created first. Revoking the
+    /// grant ([`crate::Cut::of_grant`]) revokes the record.
     pub fn grant(grant: impl IntoId<GrantId>) =>
         self.put.roots.grant = self.checks.id("roots.grant", grant);
 
-    /// Names the record's user. The record ends when everything of this user is revoked.
+    /// Sets the record's user. The record ends when everything of this user is revoked.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
         self.put.roots.subject = self.checks.id("roots.subject", subject);
 
-    /// Names the record's OAuth client. The record ends when everything of this client is revoked.
+    /// Sets the record's OAuth client. The record ends when everything of this client is revoked.
     pub fn client(client: impl IntoId<ClientId>) =>
         self.put.roots.client = self.checks.id("roots.client", client);
 
-    /// Names the record's session. The record ends with it.
+    /// Sets the record's session. The record ends with it.
     pub fn session(session: impl IntoId<SessionId>) =>
         self.put.roots.session = self.checks.id("roots.session", session);
 
-    /// Names the record's device. The record ends when everything on this device is revoked.
+    /// Sets the record's device. The record ends when everything on this device is revoked.
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.put.roots.device = self.checks.id("roots.device", device);
 
-    /// Names the family that the record depends on. The record ends when that family is revoked or
+    /// Sets the family that the record depends on. The record ends when that family is revoked or
     /// ends.
     pub fn family_root(family: FamilyId) => self.put.roots.family = Some(family);
 
-    /// Names the family that the record is about.
+    /// Associates the record with a family. Unlike [`Self::family_root`], this doesn't end the
+    /// record with the family.
     pub fn family(family: FamilyId) => self.put.family = Some(family);
 
     /// Adds a value that the consumer must present: the client, the redirect URI, the PKCE
@@ -170,12 +171,12 @@ setters!(self: NewRecord {
     pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
         self.put.preconditions.push(precondition(name, value.as_ref()));
 
-    /// Names the position that was read when the user's credentials were checked. Revocations since
+    /// Sets the position that was read when the user's credentials were checked. Revocations since
     /// then apply to the record.
     pub fn authenticated_at(position: Position) => self.put.authenticated_at = Some(position);
-    /// Names the record that this one is made from, for example a code; it may be consumed already.
-    /// Revocations since that record was made apply to the new one, too. The new record takes over
-    /// the other's grant unless it names one itself.
+    /// Sets the source record, such as an authorization code, which may already be consumed.
+    /// Revocations since the source was created also apply to the new record. The new record
+    /// inherits the source's grant unless it sets its own.
     pub fn made_from(kind: impl IntoId<RecordKind>, key: KeyDigest) => {
         let kind = self.checks.id("made_from.kind", kind);
         self.put.made_from = kind.map(|kind| RecordKey { kind, key });
@@ -184,8 +185,8 @@ setters!(self: NewRecord {
 
 request_id!(NewRecord, "change");
 
-/// A change to a record. Everything that it doesn't name stays as it is, including the expiry, the
-/// index keys and the roots.
+/// A change to a record. Fields that are not set stay unchanged, including the expiry, the index
+/// keys and the roots.
 #[derive(Debug, Clone)]
 pub struct RecordUpdate {
     checks: Checks,
@@ -194,8 +195,8 @@ pub struct RecordUpdate {
 }
 
 impl RecordUpdate {
-    /// An update of the record of this kind under this key. Without further settings it only
-    /// reports that the record is in use, which restarts its idle lifetime.
+    /// Creates an update of the record of `kind` with the key `key`. An update without changes only
+    /// restarts the record's idle lifetime.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut checks = Checks::default();
         let update = UpdateRecord::touch(checks.required("kind", kind), key);
@@ -216,8 +217,8 @@ setters!(self: RecordUpdate {
     pub fn at_version(version: u64) => self.update.version = Some(version);
 
     /// Changes the record only if it was created at this position (see
-    /// [`crate::RecordView::created`]). A later record under the same key is another one, whatever
-    /// its version is.
+    /// [`crate::RecordView::created`]). A later record under the same key does not match,
+    /// regardless of its version.
     pub fn created_at(position: Position) => self.update.created = Some(position);
 
     /// Replaces the value; at most 256 KiB.
@@ -253,7 +254,7 @@ pub struct Consumption {
 }
 
 impl Consumption {
-    /// Consumes the record of this kind under this key.
+    /// Creates a request to consume the record of `kind` with the key `key`.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut checks = Checks::default();
         let consume = Consume {
@@ -281,10 +282,10 @@ setters!(self: Consumption {
     pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
         self.consume.preconditions.push(precondition(name, value.as_ref()));
 
-    /// Names who asks, in kinds that count misses: a session or an address.
+    /// Identifies the requester, for example by session or address, in kinds that count misses.
     pub fn guesser(guesser: impl AsRef<[u8]>) => self.consume.guesser = Some(digest(guesser));
 
-    /// Names the family that will be made from the record. The cluster stores it with the
+    /// Sets the family that will be made from the record. The cluster stores it with the
     /// consumption.
     pub fn family(family: FamilyId) => self.consume.family = Some(family);
 
@@ -293,12 +294,11 @@ setters!(self: Consumption {
     /// that belongs to the record's grant.
     pub fn revoke_on_replay() => self.consume.revoke_on_replay = true;
 
-    /// Keeps the value readable after the consumption, together with its time.
+    /// Keeps the value readable after the consumption, along with the time of consumption.
     pub fn keep_value() => self.consume.keep_value = true;
 
     /// Sets the request id. Use the same one to continue a call with an unknown outcome: then the
-    /// winner gets the value again. By default the client draws one and keeps it for its own
-    /// retries.
+    /// winner gets the value again. By default the client generates one and reuses it for retries.
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
 
@@ -312,7 +312,7 @@ pub enum Consumed {
         /// Position of the consumption.
         position: Position,
     },
-    /// The caller gets nothing. This is an answer, not a failure: don't retry.
+    /// The consumption was refused. A refusal is final, so don't retry.
     Refused(Refusal),
 }
 

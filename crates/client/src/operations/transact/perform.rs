@@ -36,11 +36,12 @@ pub enum Performed {
     Fresh,
     /// The family was created, and this is its first token.
     FamilyCreated(Box<Issued>),
-    /// The family was created. Its first token is the one that the caller brought.
+    /// The family was created, with the caller's opaque token as its first token.
     OpaqueFamilyCreated(Box<Issued<OpaqueToken>>),
-    /// [`Rotation::Rotated`] or [`Rotation::Replayed`].
+    /// The token was rotated. Contains [`Rotation::Rotated`] or [`Rotation::Replayed`].
     Rotated(Box<Rotation>),
-    /// [`OpaqueRotation::Rotated`], [`OpaqueRotation::Replayed`] or [`OpaqueRotation::Adopted`].
+    /// The opaque token was rotated. Contains [`OpaqueRotation::Rotated`],
+    /// [`OpaqueRotation::Replayed`] or [`OpaqueRotation::Adopted`].
     OpaqueRotated(Box<OpaqueRotation>),
     /// The token's receipt was confirmed.
     Touched,
@@ -49,7 +50,7 @@ pub enum Performed {
         /// The family's version, for the next change.
         version: u64,
     },
-    /// The family is revoked. The value is true if it already was.
+    /// The family was revoked. The value reports whether this step revoked it.
     FamilyRevoked(Revocation),
     /// The session was created.
     SessionCreated(SessionMade),
@@ -106,7 +107,7 @@ fn performed(
     })
 }
 
-/// A protocol error: a refused step would have stopped the transaction.
+/// Returns the protocol error for a refused step in a committed transaction.
 fn refused() -> Error {
     Error::protocol("a transaction was done although a step of it was refused")
 }

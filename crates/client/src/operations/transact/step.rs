@@ -1,4 +1,4 @@
-//! Steps of a transaction, and what the client keeps for each until its answer arrives.
+//! The steps of a transaction, and the state needed to decode their responses.
 
 use jeton_types::command::{
     DeleteRecord, DeleteRecords, EndSession, Part, RevokeFamily, SeenOnce, Touch,
@@ -49,14 +49,14 @@ impl std::fmt::Debug for Step {
 /// A step together with the secrets that were minted for it.
 pub(super) struct PreparedStep {
     pub(super) part: Part,
-    /// The mac of the native token that the step presents.
+    /// The MAC of the native token that the step presents.
     pub(super) mac: Option<Mac>,
     pub(super) expected: AnswerContext,
 }
 
-/// What the client needs to build the result from a step's answer.
+/// The state that the client needs to build a step's result from its response.
 pub(super) enum AnswerContext {
-    /// Nothing: the answer is complete, since nothing was minted.
+    /// The step minted no secret, so the response alone is enough.
     Plain,
     Family(FamilyId, Secret),
     OpaqueFamily(FamilyId, OpaqueToken),
@@ -76,7 +76,7 @@ impl Step {
         Self::plain(put.map(Part::from))
     }
 
-    /// Changes a record. Everything that the update doesn't name stays as it is.
+    /// Updates a record. Fields that `update` doesn't set stay unchanged.
     #[must_use]
     pub fn update_record(update: RecordUpdate) -> Self {
         let update = unnamed(update.request).and_then(|()| update.checked());
@@ -128,8 +128,8 @@ impl Step {
         Self::present_proof(kind, issuer, proof, None, expires_at)
     }
 
-    /// Stops the transaction if a proof was presented before. By `issued_at`, its `iat`, a restored
-    /// cluster knows that the proof is new.
+    /// Stops the transaction if a proof was presented before. `issued_at` is the proof's `iat`,
+    /// which lets a restored cluster recognise new proofs.
     pub fn seen_once_issued(
         kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,

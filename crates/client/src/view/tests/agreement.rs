@@ -42,7 +42,7 @@ impl Scenario {
         }
     }
 
-    /// A random operation of one of the kinds in [`History::operation`].
+    /// Generates a random operation of `kind`, as numbered in [`History::operation`].
     fn operation(&mut self, what: u8) -> Operation {
         let act = Act { what, who: self.below(256) as u8, pick: self.below(256) as u8 };
         self.history.operation(act)
@@ -69,7 +69,7 @@ impl Scenario {
         self.apply(Operation::CreateFamily(login));
     }
 
-    /// Exchanges one token more often than a revocation can report at once.
+    /// Creates more child families than one revocation can report in a single command.
     fn exchange_many(&mut self) {
         let parent = self.recent_family();
         for number in 0..270 {
