@@ -1,4 +1,4 @@
-//! Keys of the Redis protocol: strings, hashes, lists, sets and sorted sets that may end.
+//! Keys of the Redis protocol: strings, hashes, lists, sets and sorted sets, with optional expiry.
 //!
 //! ```text
 //!                       ┌── apply: RunKeys ──► rows
@@ -10,14 +10,14 @@
 //! collects the changes. So each key is written at most once for each entry, and a script can run
 //! outside of the state machine.
 //!
-//! A draft has a [budget](crate::budget). It pays for each key that it reads or changes, and each
-//! command pays for the elements and patterns that it works through, before it does.
+//! A draft has a [budget](crate::budget), which is charged for each key that is read or changed.
+//! Each command is also charged in advance for the elements and patterns that it processes.
 //!
-//! A key has one row. It contains the whole value, or leads to the pages of a large [`collection`].
-//! `changed` is the position of its last change. No two changes have the same, so a guard can't
-//! confuse a key with a later one of the same name.
+//! Each key has one row, which contains the whole value or points to the pages of a large
+//! [`collection`]. `changed` is the position of the key's last change. Positions are unique, so a
+//! guard can't confuse a key with a later key of the same name.
 //!
-//! A key may belong to a subject, its [`owner`]. Then it is gone when the subject is revoked.
+//! A key may belong to a subject, its [`owner`]. Revoking the subject removes the key.
 
 mod any;
 mod apply;

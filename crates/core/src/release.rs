@@ -11,7 +11,7 @@ pub fn built_from(commit: &'static str) {
     let _ = BUILT_FROM.set(commit);
 }
 
-/// The version number, followed by `+` and the commit, if known.
+/// Returns the version number, followed by `+` and the commit, if known.
 #[must_use]
 pub fn name() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();

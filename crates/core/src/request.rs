@@ -1,4 +1,4 @@
-//! Remembered replies, so that a retry is never applied twice.
+//! Request deduplication: stores replies, so that a retry is never applied twice.
 //!
 //! The reply is saved in a row under (tenant, request id), with a digest of the request. It is kept
 //! for twice [`limits::REQUEST_TTL`], so it is still there for every request that is young enough
@@ -40,8 +40,8 @@ use crate::{family, limits, record, session};
 
 /// How long a reply is remembered.
 pub(crate) const REMEMBERED: DurationMs = DurationMs(2 * limits::REQUEST_TTL.0);
-/// The same for commands on keys. Only nodes repeat them, and only for a moment, but a new leader's
-/// clock may be ahead.
+/// How long a reply to Redis commands is remembered. Only nodes retry them, and only briefly, but a
+/// new leader's clock may be ahead.
 const KEYS_REMEMBERED: DurationMs = DurationMs(limits::KEYS_TTL.0 + 60_000);
 
 /// A remembered reply.
@@ -50,14 +50,14 @@ const KEYS_REMEMBERED: DurationMs = DurationMs(limits::KEYS_TTL.0 + 60_000);
 pub(crate) struct Remembered {
     /// Digest of the request.
     request: u128,
-    /// What a successful reply reported as active.
+    /// The families, sessions and records that a successful reply reported as active.
     alive: Vec<Alive>,
     pub(crate) reply: Reply,
-    /// Until when it is kept because of a jump of the clock that was undone.
+    /// The extended retention deadline after a clock jump was undone.
     pub(crate) kept_until: UnixMs,
 }
 
-/// Something that a successful reply may have reported as active.
+/// A family, session or record that a successful reply reported as active.
 #[derive(Debug, Serialize, Deserialize)]
 enum Alive {
     Family(FamilyId),
@@ -65,20 +65,20 @@ enum Alive {
     Record(RecordKind, KeyDigest),
 }
 
-/// What the reply to an operation reported as active, in a transaction or not.
+/// Extracts the object that a reply reported as active, for either an `Operation` or a `Part`.
 macro_rules! reported_alive {
-    ($kind:ident, $operation:expr, $answer:expr) => {
-        Some(match ($operation, &$answer.outcome) {
-            ($kind::CreateFamily(it), _) => Alive::Family(it.family),
-            ($kind::UpdateFamily(it), _) => Alive::Family(it.family),
-            (_, Ok(Done::Rotated(it))) => Alive::Family(it.family),
-            (_, Ok(Done::Replayed(it))) => Alive::Family(it.rotated.family),
-            (_, Ok(Done::Adopted(it))) => Alive::Family(it.rotated.family),
-            ($kind::CreateSession(it), _) => Alive::Session(it.session.clone()),
-            ($kind::TouchSession(it), _) => Alive::Session(it.session.clone()),
-            ($kind::PutRecord(it), _) => Alive::Record(it.kind.clone(), it.key),
-            ($kind::UpdateRecord(it), _) => Alive::Record(it.kind.clone(), it.key),
-            ($kind::Consume(it), _) => Alive::Record(it.kind.clone(), it.key),
+    ($kind:ident, $operation:expr, $reply:expr) => {
+        Some(match ($operation, &$reply.outcome) {
+            ($kind::CreateFamily(create), _) => Alive::Family(create.family),
+            ($kind::UpdateFamily(update), _) => Alive::Family(update.family),
+            (_, Ok(Done::Rotated(rotated))) => Alive::Family(rotated.family),
+            (_, Ok(Done::Replayed(replayed))) => Alive::Family(replayed.rotated.family),
+            (_, Ok(Done::Adopted(adopted))) => Alive::Family(adopted.rotated.family),
+            ($kind::CreateSession(create), _) => Alive::Session(create.session.clone()),
+            ($kind::TouchSession(touch), _) => Alive::Session(touch.session.clone()),
+            ($kind::PutRecord(put), _) => Alive::Record(put.kind.clone(), put.key),
+            ($kind::UpdateRecord(update), _) => Alive::Record(update.kind.clone(), update.key),
+            ($kind::Consume(consume), _) => Alive::Record(consume.kind.clone(), consume.key),
             _ => return None,
         })
     };
@@ -93,7 +93,7 @@ impl Alive {
         reported_alive!(Part, part, answer)
     }
 
-    /// Returns what revoked or suspended it, if anything.
+    /// Returns the revocation or suspension that applies to this object, if any.
     fn dead_by(&self, rows: TenantRows<'_>) -> RowsResult<Option<RevokedBy>> {
         match self {
             Self::Family(family) => family::dead_by(rows, *family),
@@ -104,7 +104,7 @@ impl Alive {
 }
 
 impl Remembered {
-    /// When it is forgotten, unless the clock jumps.
+    /// Returns when the stored reply expires, ignoring clock jumps.
     pub(crate) fn forgotten_at(&self) -> UnixMs {
         let span = match self.reply.outcome {
             Ok(Done::KeysRan(_)) => KEYS_REMEMBERED,
@@ -113,7 +113,7 @@ impl Remembered {
         self.reply.at.plus(span).max(self.kept_until)
     }
 
-    /// The same, but later if only a jump of the clock has reached that time.
+    /// Returns when the stored reply expires, postponed if only a clock jump has reached that time.
     fn ends_at(&self, ctx: &Context<'_>) -> RowsResult<UnixMs> {
         let end = self.forgotten_at();
         if ctx.now < end || ctx.level < Level::OF_DOUBTED_JUMPS {
@@ -134,7 +134,7 @@ pub(crate) fn digest(operation: &Operation) -> u128 {
     let bytes = match operation {
         Operation::CreateTenant(command) => encode(&("CreateTenant", &command.settings)),
         Operation::RotateTenantKey(_) => encode(&"RotateTenantKey"),
-        // The node that draws its random id is the only one that repeats it.
+        // Only the node that generated the random request id retries it.
         Operation::RunKeys(_) => encode(&"RunKeys"),
         // During an upgrade, only some attempts of a request keep these times.
         timed if timed.has_proof_times() => encode(&timed.clone().without_proof_times()),
@@ -179,8 +179,8 @@ pub(crate) fn recall(
     Ok(RecallOutcome::Reply(remembered.reply))
 }
 
-/// Whether a rotation looks like theft, but may be a retry that its family has forgotten because
-/// the clock has jumped since the first attempt.
+/// Returns whether a rotation looks like theft, but may be a retry that its family has forgotten
+/// because the clock has jumped since the first attempt.
 pub(crate) fn is_rotation_before_jump(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -198,7 +198,7 @@ pub(crate) fn is_rotation_before_jump(
     Ok(matches!(rotate::decide(ctx.rows_of(tenant), &shown)?.1, RotationDecision::Reuse(_)))
 }
 
-/// Saves the reply to this request. `old` is the row that [`recall`] found.
+/// Saves the reply to this request. `old` is the row that [`find_reply`] found.
 pub(crate) fn remember(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -214,7 +214,7 @@ pub(crate) fn remember(
     expiry::put(ctx, key, old, &remembered, remembered.forgotten_at())
 }
 
-/// What the reply to an operation reported as active.
+/// Returns the objects that the reply to an operation reported as active.
 fn reported_alive(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -248,7 +248,7 @@ pub(crate) fn row(
     tables.get(&keys::reply(id, request))
 }
 
-/// Returns the reply in that row, whatever the request was.
+/// Returns the stored reply for a request id, without comparing the request's digest.
 pub(crate) fn remembered(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -258,7 +258,7 @@ pub(crate) fn remembered(
     Ok(remembered.map(|it| it.reply))
 }
 
-/// Replaces a remembered reply after a wait has ended with a grant.
+/// Replaces the stored reply of a waiting `Acquire` once the lock is granted.
 pub(crate) fn amend(
     ctx: &mut Context<'_>,
     id: &TenantId,

@@ -11,8 +11,8 @@
 //! A [`grant`] has a cutoff of its own. A revocation by other criteria is a [`predicate`]. Both
 //! kinds can spare some families and sessions ([`spared`]).
 //!
-//! A cutoff replaces the older one with its key. That one is kept apart ([`replaced`]), so that
-//! answers still name the revocation that came first.
+//! A cutoff replaces the older cutoff with the same key. The older one is archived ([`replaced`]),
+//! so that replies still name the revocation that came first.
 //!
 //! A tenant's row contains the masks that were ever used. A check looks up only those, in memory.
 
@@ -68,7 +68,7 @@ use spared::Spared;
 pub(crate) const IN_FORCE: DurationMs =
     DurationMs(2 * (limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0));
 
-/// The newest cutoff with its key.
+/// The newest cutoff stored under one key.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "CutoffRow")]
 pub(crate) struct Cutoff {
@@ -76,7 +76,7 @@ pub(crate) struct Cutoff {
     pub(crate) at: UnixMs,
     reason: Option<Arc<str>>,
     spared: Spared,
-    /// If it has replaced others: the position of the first of them.
+    /// The position of the first cutoff with this key, if this cutoff has replaced any.
     series: Option<Position>,
 }
 
@@ -85,15 +85,16 @@ impl Cutoff {
         self.at.plus(IN_FORCE)
     }
 
-    /// Keys of the Redis protocol may never end. The sweep removes the revoked ones before their
-    /// cutoff, but it may be behind the clock. So a cutoff is in force as long as its row exists.
+    /// Returns whether the cutoff still applies. Redis keys may never expire, and the sweep that
+    /// removes revoked keys before their cutoff may lag. So a cutoff is in force as long as its row
+    /// exists.
     fn is_in_force(&self, rows: TenantRows<'_>) -> RowsResult<bool> {
         Ok(rows.now < self.ends_at() || level::in_force(rows.tables)? >= Level::OF_LASTING_CUTOFFS)
     }
 }
 
-/// Called by the sweep for a cutoff. That of a whole tenant stays, because it also revokes records
-/// without roots, which may never end.
+/// Called by the sweep for a cutoff. A tenant-wide cutoff is never removed, because it also revokes
+/// records without roots, which may never expire.
 pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::cut_names(key) == Some([None; 4]) {
         return Ok(VisitResult::Later(ctx.now.plus(IN_FORCE), None));
@@ -133,10 +134,10 @@ pub(crate) fn mark(
     Ok(hits.then_some(mark))
 }
 
-/// Returns the newest revocation of a subject, unless it has spared something.
+/// Returns the position and time of a subject's newest revocation, unless it had exceptions.
 ///
 /// # Errors
-/// If the store below failed.
+/// Fails if the underlying store fails.
 pub fn last_logout(
     tables: &dyn ReadTables,
     id: &ids::TenantId,
@@ -147,8 +148,8 @@ pub fn last_logout(
     Ok(cutoff.filter(|it| it.spared.names() == Except::default()).map(|it| (it.position, it.at)))
 }
 
-/// Whether the revocation that ended a session named the session or its subject. Clients are
-/// notified of such a revocation anyway.
+/// Returns whether the revocation that ended a session named the session or its subject. Clients
+/// are notified of such a revocation anyway.
 pub(crate) fn names(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
@@ -199,8 +200,9 @@ pub(crate) fn cut_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Opti
     if let Some(grant) = roots.grant {
         look(&keys::grant_cut(id, grant), roots.origin, RevocationCause::Cutoff)?;
     }
-    if let (true, Some(subject), Some(authenticated_at)) =
-        (tenant.reauthentications, roots.subject, roots.authenticated_at)
+if tenant.reauthentications
+&& let Some(subject) = roots.subject
+&& let Some(authenticated_at) = roots.authenticated_at
     {
         let key = keys::reauthentication(id, subject.as_str());
         look(&key, authenticated_at, RevocationCause::Reauthentication)?;
@@ -216,7 +218,8 @@ pub(crate) fn cut_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Opti
     Ok(crate::revocation::roots::first(cut, restored.map(Restored::by)))
 }
 
-/// The same for something that another store issued at this time, and that has no position.
+/// Returns a cutoff or restore that revokes a login from another store. Such a login has no
+/// position, so `issued_at` is compared instead.
 pub(crate) fn cut_since(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
@@ -242,7 +245,7 @@ pub(crate) fn cut_since(
     Ok(restored.map(Restored::by))
 }
 
-/// `created_before` must not be in the future.
+/// Refuses criteria whose `created_before` is in the future.
 fn created(matching: &Criteria, now: UnixMs) -> Result<(), Refusal> {
     if matching.created_before.is_some_and(|before| before > now) {
         let problem = "lies in the future: give a time up to now";
@@ -251,7 +254,7 @@ fn created(matching: &Criteria, now: UnixMs) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The mask of a cutoff: which of the four names are set.
+/// Returns the mask of a cutoff: one bit for each of the four names that is set.
 fn mask_of(names: [Option<&str>; 4]) -> u8 {
     let named = names.iter().zip([SUBJECT, CLIENT, DEVICE, SESSION]);
     named.filter(|(name, _)| name.is_some()).map(|(_, bit)| bit).sum()

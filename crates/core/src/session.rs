@@ -7,7 +7,7 @@
 //!
 //! A session is a root: ending it writes only its own row, and everything that is bound to it reads
 //! that row. No bound family lasts longer than the session's absolute lifetime. So the session's
-//! row exists as long as any answer may need it.
+//! row exists as long as any reply may need it.
 
 pub(crate) mod create;
 pub(crate) mod devices;
@@ -43,7 +43,7 @@ pub(crate) struct LoadedSession {
     /// The row's bytes before any change.
     bytes: Bytes,
     pub(crate) row: SessionRow,
-    /// What revoked it; if nothing did, what suspends it.
+    /// The session's first revocation, or else its suspension.
     pub(crate) revoked: Option<RevokedBy>,
 }
 
@@ -52,7 +52,7 @@ impl LoadedSession {
         self.row.liveness(self.revoked.as_ref(), now)
     }
 
-    /// How the session ended, for what depends on it.
+    /// Returns the cause of the session's end, as reported for its bound families and records.
     pub(crate) fn ended(&self, now: UnixMs) -> Option<RevokedBy> {
         self.row.ended(self.revoked.as_ref(), now)
     }
@@ -84,14 +84,14 @@ pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Opti
     Ok(Some(LoadedSession { key, bytes, row, revoked }))
 }
 
-/// Whether a session exists and has not ended. A suspended session has not ended.
+/// Returns whether a session exists and has not ended. A suspended session has not ended.
 pub(crate) fn lives(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<bool> {
     let loaded = load(rows, session)?;
     Ok(loaded.is_some_and(|loaded| loaded.ended(rows.now).is_none()))
 }
 
-/// Returns what revoked a session, however long ago, for something that depends on it since
-/// `bound_at`.
+/// Returns the revocation of the session that a family or record was bound to at `bound_at`, even
+/// after the retention.
 pub(crate) fn killed(
     rows: TenantRows<'_>,
     session: &SessionId,
@@ -109,7 +109,7 @@ pub(crate) fn killed(
     Ok(roots::first(row.dead, cut))
 }
 
-/// Called by the sweep for a session: removes what no answer contains any more.
+/// Called by the sweep for a session: removes data whose retention has passed.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
     let names = keys::tenant_of(key).zip(keys::session_of(key));
@@ -127,8 +127,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
-/// Returns how a session ended, for something that depends on it since `bound_at`: ended, revoked,
-/// expired or forgotten. If it was created later, it is a different session with the same id.
+/// Returns why the session that was bound at `bound_at` has ended: logout, revocation, expiry or
+/// removal. A session created after `bound_at` merely reuses the id.
 pub(crate) fn ended(
     rows: TenantRows<'_>,
     session: &SessionId,
@@ -141,7 +141,7 @@ pub(crate) fn ended(
     })
 }
 
-/// Returns the user's authentication with its time, which must not be in the future.
+/// Fills in the time of a user's authentication, and refuses a time in the future.
 fn proved(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
     let at = proof.at.unwrap_or(ctx.now);
     if at > ctx.now.plus(limits::ACCESS_SKEW) {
@@ -151,13 +151,13 @@ fn proved(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
     Ok(Proof { at: Some(at.min(ctx.now)), ..proof.clone() })
 }
 
-/// Returns what revoked or suspended a session; `None` if it is active or does not exist.
+/// Returns a session's revocation or suspension, or `None` if it is active or does not exist.
 pub(crate) fn dead_by(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Option<RevokedBy>> {
     let loaded = load(rows, session)?;
     Ok(loaded.and_then(|loaded| loaded.revoked))
 }
 
-/// Returns the session to bind something of `subject` to, if it has not ended.
+/// Loads a session for binding a family or record of `subject`. Refuses an ended session.
 ///
 /// A suspended session is also returned, because its suspension applies to the new family or
 /// record, too.
@@ -173,7 +173,7 @@ pub(crate) fn to_bind(
         return Err(Refusal::SessionDead { by: Some(by) }.into());
     }
     if loaded.row.subject != *subject {
-        // All replicas remember this refusal, word for word: those of earlier releases, too.
+        // This exact text is replicated state, and must match that of earlier releases.
         let problem = "is another subject's: bind to a session of the family's own subject";
         return Err(Refusal::invalid("session", problem).into());
     }

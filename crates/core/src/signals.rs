@@ -1,5 +1,5 @@
-//! What the store publishes about revocations: signed events on streams (Shared Signals), and
-//! status lists of access tokens. A tenant's issuer signs both.
+//! Publishes revocations as signed events on streams (Shared Signals), and as status lists of
+//! access tokens. A tenant's issuer signs both.
 
 pub mod issuer;
 pub(crate) mod retention;

@@ -26,16 +26,16 @@ pub(crate) type RowsResult<T> = Result<T, TablesError>;
 
 /// Reads of an ordered map from byte keys to byte values, at one consistent moment.
 pub trait ReadTables {
-    /// The value under `key`.
+    /// Returns the value under `key`.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below can't answer.
+    /// Returns [`TablesError`] if the underlying store fails.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError>;
 
-    /// Up to `rows_max` rows with `from <= key < to`, in ascending order of key.
+    /// Returns up to `rows_max` rows with `from <= key < to`, in ascending key order.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below can't answer.
+    /// Returns [`TablesError`] if the underlying store fails.
     fn scan(
         &self,
         from: &[u8],
@@ -43,12 +43,12 @@ pub trait ReadTables {
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError>;
 
-    /// The budget that pays for reads, if they are [metered](crate::tables::Metered).
+    /// Returns the budget that reads are charged to, if they are [metered](crate::tables::Metered).
     fn budget(&self) -> Option<&Budget> {
         None
     }
 
-    /// Pays for other work than reading rows.
+    /// Charges the budget for work other than reading rows.
     #[inline]
     fn spend(&self, work: Work) {
         if let Some(budget) = self.budget() {
@@ -56,7 +56,7 @@ pub trait ReadTables {
         }
     }
 
-    /// Whether the budget is spent, so that a loop over rows must end.
+    /// Returns whether the budget is spent, so that a loop over rows must end.
     fn is_spent(&self) -> bool {
         self.budget().is_some_and(Budget::is_spent)
     }
@@ -75,7 +75,7 @@ pub trait Tables: ReadTables {
     fn delete(&mut self, key: &[u8]);
 }
 
-/// First bytes of keys below this one are pinned in memory.
+/// Rows whose key starts with a byte below this value are pinned in memory.
 pub const PINNED_END: u8 = 0x40;
 
 /// The first bytes of keys whose rows are seldom read before they expire: remembered replies,
@@ -85,7 +85,7 @@ pub const COLD_KINDS: [u8; 8] = [0x41, 0x42, 0x44, 0x46, 0x48, 0x4f, 0x57, 0x5e]
 /// The first byte of keys in the expiry index, which has an entry for each row that can expire.
 pub const EXPIRY_KIND: u8 = 0x42;
 
-/// The first key of a range, and the key behind its last one.
+/// A half-open range of keys: inclusive start, exclusive end.
 pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
 
 /// Reads all rows between two keys, page by page. Rows may change between pages.
@@ -97,12 +97,12 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Pages of `rows` rows each.
+    /// Creates a scan over `range` with `rows` rows per page.
     pub(crate) fn new(range: KeyRange, rows: usize) -> Self {
         Self { from: range.0, to: range.1, rows, over: false }
     }
 
-    /// The next page; `None` after the last one.
+    /// Returns the next page, or `None` after the last one.
     pub(crate) fn next(
         &mut self,
         tables: &dyn ReadTables,
@@ -113,7 +113,7 @@ impl Pages {
         let page = tables.scan(&self.from, &self.to, self.rows)?;
         self.over = page.len() < self.rows;
         if let Some((last, _)) = page.last() {
-            // The smallest key after that one.
+            // Resume at the smallest key after the last row.
             self.from = [last, &[0][..]].concat();
         }
         Ok(Some(page))
@@ -127,13 +127,13 @@ pub struct MemTables {
 }
 
 impl MemTables {
-    /// No rows.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// All rows in ascending order of key.
+    /// Returns all rows in ascending order of key.
     pub fn rows(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.rows.iter()
     }

@@ -1,7 +1,7 @@
 //! Tenants: their settings, their keys, and the masks of their cutoffs.
 //!
 //! A tenant has two pinned rows. One contains what every rotation needs. The other contains the
-//! keys, which only nodes read, to verify or create macs. Both change in one entry or not at all.
+//! keys, which only nodes read, to verify or create MACs. Both change in one entry or not at all.
 
 mod rows;
 
@@ -73,9 +73,9 @@ pub(crate) struct TenantRow {
     pub(crate) restored: Option<Restored>,
     /// When the last access token expires that was issued while `access_ttl_max` was larger.
     pub(crate) older_tokens_until: UnixMs,
-    /// Position of the newest predicate. A login with a newer code need not look for predicates.
+    /// The position of the newest predicate. Logins from a newer code skip the predicate check.
     pub(crate) last_predicate: Option<Position>,
-    /// Set from the first logout of all users on.
+    /// The tenant-wide cutoffs. `None` until the first logout of all users.
     pub(crate) cutoffs: Option<TenantCutoffs>,
 }
 
@@ -86,31 +86,31 @@ pub(crate) struct Restored {
     /// Position of the restore. Everything from the backup is older.
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
-    /// Whether the operator accepted that what was revoked or consumed after the backup is active
-    /// again.
+    /// Whether the operator chose to keep logins, accepting that tokens revoked or consumed after
+    /// the backup become active again.
     pub(crate) kept: bool,
     /// Proofs that expire by then may have been seen before the restore.
     pub(crate) proofs_until: UnixMs,
-    /// The kinds of records that can be consumed; `None`: treat all kinds like that.
+    /// The kinds of records that can be consumed. `None` means all kinds.
     pub(crate) one_time: Option<Vec<RecordKind>>,
-    /// Whether records that can stand for a login have ended, too. Older releases kept them, and
-    /// an upgrade must not end what has been in use since.
+    /// Whether the restore also ended records that may represent a login. Older releases kept them,
+    /// and an upgrade must not end records that have been in use since.
     pub(crate) ends_records: bool,
 }
 
 impl Restored {
-    /// Whether something with this origin came from the backup, and may have ended after the backup
-    /// was made.
+    /// Returns whether the restore revokes a login with this origin, because it came from the
+    /// backup and may have ended since.
     pub(crate) fn cuts(&self, origin: Position) -> bool {
         !self.kept && origin < self.position
     }
 
-    /// The same for a record that can stand for a login.
+    /// Returns whether the restore revokes a record from `position` that may represent a login.
     pub(crate) fn ends_record(&self, position: Position) -> bool {
         self.ends_records && self.cuts(position)
     }
 
-    /// The revocation that this restore stands for.
+    /// Converts this restore to the revocation that replies report.
     pub(crate) fn by(&self) -> RevokedBy {
         RevokedBy {
             cause: RevocationCause::Cutoff,
@@ -120,32 +120,32 @@ impl Restored {
         }
     }
 
-    /// Whether records of a kind can be consumed.
+    /// Returns whether records of a kind can be consumed.
     pub(crate) fn is_one_time(&self, kind: &RecordKind) -> bool {
         self.one_time.as_ref().is_none_or(|kinds| kinds.contains(kind))
     }
 }
 
-/// The mark that remains of a [deleted](crate::maintenance::tenant_deletion) tenant.
+/// The tombstone of a [deleted](crate::maintenance::tenant_deletion) tenant.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "DeletedTenant")]
 pub(crate) struct DeletedTenant {
     pub(crate) position: Position,
-    /// From which key on it may still have rows.
+    /// The deletion cursor: the first key at which the tenant may still have rows.
     pub(crate) next: Option<Bytes>,
-    /// The number of its newest key, and when it was deleted. Release 0.3.0 didn't save them.
+    /// The tenant's newest key id and its deletion time. Release 0.3.0 didn't store them.
     pub(crate) last_state: Option<(Kid, UnixMs)>,
 }
 
-/// Whether a tenant of this name was deleted.
+/// Returns whether a tenant of this name was deleted.
 ///
 /// # Errors
-/// If the store below failed.
+/// Fails if the underlying store fails.
 pub fn was_deleted(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<bool> {
     Ok(tables.get(&keys::deleted_tenant(id))?.is_some())
 }
 
-/// Whether a row is left over from a deleted tenant. It may only be removed.
+/// Returns whether a row is left over from a deleted tenant. It may only be removed.
 pub(crate) fn is_leftover(ctx: &mut Context<'_>, key: &[u8]) -> RowsResult<bool> {
     match keys::tenant_of(key).filter(|_| key[0] != kind::DELETED_TENANT) {
         Some(id) if ctx.tenant(&id)?.is_none() => was_deleted(ctx.tables, &id),
@@ -186,19 +186,19 @@ impl Tenant {
         Ok(Self { id: id.clone(), row, active })
     }
 
-    /// The rows of the tenant at one moment.
+    /// Returns the rows of the tenant at one moment.
     pub(crate) fn rows<'a>(&'a self, tables: &'a dyn ReadTables, now: UnixMs) -> TenantRows<'a> {
         TenantRows { tables, tenant: self, now }
     }
 }
 
 impl TenantRow {
-    /// When the last access token issued by `now` has expired on all clocks.
+    /// Returns when all access tokens issued up to `now` have expired, allowing for clock skew.
     pub(crate) fn tokens_end(&self, now: UnixMs) -> UnixMs {
         self.last_token(now).plus(limits::ACCESS_SKEW)
     }
 
-    /// The latest expiry of an access token that was issued by `now`.
+    /// Returns the latest expiry of an access token that was issued by `now`.
     pub(crate) fn last_token(&self, now: UnixMs) -> UnixMs {
         now.plus(self.settings.access_ttl_max).max(self.older_tokens_until)
     }
@@ -220,10 +220,10 @@ impl TenantRow {
     }
 }
 
-/// Returns a tenant's keys, which verify and create macs; `None` if there is no such tenant.
+/// Returns a tenant's keys for creating and verifying MACs, or `None` if the tenant doesn't exist.
 ///
 /// # Errors
-/// If the store below failed.
+/// Fails if the underlying store fails.
 pub fn tenant_keys(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<TenantKeys>> {
     let row: Option<TenantKeysRow> = read_row(tables, &keys::tenant_keys(id))?;
     let Some(row) = row else { return Ok(None) };
@@ -296,12 +296,14 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
     let last = tenant.last_token(ctx.now);
     let outlives = ctx.now.plus(changed.settings.access_ttl_max) < last;
     // If it is not needed, the field stays empty, as in earlier releases.
-    changed.older_tokens_until = match outlives && ctx.level >= Level::OF_SIGNALS {
-        true => last,
-        // Logins that ended before the setting was lowered may still have such tokens.
-        false if ctx.level >= Level::OF_OUTLIVING_TOKENS => tenant.older_tokens_until,
-        false => UnixMs::default(),
-    };
+changed.older_tokens_until = if outlives && ctx.level >= Level::OF_SIGNALS {
+last
+} else if ctx.level >= Level::OF_OUTLIVING_TOKENS {
+// Logins that ended before the setting was lowered may still have longer-lived tokens.
+tenant.older_tokens_until
+} else {
+UnixMs::default()
+};
     store(ctx, &tenant.id, &changed)?;
     Ok(Done::TenantSet { version })
 }
@@ -313,7 +315,7 @@ pub(crate) fn rotate_key(
 ) -> Outcome {
     let key = keys::tenant_keys(&tenant.id);
     let mut row: TenantKeysRow = read_row(ctx.tables, &key)?.unwrap_or_default();
-    // A token is valid at most as long as its family, and answers about it need the key for one
+    // A token is valid at most as long as its family, and replies about it need the key for one
     // more retention.
     let now = ctx.now;
     let useful = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;

@@ -17,8 +17,8 @@
 //! stops a transaction like a refusal. A replayed or adopted rotation provides a token, and the
 //! transaction continues.
 //!
-//! All operations have the position of the transaction. Its reply is remembered like any other. Its
-//! rotations are also in the rings of their families.
+//! All operations share the transaction's position. Its reply is stored for retries like any other.
+//! Its rotations are also recorded in their families' rings of recent requests.
 
 mod compare;
 mod overlay;
@@ -62,7 +62,7 @@ pub(crate) fn transact(
         }
         TransactionRun::Stopped { operation, answer } => {
             let at = *operation as usize;
-            // The operation was not evaluated: the request was wrong, or may be retried under the
+            // The operation was not evaluated: the request was invalid, or may be retried under the
             // same request id.
             match &answer.outcome {
                 Err(Refusal::Invalid { field, problem }) => {
@@ -123,8 +123,9 @@ fn run(
     Ok(TransactionRun::Through(answers))
 }
 
-/// Whether the operation at this index belongs to a pair that puts an empty record and consumes it
-/// at once. Such a pair only closes a key to late saves, so a suspension doesn't refuse it.
+/// Returns whether the operation at this index belongs to a pair that puts an empty record and
+/// consumes it at once. Such a pair only closes a key to late saves, so a suspension doesn't refuse
+/// it.
 fn stores_tombstone(parts: &[Part], index: usize) -> bool {
     let is_pair = |first: usize| match &parts[first..] {
         [Part::PutRecord(put), Part::Consume(consume), ..] => {
@@ -135,8 +136,8 @@ fn stores_tombstone(parts: &[Part], index: usize) -> bool {
     is_pair(index) || index.checked_sub(1).is_some_and(is_pair)
 }
 
-/// Calls the rule of one operation. This is separate from the machine's own list: a transaction
-/// can't contain another one, and its operations are not remembered individually.
+/// Applies one operation. This dispatch is separate from the state machine's, because transactions
+/// can't be nested, and their operations' replies are not stored individually.
 fn perform(
     ctx: &mut Context<'_>,
     tenant: &Tenant,

@@ -14,7 +14,7 @@ use jeton_core::{clock, limits, redis};
 use crate::fixture::{State, acme, family, number};
 use crate::story::redis::parse;
 
-/// What an entry reported.
+/// The outcomes, work and events of applying one log entry.
 #[derive(Default)]
 struct Report {
     outcomes: Vec<Result<Done, Refusal>>,
@@ -60,7 +60,7 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> Report {
     report
 }
 
-/// The outcome of one command, which must stay near its budget.
+/// Applies one command, asserts that it stays near its budget, and returns its outcome.
 fn within_budget(state: &mut State, operation: Operation) -> Result<Done, Refusal> {
     let max = operation.budget();
     let mut report = apply(state, vec![operation]);
@@ -96,7 +96,7 @@ fn words(count: usize, word: impl Fn(usize) -> String) -> String {
     (0..count).map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// A state with a full value of each type.
+/// Returns a state with a near-maximum value of each Redis type.
 fn with_full_keys() -> State {
     let mut state = state();
     for line in [
@@ -224,7 +224,7 @@ fn grant() -> GrantId {
     GrantId::new("grant").unwrap()
 }
 
-/// A state in which alice has many families of one grant, each with the largest payload.
+/// Returns a state in which alice has many families of one grant, each with the largest payload.
 fn with_large_families() -> State {
     let mut state = state();
     for at in 0..LARGE_FAMILIES {
@@ -335,7 +335,7 @@ fn key(at: u64) -> KeyDigest {
     KeyDigest(number(at))
 }
 
-/// A state with many records of the largest size under one index key.
+/// Returns a state with many records of the largest size under one index key.
 fn with_large_records() -> State {
     let mut state = state();
     let value = Bytes::from(vec![0; limits::RECORD_VALUE_BYTES_MAX]);

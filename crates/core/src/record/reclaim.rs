@@ -10,7 +10,7 @@ use crate::limits;
 use crate::rows::keys::{self, kind};
 use crate::tables::RowsResult;
 
-/// The result of a visit.
+/// Row counts from one sweep visit to a record or cut.
 #[derive(Default)]
 pub(crate) struct Visit {
     /// Number of records that were read, without the visited row itself.
@@ -19,7 +19,7 @@ pub(crate) struct Visit {
     pub(crate) reclaimed: u32,
 }
 
-/// Visits the row `target`, which is due by the index entry `entry`.
+/// Visits the row `target`, whose expiry index entry `entry` is due.
 pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
     match target[0] {
         kind::RECORD => forget(ctx, entry, target),
@@ -27,7 +27,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsR
     }
 }
 
-/// A record has exactly one entry in the expiry index. When that is due, the record can be removed.
+/// Removes a record whose entry in the expiry index is due. Each record has exactly one such entry.
 fn forget(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
     let (id, kind, key) = keys::record::record_of(target).expect("only records are due as such");
     let bytes = ctx.tables.get(target)?;
@@ -35,7 +35,8 @@ fn forget(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visi
     let own = row.as_ref().and_then(RecordRow::forgotten_at).map(|due| keys::expiry(due, target));
     let is_own = own.as_deref() == Some(entry);
     let (Some(bytes), Some(row), true) = (bytes, row, is_own) else {
-        // An older release has moved this entry when it set the clock back. It would stop here.
+        // An older release moved this entry when it set the clock back. That release would halt
+        // here.
         ctx.remove(entry)?;
         own.map_or(Ok(()), |own| ctx.write(own, &()))?;
         return Ok(Visit::default());

@@ -35,35 +35,35 @@ pub(crate) struct RecordRow {
     pub(crate) origin: Position,
     pub(crate) authenticated_at: Option<Position>,
     pub(crate) expires_at: Option<UnixMs>,
-    /// Whether reads return it after its expiry.
+    /// Whether reads still return the record after it has expired.
     pub(crate) keep: bool,
-    /// Its index keys, ascending.
+    /// The record's index keys, in ascending order.
     pub(crate) index: Vec<IndexKey>,
     pub(crate) roots: RecordRoots,
-    /// The position since which it has these roots. A session or family that was created later with
-    /// the same id is a different one.
+    /// The position since which the record has had these roots. A session or family created later
+    /// with the same id is not its root.
     pub(crate) rooted: Position,
-    /// The family that it belongs to, or that was created from it.
+    /// The family that the record belongs to, or that was created from the record.
     pub(crate) family: Option<FamilyId>,
     /// Sorted by name.
     pub(crate) preconditions: Vec<Precondition>,
-    /// When it was consumed. Since then it is a tombstone.
+    /// When the record was consumed and became a tombstone.
     pub(crate) consumed_at: Option<UnixMs>,
-    /// Whether it was deleted, and is only kept because it was consumed.
+    /// Whether the record was deleted, and remains only as the tombstone of its consumption.
     pub(crate) deleted: bool,
     /// Whether the consumer left the value for later reads.
     pub(crate) value_kept: bool,
-    /// Its idle lifetime. `expires_at` is then the end without further use.
+    /// The idle lifetime. If set, `expires_at` is the expiry time without further use.
     pub(crate) idle: Option<DurationMs>,
-    /// When it expires even if it is used. Only set with an idle lifetime.
+    /// The absolute expiry time, regardless of use. Only set with an idle lifetime.
     pub(crate) last: Option<UnixMs>,
-    /// Position of the command that gave its end, if that was before `rooted`. This and the next
-    /// two fields are only needed when the clock is set back.
+    /// The position of the command that set the expiry, if earlier than `rooted`. This field and
+    /// the next two are only needed when the clock is set back.
     pub(crate) end_set: Option<Position>,
-    /// Whether the caller gave the end as a time by its own clock, not as a lifetime.
+    /// Whether the caller gave the expiry as a timestamp rather than a lifetime.
     pub(crate) is_end_absolute: bool,
-    /// When its idle lifetime was restarted, if `last` has cut that short. Otherwise the time
-    /// follows from `expires_at`.
+    /// When the idle lifetime was restarted, if `last` has capped it. Otherwise the time is derived
+    /// from `expires_at`.
     pub(crate) renewed_at: Option<UnixMs>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct RecordRow {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct IndexKey {
     pub(crate) digest: KeyDigest,
-    /// The position since which the record has it. Cuts on the key are compared with it.
+    /// The position at which the record got this key. Only later cuts on the key affect the record.
     pub(crate) since: Position,
 }
 
@@ -89,7 +89,8 @@ impl RecordRow {
         assert!(ends, "cutoffs would be forgotten before it");
     }
 
-    /// Returns its roots as if it were a login. Use [`super::logins::stored_roots`] instead.
+    /// Returns the roots as if the record were a login. Use [`super::logins::stored_roots`]
+    /// instead.
     pub(super) fn roots(&self) -> Roots<'_> {
         Roots {
             itself: RootsOwner::Record,
@@ -106,13 +107,14 @@ impl RecordRow {
         }
     }
 
-    /// Whether it lasts until it is deleted, like a registered client. A record with an end, a root
-    /// or a family can stand for a login, so it never returns from a backup.
+    /// Returns whether the record lasts until it is deleted, like a registered client. A record
+    /// with an expiry, a root or a family may represent a login, so it is never restored from a
+    /// backup.
     pub(crate) fn is_lasting(&self) -> bool {
         self.expires_at.is_none() && self.roots.is_empty() && self.family.is_none()
     }
 
-    /// When the row can be removed; `None`: never by itself.
+    /// Returns when the sweep may remove the row, or `None` if it never may.
     ///
     /// The store remembers that a record was consumed as long as the record would have existed, and
     /// one retention longer.
@@ -129,7 +131,7 @@ impl RecordRow {
         }
     }
 
-    /// The idle lifetime and a quarter more, so that not every use needs a write.
+    /// Returns the idle lifetime plus a quarter, so that not every use needs a write.
     fn idle_span(&self) -> Option<DurationMs> {
         self.idle.map(|idle| DurationMs(idle.0 + idle.0 / 4))
     }
@@ -145,14 +147,14 @@ impl RecordRow {
         }
     }
 
-    /// When the idle lifetime was restarted, if there is one and the row shows it.
+    /// Returns when the idle lifetime was last restarted, if known.
     pub(crate) fn last_renewal(&self) -> Option<UnixMs> {
         let idle_end = self.expires_at.filter(|_| self.expires_at != self.last);
         self.renewed_at.or(idle_end.zip(self.idle_span()).map(|(end, span)| end.minus(span)))
     }
 
-    /// Whether a use at `now` must be written: otherwise the record might expire before its idle
-    /// lifetime has passed.
+    /// Returns whether a use at `now` must be written: otherwise the record might expire before its
+    /// idle lifetime has passed.
     pub(crate) fn to_renew(&self, now: UnixMs) -> bool {
         let (Some(idle), Some(ends_at)) = (self.idle, self.expires_at) else { return false };
         now < ends_at && ends_at < now.plus(idle) && self.last.is_none_or(|last| ends_at < last)
@@ -162,14 +164,14 @@ impl RecordRow {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
-    /// The family to whose subject it belongs: its root or, if no root leads to a subject, the
-    /// family that it is about.
+    /// Returns the family that determines the record's subject: its root family or, if no root
+    /// leads to a subject, its associated family.
     pub(crate) fn owning_family(&self) -> Option<FamilyId> {
         let RecordRoots { subject, session, family, .. } = &self.roots;
         family.or(self.family.filter(|_| subject.is_none() && session.is_none()))
     }
 
-    /// The names under which the index by subject lists it.
+    /// Returns the names under which the subject index lists the record.
     pub(crate) fn names(&self) -> Vec<NameDigest> {
         let RecordRoots { subject, session, .. } = &self.roots;
         let names = [
@@ -180,7 +182,7 @@ impl RecordRow {
         names.into_iter().flatten().collect()
     }
 
-    /// Returns the keys of its entries in all other indexes.
+    /// Returns the keys of the record's entries in all indexes except the subject index.
     pub(crate) fn entries(
         &self,
         id: &TenantId,
@@ -193,7 +195,7 @@ impl RecordRow {
         if let Some(at) = self.forgotten_at() {
             entries.push(keys::expiry(at, &keys::record(id, kind, key)));
         }
-        if let (Some(at), true, None) = (self.expires_at, self.keep, self.consumed_at) {
+if let Some(at) = self.expires_at && self.keep && self.consumed_at.is_none() {
             entries.push(keys::record::kept(id, kind, at, key));
         }
         entries

@@ -16,7 +16,7 @@ use crate::tenant::Tenant;
 /// How long before its time of issue a verifier may accept a proof, because clocks differ.
 const PROOF_SKEW: DurationMs = DurationMs::from_secs(60);
 
-/// A proof that was presented, until it expires.
+/// The row that remembers a presented proof until the proof expires.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Seen {
     pub(crate) expires_at: UnixMs,
@@ -45,7 +45,7 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
     Ok(Done::Fresh)
 }
 
-/// Whether a proof may have been presented between a backup and its restore.
+/// Returns whether a proof may have been presented between a backup and its restore.
 fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
     let Some(restored) = tenant.restored.as_ref().filter(|restored| !restored.kept) else {
         return false;

@@ -33,7 +33,7 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     Refusal::check_version(command.version, old.version)?;
     let end = ends_at(ctx, command.lifetime, command.ends_at)?;
     if let (Some(at), None) = (old.expires_at.filter(|at| ctx.now >= *at), end) {
-        // It is kept for collection. A use alone does not make it valid again.
+        // The expired record is only kept for collection. Using it does not make it valid again.
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
     if !command.changes() && !old.to_renew(ctx.now) {
@@ -42,7 +42,7 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     let mut row = old.clone();
     if command.changes() {
         row.version = row.version.saturating_add(1);
-        // All of its roots are active, so they are still the same ones as before.
+        // All roots of the record are active, so none has been replaced.
         row.rooted = ctx.position;
     }
     if let Some(value) = &command.value {

@@ -9,7 +9,7 @@ use crate::rows::keys;
 use crate::tables::{Pages, RowsResult};
 use crate::tenant::TenantRows;
 
-/// Decides which records a read by an index key returns: [`one`] or [`to_delete`].
+/// Decides which records a read by an index key returns: [`get`] or [`get_deletable`].
 type ReadOne = fn(TenantRows<'_>, &RecordKind, &KeyDigest) -> RowsResult<Option<RecordView>>;
 
 fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
@@ -42,7 +42,7 @@ pub(crate) fn one(
     Ok(loaded.and_then(|loaded| loaded.shown(rows.now).map(|row| view(kind, key, row, rows.now))))
 }
 
-/// Returns the record under `key` if there is one to delete: a suspended one, too.
+/// Returns the record under `key` if it can be deleted, even if it is suspended.
 pub(crate) fn to_delete(
     rows: TenantRows<'_>,
     kind: &RecordKind,

@@ -5,7 +5,7 @@ use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
 use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
 
-/// Whether a new end replaces the old one.
+/// Returns whether the condition `when` allows the new expiry to replace the old expiry.
 pub(super) fn replaces_end(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
     match when {
         EndWhen::Always => true,
@@ -99,7 +99,8 @@ impl Runnable for AnyCommand {
     }
 }
 
-/// -2: there is no such key. -1: it never ends.
+/// Replies with the key's converted expiry time, -2 if the key is missing, or -1 if it never
+/// expires.
 fn time(
     keys: &mut Draft<'_>,
     name: &bytes::Bytes,

@@ -1,4 +1,4 @@
-//! `RunKeys`: runs commands over a draft, and has their changes written.
+//! `RunKeys`: runs commands on a draft, and writes their changes.
 
 use super::draft::{Draft, Run, Stop};
 use super::owner::{Assignment, OwnedChanges};
@@ -63,25 +63,25 @@ pub(crate) fn run(
     }
 }
 
-/// What the first steps of a command answer and change.
+/// The replies and changes of the steps that fit in one log entry.
 #[derive(Default)]
 struct Plan {
     answers: Vec<RedisAnswer>,
-    /// `Some(true)`: all databases.
+    /// Set after a flush: `true` for all databases, `false` for this database.
     flushed: Option<bool>,
     changes: OwnedChanges,
     notices: Vec<KeyNotice>,
 }
 
-/// Runs as many steps as can be written together. A refusal is that of the first step, or of all
-/// steps if they are wanted whole. `work` becomes that of the longest attempt.
+/// Runs as many steps as can be written together. A refusal applies to the first step, or to all
+/// steps if the command is atomic. Sets `work` to the cost of the most expensive attempt.
 fn plan(
     ctx: &Context<'_>,
     rows: DatabaseRows<'_>,
     command: &RunKeys,
     work: &mut Work,
 ) -> Result<Plan, Stop> {
-    // A pipeline continues in another entry, so that others get their turn.
+    // A long pipeline continues in another entry, so that it doesn't starve other requests.
     let (max, enough) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
         (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
         (true, true) => (Work::COMMAND, Work::COMMAND),

@@ -1,4 +1,4 @@
-//! Hashes, lists, sets and sorted sets, as commands work on them.
+//! The in-memory form of hashes, lists, sets and sorted sets.
 //!
 //! A small collection is stored in the row of its key. A larger one moves into [pages](tree), and
 //! stays there. Commands see no difference: to them, each collection consists of two trees.
@@ -8,7 +8,7 @@
 //! | set | name | – |
 //! | list | value; no name, so it stays where it is put | – |
 //! | sorted set | name, and the score as `number` | the score as `order` |
-//! | hash | name, value, and its end as `number` | that end, and where it was set as `number` |
+//! | hash | name, value, and expiry as `number` | the expiry, and its write's position as `number` |
 //!
 //! In pages, `members` has a digest of each name as its `order`. The cursor of a scan is such a
 //! digest, so it stays valid whatever changes.
@@ -32,7 +32,7 @@ use crate::tables::digest::bytes_digest;
 /// A collection with more members or bytes moves into pages.
 const SMALL_MEMBERS: usize = 128;
 const SMALL_BYTES: usize = 16 * 1024;
-/// The value in the twin of a field whose end the client has named by its own clock.
+/// Marks a field's entry in `ordered` if the client gave the expiry as a timestamp.
 const ABSOLUTE: Bytes = Bytes::from_static(b"@");
 const SIGN: u64 = 1 << 63;
 
@@ -42,20 +42,20 @@ pub(super) struct Collection {
     kind: KeyType,
     members: Tree,
     ordered: Tree,
-    /// As [`KeyValue::bytes`] counts them.
+    /// The size as counted by [`KeyValue::bytes`].
     pub(super) bytes: usize,
     field_ends: Option<FieldEnds>,
-    /// `None`: it has no pages yet, and all of it is in memory.
+    /// The location of the stored pages, or `None` if the collection is entirely in memory.
     pub(super) origin: Option<PagesOrigin>,
     last_page: u64,
 }
 
-/// A number that sorts as the score does. It is never 0.
+/// Encodes a score as a non-zero integer with the same sort order.
 pub(super) fn order_of(score: f64) -> u64 {
     if score.is_sign_negative() { !score.to_bits() } else { score.to_bits() | SIGN }
 }
 
-/// Reverses [`order_of`].
+/// Reverses [`encode_score`].
 pub(super) fn score_of(order: u64) -> f64 {
     f64::from_bits(if order & SIGN == 0 { !order } else { order ^ SIGN })
 }
@@ -86,13 +86,13 @@ impl Member {
         Self { value, ..Self::default() }
     }
 
-    /// The end in the twin of a field, and the position at which it was set.
+    /// Returns the expiry in a field's `ordered` entry, and the position at which it was set.
     pub(super) fn field_end(&self) -> (KeyEnd, Position) {
         let set = Position(if self.value == ABSOLUTE { 0 } else { self.number });
         (KeyEnd { at: UnixMs(self.order), set }, Position(self.number))
     }
 
-    /// Its twin in the second tree, if it has a score or an end.
+    /// Returns the member's entry in the `ordered` tree, if it has a score or an expiry.
     fn twin(&self) -> Option<Self> {
         let twin = || Self { order: self.number, ..Self::named(self.name.clone()) };
         (self.number > 0).then(twin)
@@ -100,7 +100,7 @@ impl Member {
 }
 
 impl Collection {
-    /// A collection without pages. No name may occur twice.
+    /// Creates a collection without pages. Member names must be unique.
     pub(super) fn of(kind: KeyType, members: impl IntoIterator<Item = Member>) -> Self {
         let members: Vec<_> = members.into_iter().map(|it| Member { order: 0, ..it }).collect();
         let bytes = members.iter().map(|member| bytes_of(kind, member)).sum();
@@ -110,7 +110,7 @@ impl Collection {
         Self { kind, members, ordered, bytes, field_ends: None, origin: None, last_page: 0 }
     }
 
-    /// The collection in the row of a key.
+    /// Creates a collection from a value that is stored inline in a key's row.
     pub(super) fn of_value(value: KeyValue) -> Self {
         let kind = value.kind();
         match value {
@@ -122,7 +122,7 @@ impl Collection {
         }
     }
 
-    /// The collection in the pages of the key with this name and last change.
+    /// Opens the paged collection of the key `name`, which was last written at `changed`.
     pub(super) fn stored(kind: KeyType, head: &PagesHead, name: &[u8], changed: Position) -> Self {
         Self {
             kind,
@@ -140,13 +140,13 @@ impl Collection {
         }
     }
 
-    /// Whether it belongs in the row of its key.
+    /// Returns whether the collection can be stored inline in its key's row.
     pub(super) fn is_small(&self) -> bool {
         let fits = self.members.len() <= SMALL_MEMBERS && self.bytes <= SMALL_BYTES;
         fits && self.origin.is_none() && self.field_ends.is_none()
     }
 
-    /// About how many bytes a change writes, besides the pages that exist already.
+    /// Estimates how many bytes a change writes, excluding existing pages.
     pub(super) fn written_bytes(&self) -> usize {
         match (&self.origin, self.is_small()) {
             (Some(_), _) => size_of::<PagesHead>(),
@@ -155,7 +155,7 @@ impl Collection {
         }
     }
 
-    /// A collection without pages, as the value in a row.
+    /// Converts a collection without pages to an inline value.
     pub(super) fn into_value(self) -> KeyValue {
         let all = self.members.into_members().into_iter();
         match self.kind {
@@ -169,7 +169,7 @@ impl Collection {
         }
     }
 
-    /// Its head and its changed pages. It takes the id if it has none yet.
+    /// Returns the head and the changed pages. Uses `new_id` if the collection has no pages yet.
     fn into_pages(mut self, new_id: PagesId) -> (PagesHead, PageChanges) {
         if self.origin.is_none() && self.kind != KeyType::List {
             let placed = |member: Member| Member { order: digest_of(&member.name), ..member };

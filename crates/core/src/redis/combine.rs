@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
 //! An intersection reads all of its smallest set, and a difference all of its first one. The other
-//! sets are only asked for those members, so they may have any size.
+//! sets are only probed for those members, so they may have any size.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ fn aggregate_scores(aggregate: Aggregate, one: f64, other: f64) -> f64 {
     }
 }
 
-/// Combines sets. The scores mean nothing.
+/// Combines plain sets. The returned scores are meaningless.
 pub(super) fn combine_sets(
     keys: &mut Draft<'_>,
     names: &[Bytes],

@@ -4,8 +4,8 @@
 //! becomes of the changes: apply writes them, reads have none, and a script's commands become an
 //! entry, with what the script read as guards.
 //!
-//! A command that spends the draft's budget may have done half of its work. Its answer is
-//! [`RedisError::TooCostly`], and the draft's changes must then be dropped.
+//! A command that exhausts the draft's budget may be only partly applied. Its reply is
+//! [`RedisError::TooCostly`], and the caller must discard the draft's changes.
 
 mod collections;
 mod suspended;
@@ -30,35 +30,36 @@ use crate::tables::{RowsResult, TablesError};
 
 /// Finds the keys of a database.
 pub trait KeySource {
-    /// The row of a key, even if the key doesn't exist any more.
+    /// Returns the row of a key, even if the key has expired or was revoked.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below can't answer.
+    /// Returns [`TablesError`] if the underlying store fails.
     fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError>;
 
-    /// The row of a page.
+    /// Returns the row of a collection's page.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below can't answer.
+    /// Returns [`TablesError`] if the underlying store fails.
     fn page(&self, origin: &PagesOrigin, number: u64) -> Result<Option<Bytes>, TablesError>;
 
-    /// How many subscribers would receive a message. Only nodes know that, not the state machine.
+    /// Returns how many subscribers would receive a message. The state machine doesn't know them;
+    /// only nodes do.
     fn receivers(&self, _: &ChannelMessage) -> usize {
         0
     }
 }
 
-/// What a draft knows of a key.
+/// The cached state of a key that a draft has accessed.
 #[derive(Default)]
 struct Touched {
-    /// The key now; `None`: there is none.
+    /// The current key, or `None` if it doesn't exist.
     key: Option<Key>,
     is_changed: bool,
-    /// The [`version`] that was read; `None`: there was no such key.
+    /// The [`version`] that was read, or `None` if the key didn't exist.
     seen: Option<Position>,
-    /// Whether `seen` comes from a row. After a flush, no rows are read.
+    /// Whether `read_version` comes from a row. After a flush, no rows are read.
     was_read: bool,
-    /// Whether the key in the row has passed its end.
+    /// Whether the stored key has expired.
     has_ended: bool,
     /// Whether the row is a [suspended] session that no command has logged out.
     is_protected: bool,
@@ -66,14 +67,14 @@ struct Touched {
     has_pages: bool,
     /// The owner in the row, and whether the key existed.
     owner: Option<(KeyOwner, KeyState)>,
-    /// As [`Key::written_bytes`].
+    /// The size as counted by [`Key::written_bytes`].
     bytes: usize,
-    /// The size for whose writing the draft has paid.
+    /// The number of written bytes already charged to the budget.
     bytes_paid: usize,
 }
 
 impl Touched {
-    /// Marks the key as changed, and returns what writing it costs in addition.
+    /// Marks the key as changed, and returns the additional cost of writing it.
     fn change(&mut self, name: &Bytes) -> Work {
         let grown = self.bytes.saturating_sub(self.bytes_paid);
         self.bytes_paid += grown;
@@ -92,17 +93,18 @@ pub struct Draft<'a> {
     pub(super) now: UnixMs,
     pub(super) position: Position,
     touched: BTreeMap<Bytes, Touched>,
-    /// `Some(true)`: all databases of the tenant.
+    /// Set after a flush: `true` for all databases of the tenant, `false` for this database.
     flushed: Option<bool>,
     /// Bytes of the values that were read.
     read: usize,
     budget: Budget,
     level: Level,
-    /// What subscribers receive if the changes are written.
+    /// The notifications to send to subscribers if the changes are written.
     pub(super) notices: Vec<KeyNotice>,
-    /// What commands read in place of a collection that doesn't exist.
+    /// A placeholder that commands read when a collection doesn't exist.
     empty: Option<Collection>,
-    /// What it may cost to search its hashes for their users, if the rules do that.
+    /// The estimated cost of searching the hashes for user ids, if the owner rules require a
+    /// search.
     pub(super) searches: Option<Work>,
     /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
     pub(super) adopted: BTreeMap<Bytes, UnixMs>,
@@ -112,14 +114,14 @@ pub struct Draft<'a> {
     has_suspended: bool,
 }
 
-/// The answers to the first of some commands.
+/// The replies to the commands of a batch that fit within the limits.
 pub(super) struct Run {
     pub(super) answers: Vec<RedisAnswer>,
-    /// The next command ran, too, but there was no room for it. Its changes are in the draft.
+    /// Whether one more command ran and exceeded a limit. The draft includes its changes.
     pub(super) went_too_far: bool,
 }
 
-/// Why a command has no regular answer.
+/// The reason why a command was aborted.
 #[derive(Debug)]
 pub(super) enum Stop {
     Refused(RedisError),
@@ -147,7 +149,7 @@ pub(super) trait Runnable {
 }
 
 impl From<Stop> for Error {
-    /// Outside of commands, only their cost refuses work on keys.
+    /// Converts an abort outside of a Redis command, where cost is the only reason for a refusal.
     fn from(stop: Stop) -> Self {
         match stop {
             Stop::Refused(_) => Refusal::too_costly().into(),
@@ -162,42 +164,39 @@ fn check_value(bytes: usize) -> Result<(), RedisError> {
 }
 
 impl<'a> Draft<'a> {
-    /// A draft over the keys of `source`. `position` is that of the entry, if there is one.
+    /// Creates a draft over the keys of `source`. `position` is the log entry's position, if any.
     #[must_use]
     pub fn new(source: impl KeySource + 'a, now: UnixMs, position: Position) -> Self {
-        let (touched, flushed, notices, empty, searches) = Default::default();
-        let budget = Budget::new(Work::COMMAND);
-        let level = Level::KNOWN;
-        Self {
-            source: Box::new(source),
-            now,
-            position,
-            touched,
-            flushed,
-            read: 0,
-            budget,
-            level,
-            notices,
-            empty,
-            searches,
+Self {
+source: Box::new(source),
+now,
+position,
+touched: BTreeMap::new(),
+flushed: None,
+read: 0,
+budget: Budget::new(Work::COMMAND),
+level: Level::KNOWN,
+notices: Vec::new(),
+empty: None,
+searches: None,
             adopted: BTreeMap::new(),
             owner_rules: &[],
             has_suspended: false,
         }
     }
 
-    /// The same draft with another budget than that of a command.
+    /// Replaces the default budget of one command with `max`.
     pub(super) fn within(self, max: Work) -> Self {
         Self { budget: Budget::new(max), ..self }
     }
 
-    /// The same draft with the rules of another level than the newest.
+    /// Makes the draft follow the rules of `level` instead of the newest level.
     #[must_use]
     pub fn at_level(self, level: Level) -> Self {
         Self { level, ..self }
     }
 
-    /// The budget of all its commands together.
+    /// Returns the budget that all commands of the draft share.
     #[must_use]
     pub fn budget(&self) -> &Budget {
         &self.budget
@@ -207,7 +206,7 @@ impl<'a> Draft<'a> {
     /// keys first does what can be refused. The exception is [`RedisError::TooCostly`].
     ///
     /// # Errors
-    /// [`TablesError`] if the store below can't answer.
+    /// Returns [`TablesError`] if the underlying store fails.
     pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
         let ran = match command {
             _ if command.level() > self.level => Err(RedisError::BeyondLevel.into()),
@@ -228,9 +227,9 @@ impl<'a> Draft<'a> {
             Err(Stop::Failed(error)) => return Err(error),
         };
         let bytes = answer.bytes();
-        // The same value may have been named many times.
+        // A command may request the same value many times.
         let is_too_much = bytes > limits::KEY_READ_BYTES_MAX;
-        // An answer is copied several times on its way.
+        // A reply is copied several times before it reaches the client.
         self.budget.spend(Work::built(2) + Work::read(if is_too_much { 0 } else { 4 * bytes }));
         Ok(match (self.budget.is_spent(), is_too_much) {
             (true, _) => RedisError::TooCostly.into(),
@@ -239,14 +238,14 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// Whether a command was refused because of what it and those before it have read or done.
+    /// Returns whether a command was refused because the draft exceeded its budget or read limit.
     pub(super) fn has_no_room(&self, answer: &RedisAnswer) -> bool {
         let has_read_too_much = self.read > limits::KEY_READ_BYTES_MAX;
         self.budget.is_spent() || has_read_too_much && *answer == RedisError::TooMuch.into()
     }
 
-    /// Runs commands as long as there is room for their answers and for what they read, and until
-    /// they have done `enough` work.
+    /// Runs commands until their replies or reads reach the size limits, or their work exceeds
+    /// `soft_limit`.
     pub(super) fn run_all(&mut self, commands: &[RedisCommand], enough: Work) -> RowsResult<Run> {
         let mut answers = Vec::with_capacity(commands.len());
         let mut bytes = 0;
@@ -267,7 +266,8 @@ impl<'a> Draft<'a> {
         Ok(Run { answers, went_too_far: false })
     }
 
-    /// What must still be true for the changes to be correct: all keys that were read.
+    /// Returns a guard for each key that was read. The changes are only valid while all guards
+    /// hold.
     #[must_use]
     pub fn guards(&self) -> Vec<RedisKeyGuard> {
         let read = self.touched.iter().filter(|(_, touched)| touched.was_read);
@@ -275,11 +275,11 @@ impl<'a> Draft<'a> {
             .collect()
     }
 
-    /// Whether the commands have left all keys as they were, and have published nothing.
+    /// Returns whether the commands have left all keys as they were, and have published nothing.
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
         let is_same = |touched: &Touched| {
-            // Deleting what isn't there changes nothing, unless it may return.
+            // Deleting a missing key changes nothing, unless the key could reappear.
             let may_return = touched.owner.is_some() || touched.has_ended;
             let was_absent = touched.seen.is_none() && !may_return;
             !touched.is_changed || was_absent && touched.key.is_none()
@@ -287,7 +287,8 @@ impl<'a> Draft<'a> {
         self.flushed.is_none() && self.notices.is_empty() && self.touched.values().all(is_same)
     }
 
-    /// Whether the commands have changed a session whose logout closes its name.
+    /// Returns whether the commands changed a session whose logout blocks further writes to its
+    /// key.
     #[must_use]
     pub fn may_close_a_name(&self) -> bool {
         self.touched.values().any(|touched| {
@@ -295,16 +296,16 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// The time by which keys end.
+    /// Returns the time against which expiry is checked.
     #[must_use]
     pub fn now(&self) -> UnixMs {
         self.now
     }
 
-    /// Whether nothing has changed since these guards were made: neither rows, nor in this draft.
+    /// Returns whether the guarded keys are unchanged, both in storage and in this draft.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below can't answer.
+    /// Returns [`TablesError`] if the underlying store fails.
     pub fn holds(&mut self, guards: &[RedisKeyGuard]) -> Result<bool, TablesError> {
         for guard in guards {
             match self.touch(&guard.name) {
@@ -318,7 +319,7 @@ impl<'a> Draft<'a> {
         Ok(true)
     }
 
-    /// Pays for work, and ends the command if the budget is spent.
+    /// Charges `work` to the budget, and aborts the command if the budget is exhausted.
     pub(super) fn pay(&self, work: Work) -> Result<(), Stop> {
         self.budget.spend(work);
         if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
@@ -348,7 +349,7 @@ impl<'a> Draft<'a> {
             if let Some(FoundKey { key, state }) = found {
                 let bytes = key.value.bytes();
                 let elements = key.value.elements();
-                // An owner has cutoffs and suspensions.
+                // An owned key also requires reading its owner's cutoff and suspension.
                 let roots = Work::rows(if key.owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
                 touched.has_ended = key.ends_at().is_some_and(|end| end <= self.now);
@@ -366,7 +367,8 @@ impl<'a> Draft<'a> {
                     self.searches = self.searches.map(|before| before + key.search_work());
                     self.read += bytes;
                     touched.bytes = key.written_bytes();
-                    (touched.seen, touched.key) = (Some(version(changed, ended)), Some(key));
+touched.seen = Some(version(changed, ended));
+touched.key = Some(key);
                 }
             }
             self.touched.insert(name.clone(), touched);
@@ -374,7 +376,7 @@ impl<'a> Draft<'a> {
         Ok(self.touched.get_mut(name).expect("it was inserted"))
     }
 
-    /// The key with this name.
+    /// Returns the key `name`, if it exists.
     pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Key>, Stop> {
         self.touch(name)?;
         if self.read > limits::KEY_READ_BYTES_MAX {
@@ -383,7 +385,7 @@ impl<'a> Draft<'a> {
         Ok(self.touched[name].key.as_ref())
     }
 
-    /// The value of a key, which must be a string.
+    /// Returns the value of a string key. Fails if the key has another type.
     pub(super) fn text(&mut self, name: &Bytes) -> Result<Option<&Bytes>, Stop> {
         let Some(key) = self.get(name)? else { return Ok(None) };
         Ok(Some(key.value.text().ok_or(RedisError::WrongType)?))
@@ -404,7 +406,7 @@ impl<'a> Draft<'a> {
         self.pay(writing)
     }
 
-    /// Replaces a key's value, or creates the key. The end stays.
+    /// Replaces a key's value, or creates the key. Preserves its expiry and owner.
     pub(super) fn put_value(&mut self, name: &Bytes, value: KeyValue) -> Result<(), Stop> {
         let (end, owner) = self.get(name)?.map(|it| (it.end, it.owner.clone())).unwrap_or_default();
         self.put(name, Key { owner, ..Key::new(value, end) })
@@ -417,10 +419,10 @@ impl<'a> Draft<'a> {
         Ok(existed)
     }
 
-    /// Removes a key without a notice, and returns it.
+    /// Removes and returns a key without notifying subscribers.
     pub(super) fn take(&mut self, name: &Bytes) -> Result<Option<Key>, Stop> {
         let touched = self.touch(name)?;
-        // A row without a key is removed, too. The subject may be suspended only for a while.
+        // Also remove the row of a hidden key, because its subject may be resumed later.
         let taken = touched.key.take();
         touched.bytes = 0;
         let removal = touched.change(name);
@@ -431,7 +433,7 @@ impl<'a> Draft<'a> {
         Ok(taken)
     }
 
-    /// Notes when a session began. A key without an owner counts as changed, so that it gets one.
+    /// Records when a session began. An unowned key is marked as changed, so that it gets an owner.
     pub(super) fn adopt(&mut self, name: &Bytes, since: UnixMs) -> Result<(), Stop> {
         if since > self.now.plus(limits::ACCESS_SKEW) {
             let words = "ERR the time is in the future: give it in Unix milliseconds";
@@ -455,9 +457,9 @@ impl<'a> Draft<'a> {
         Ok(self.source.receivers(message))
     }
 
-    /// For commands that remove a key or a part of it: deletes the row of a key that has ended or
-    /// is suspended. It would return unchanged if the clock was set back, or its user resumed.
-    /// For a suspended session, [`suspended`] then decides whether the deletion is refused.
+    /// Deletes the row of an expired or suspended key, for commands that remove all or part of a
+    /// key. Otherwise the key would reappear if the clock were set back or its user resumed. For a
+    /// suspended session, [`suspended`] then decides whether the deletion is refused.
     pub(super) fn delete_ended(&mut self, name: &Bytes) -> Result<(), Stop> {
         let level = self.level;
         let touched = self.touch(name)?;
@@ -470,7 +472,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// The same for commands that set an end, if that has passed.
+    /// Calls [`Self::delete_hidden`] if `change` sets an expiry that has already passed.
     pub(super) fn delete_ended_by(&mut self, name: &Bytes, change: EndChange) -> Result<(), Stop> {
         match self.end(change, None) {
             Some(end) if end.at <= self.now => self.delete_ended(name),
@@ -478,7 +480,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Sets or removes the end of a key.
+    /// Sets or removes the expiry of a key, and returns whether the key existed.
     pub(super) fn set_end(&mut self, name: &Bytes, change: EndChange) -> Result<bool, Stop> {
         self.delete_ended_by(name, change)?;
         let Some(old) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
@@ -490,7 +492,8 @@ impl<'a> Draft<'a> {
         match touched.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
             Some(key) => key.end = end,
             None => {
-                (touched.key, touched.bytes) = (None, 0);
+touched.key = None;
+touched.bytes = 0;
                 self.notices.push(KeyNotice::Deleted(name.clone()));
             }
         }
@@ -498,7 +501,7 @@ impl<'a> Draft<'a> {
         Ok(true)
     }
 
-    /// The end after a change.
+    /// Returns the expiry that results from applying `change` to `old`.
     pub(super) fn end(&self, change: EndChange, old: Option<KeyEnd>) -> Option<KeyEnd> {
         match change {
             EndChange::Keep => old,
@@ -516,19 +519,19 @@ impl<'a> Draft<'a> {
         self.budget.spend(Work::visited(self.touched.len()));
         for touched in self.touched.values_mut() {
             touched.is_protected = false;
-            (touched.key, touched.bytes) = (None, 0);
+touched.key = None;
+touched.bytes = 0;
         }
     }
 
-    /// What became of the keys: whether the database was flushed before (`true`: all databases),
-    /// and the changed keys.
+    /// Returns the pending flush (`Some(true)` for all databases), and the keys to write after it.
     pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
         let changed = self.touched.into_iter().filter(|(_, touched)| touched.is_changed);
         let keys = changed.map(|(name, it)| (name, it.key.map(|key| key.packed(self.level))));
         (self.flushed, keys.collect())
     }
 
-    /// The owners that the changed keys had before, if they existed and were read.
+    /// Returns the previous owners of the changed keys that existed and were read.
     pub(super) fn former_owners(&self) -> BTreeMap<Bytes, KeyOwner> {
         let changed = self.touched.iter().filter(|(_, touched)| touched.is_changed);
         let owners = changed.filter_map(|(name, touched)| match &touched.owner {
@@ -538,13 +541,13 @@ impl<'a> Draft<'a> {
         owners.collect()
     }
 
-    /// The names of the sessions whose rows have pages.
+    /// Returns the names of the sessions that are stored in pages.
     pub(super) fn paged_sessions(&self) -> BTreeSet<Bytes> {
         let paged = self.touched.iter().filter(|(_, key)| key.has_pages && key.owner.is_some());
         paged.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Notes the subjects to which changed keys belong, as levels without rules do.
+    /// Assigns the given owners to changed keys. Used at levels that predate owner rules.
     pub(super) fn own(&mut self, owners: &[(Bytes, SubjectId)]) {
         for (name, subject) in owners {
             let Some(touched) = self.touched.get_mut(name) else { continue };

@@ -1,4 +1,4 @@
-//! Commands on the lifetimes of a hash's fields.
+//! Commands on the expiry of hash fields.
 
 use bytes::Bytes;
 
@@ -16,13 +16,13 @@ const NO_FIELD: RedisAnswer = RedisAnswer::Int(-2);
 const NO_END: RedisAnswer = RedisAnswer::Int(-1);
 const DELETED: RedisAnswer = RedisAnswer::Int(2);
 
-/// What a command does to the ends of its fields.
+/// A change to the expiry of hash fields.
 #[derive(Clone, Copy, PartialEq)]
 enum FieldChange {
     Keep,
     Persist,
     EndAt(KeyEnd, Position),
-    /// The new end has passed.
+    /// The new expiry has already passed.
     Delete,
 }
 
@@ -36,7 +36,7 @@ impl FieldChange {
         }
     }
 
-    /// Writes a field, whose `number` is its old end.
+    /// Writes a field with this change applied. `field.number` is its old expiry.
     fn write(self, hash: &mut Members<'_>, field: Member) -> Result<bool, Stop> {
         match self {
             Self::Keep => hash.put(field),
@@ -46,7 +46,8 @@ impl FieldChange {
         }
     }
 
-    /// Changes the fields that exist, if `decide` agrees. It also returns the answer for each.
+    /// Applies the change to existing fields. `decide` returns whether to change a field, and its
+    /// reply.
     fn apply(
         self,
         keys: &mut Draft<'_>,
@@ -54,7 +55,7 @@ impl FieldChange {
         absent: &RedisAnswer,
         decide: impl Fn(&Member) -> (bool, RedisAnswer),
     ) -> CommandResult {
-        // Only a command that deletes may remove a key that has ended.
+        // Only a deleting command may remove an expired key.
         if self != Self::Delete && keys.get(name)?.is_none() {
             return for_each(fields, |_| Ok(absent.clone()));
         }

@@ -1,7 +1,7 @@
 //! `FLUSHDB`: deletes all keys of a database with one row.
 //!
-//! From its position on, readers ignore all keys whose last change is older. The sweep then removes
-//! their rows, and after the last one the row of the flush.
+//! Readers ignore all keys that were last changed before the flush's position. The sweep then
+//! removes their rows, and finally the flush's own row.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use crate::limits;
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 
-/// Keys that a sweep reads at once.
+/// The number of keys that the sweep reads per batch.
 const PAGE_ROWS: usize = 8;
 
 /// The deletion of all keys of a database.
@@ -27,13 +27,13 @@ pub(crate) struct Flush {
     swept: Option<Bytes>,
 }
 
-/// Keys whose last change is older than this position were flushed.
+/// Returns the position of the pending flush. Keys last changed before it count as deleted.
 pub(super) fn position(tables: &dyn ReadTables, id: &TenantId, db: u8) -> RowsResult<Position> {
     let flush: Option<Flush> = read_row(tables, &keys::redis::flush(id, db))?;
     Ok(flush.map_or(Position::default(), |flush| flush.position))
 }
 
-/// Whether the key with this row was flushed.
+/// Returns whether the key with this row was flushed.
 pub(crate) fn has_removed(tables: &dyn ReadTables, key: &[u8], head: &KeyHead) -> RowsResult<bool> {
     let Some(key) = keys::redis::RedisKey::of(key) else { return Ok(false) };
     Ok(head.changed < position(tables, &key.tenant, key.db)?)
@@ -76,7 +76,9 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
             }
         }
         let Some((last, _)) = found.last().filter(|_| found.len() == page) else { break false };
-        (from, flush.swept, left) = (keys::behind(last), Some(last.clone()), left - page);
+from = keys::behind(last);
+flush.swept = Some(last.clone());
+left -= page;
         if left == 0 || ctx.tables.is_spent() {
             break true;
         }

@@ -85,7 +85,7 @@ impl Runnable for HashCommand {
     }
 }
 
-/// Sets a field, which keeps its end.
+/// Sets a field's value, and preserves its expiry.
 fn set_value(
     keys: &mut Draft<'_>,
     name: &Bytes,
@@ -107,7 +107,7 @@ pub(super) fn names(members: Vec<&Member>) -> Vec<RedisAnswer> {
     members.into_iter().map(|member| RedisAnswer::Text(member.name.clone())).collect()
 }
 
-/// A list with one answer for each name.
+/// Builds a list with one reply for each name.
 pub(super) fn for_each(
     names: &[Bytes],
     answer: impl FnMut(&Bytes) -> CommandResult,
@@ -115,7 +115,7 @@ pub(super) fn for_each(
     names.iter().map(answer).collect::<Result<_, _>>().map(RedisAnswer::List)
 }
 
-/// One step of a scan.
+/// Builds the reply to a scan: the next cursor and the batch of results.
 pub(super) fn page(next: u64, found: Vec<RedisAnswer>) -> RedisAnswer {
     RedisAnswer::List(vec![RedisAnswer::Text(next.to_string().into()), RedisAnswer::List(found)])
 }

@@ -13,7 +13,7 @@ use crate::codec::decode_row;
 use crate::ids::{Position, UnixMs};
 use crate::tables::{ReadTables, RowsResult};
 
-/// The fields of a [`super::StoredKey`], in their order.
+/// A [`super::StoredKey`] with its value skipped. The field order must match.
 #[derive(Deserialize)]
 #[serde(rename(deserialize = "StoredKey"))]
 pub(crate) struct KeyHead {
@@ -26,7 +26,7 @@ pub(crate) struct KeyHead {
     long_name: Option<Bytes>,
 }
 
-/// The variants of a [`super::KeyValue`], in their order.
+/// A [`super::KeyValue`] with its contents skipped. The variant order must match.
 #[derive(Deserialize)]
 #[serde(rename = "KeyValue")]
 enum SkippedValue {
@@ -58,14 +58,14 @@ impl Visitor<'_> for SkippedBytes {
 }
 
 impl KeyHead {
-    /// Decodes a row, and pays for the elements that it skips.
+    /// Decodes a row, and charges the budget for the skipped elements.
     pub(crate) fn decode(tables: &dyn ReadTables, row: &[u8]) -> RowsResult<Self> {
         let head: Self = decode_row(row)?;
         tables.spend(Work::visited(head.elements()));
         Ok(head)
     }
 
-    /// The name of the key whose row's key ends with these bytes.
+    /// Returns the key's full name, given the name part of its row key.
     pub(super) fn name<'a>(&'a self, in_key: &'a [u8]) -> &'a [u8] {
         self.long_name.as_deref().unwrap_or(in_key)
     }
@@ -83,7 +83,7 @@ impl KeyHead {
         }
     }
 
-    /// The type of the value.
+    /// Returns the type of the value.
     pub(super) fn kind(&self) -> KeyType {
         match self.value {
             SkippedValue::Text(_) => KeyType::Text,

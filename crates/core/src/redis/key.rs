@@ -11,7 +11,7 @@ use crate::limits;
 pub(super) struct Key {
     /// Empty while there is a `collection`.
     pub(super) value: KeyValue,
-    /// Its members, if they are in pages or a command has needed them.
+    /// The members, if they are stored in pages or a command has unpacked them.
     pub(super) collection: Option<Box<Collection>>,
     pub(super) end: Option<KeyEnd>,
     pub(super) owner: Option<KeyOwner>,
@@ -27,22 +27,22 @@ impl Key {
         Self { value: row.value, collection, end: row.end, owner: row.owner }
     }
 
-    /// Where its pages were found, if it has any.
+    /// Returns the location of the key's pages, if it has any.
     pub(super) fn origin(&self) -> Option<&PagesOrigin> {
         self.collection.as_ref()?.origin.as_ref()
     }
 
-    /// Its size as limits count it.
+    /// Returns the size that counts towards the limits.
     pub(super) fn bytes(&self) -> usize {
         self.collection.as_ref().map_or_else(|| self.value.bytes(), |it| it.bytes)
     }
 
-    /// About how many bytes a change writes, besides the pages that exist already.
+    /// Estimates how many bytes a change writes, excluding existing pages.
     pub(super) fn written_bytes(&self) -> usize {
         self.collection.as_ref().map_or_else(|| self.value.bytes(), |it| it.written_bytes())
     }
 
-    /// About what it costs to look for a user in all its pages.
+    /// Estimates the cost of searching all pages for a user id.
     pub(super) fn search_work(&self) -> Work {
         match (&self.value, self.origin().map(|origin| origin.bytes)) {
             (KeyValue::Hash(_), Some(bytes @ ..=limits::KEY_VALUE_BYTES_MAX)) => {
@@ -52,7 +52,8 @@ impl Key {
         }
     }
 
-    /// The members of a key that is no string.
+    /// Returns the key's collection, unpacking an inline value if needed. The key must not be a
+    /// string.
     pub(super) fn unpack(&mut self) -> &mut Collection {
         self.collection.get_or_insert_with(|| {
             let empty = KeyValue::empty(self.value.kind());
@@ -60,7 +61,7 @@ impl Key {
         })
     }
 
-    /// The key as it is written: it keeps its `collection` only if that belongs in pages.
+    /// Prepares the key for writing: moves its `collection` inline unless it belongs in pages.
     pub(super) fn packed(mut self, level: Level) -> Self {
         if let Some(small) =
             self.collection.take_if(|pages| pages.is_small() || level < Level::OF_PAGED_COLLECTIONS)
@@ -72,7 +73,7 @@ impl Key {
 }
 
 impl StoredKey {
-    /// The collection in its pages, if it has any.
+    /// Returns the key's paged collection, if it has one.
     pub(super) fn collection(&self, name: &[u8]) -> Option<Collection> {
         Some(Collection::stored(self.value.kind(), self.pages.as_ref()?, name, self.changed))
     }

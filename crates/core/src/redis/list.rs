@@ -10,7 +10,7 @@ use super::row::KeyType::List;
 use crate::command::{ListCommand, RedisError};
 use crate::reply::RedisAnswer;
 
-/// The indexes from one to another, both included. Negative ones count from the end.
+/// Resolves an inclusive Redis index range. Negative indexes count from the end.
 pub(super) fn span(from: i64, to: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let place = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
@@ -24,7 +24,7 @@ fn index(index: i64, len: usize) -> Option<usize> {
     usize::try_from(place).ok().filter(|place| *place < len)
 }
 
-/// Removes up to `count` elements at one end, and returns them from that end on.
+/// Pops up to `count` elements from one end, and returns them in pop order.
 fn take(list: &mut Members<'_>, count: usize, front: bool) -> Result<Vec<Bytes>, Stop> {
     let len = list.len()?;
     if front {
@@ -42,7 +42,8 @@ fn element(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, Stop> {
     Ok(found.first().map(|element| element.value.clone()))
 }
 
-/// The indexes of a value from one end: at most `max`, among `looks_max` elements. 0: no limit.
+/// Returns up to `max` indexes of `value`, comparing at most `compared_max` elements. 0 is
+/// unlimited.
 fn find(
     list: &Members<'_>,
     value: &Bytes,
@@ -105,7 +106,7 @@ impl Runnable for ListCommand {
                 let moved = element(&keys.members(from, List)?, if *from_front { 0 } else { -1 })?;
                 let Some(moved) = moved else { return Ok(RedisAnswer::Nil) };
                 if from != to {
-                    // First what may be refused: the other key may have another type.
+                    // Push first, because it fails if the destination has another type.
                     keys.edit(to, List, [&moved], |list| push(list, &moved, *to_front))?;
                 }
                 keys.edit(from, List, [], |list| {

@@ -1,4 +1,4 @@
-//! Sums of numbers with fractions, and random choices.
+//! Decimal addition and deterministic random sampling.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::draft::{Draft, Stop};
 use crate::budget::Work;
 use crate::command::{RedisError, float};
 
-/// Adds to the number in a text, which may have any number of digits. Without a text, it is 0.
+/// Adds `by` to the number in `text`, which may have any length. A missing text counts as 0.
 pub(super) fn add_float(
     keys: &Draft<'_>,
     text: Option<&Bytes>,
@@ -22,23 +22,23 @@ pub(super) fn add_float(
     Ok(sum(old, by).ok_or(RedisError::NotFinite)?.into())
 }
 
-/// Adds two numbers as one does with pencil and paper: 0.1 and 0.2 are 0.3. `None`: the sum is not
-/// a finite number.
+/// Adds two numbers with decimal rounding, so 0.1 + 0.2 is 0.3. Returns `None` if the sum is not
+/// finite.
 fn sum(one: f64, other: f64) -> Option<String> {
     let sum = Some(one + other).filter(|sum| sum.is_finite())?;
     let places = |number: f64| number.to_string().split_once('.').map_or(0, |(_, rest)| rest.len());
-    // The exact sum has no more places than its parts.
+    // The exact sum has no more decimal places than its operands.
     let text = format!("{sum:.*}", places(one).max(places(other)));
     let text =
         if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
     Some(if text == "-0" { "0".to_owned() } else { text.to_owned() })
 }
 
-/// Numbers that follow from a random one (SplitMix64), so that all replicas choose alike.
+/// A seeded SplitMix64 generator, so that all replicas make the same random choices.
 pub(super) struct SeededRandom(pub(super) u64);
 
 impl SeededRandom {
-    /// A number below `sides`.
+    /// Returns a random number in `0..bound`.
     fn below(&mut self, sides: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -48,9 +48,9 @@ impl SeededRandom {
         ((u128::from(mixed) * sides as u128) >> 64) as usize
     }
 
-    /// The indexes below `len` in a random order: each once, or without end if it `repeats`.
+    /// Returns a random permutation of `0..len`, or endless random picks if `repeats` is set.
     pub(super) fn indexes(mut self, len: usize, repeats: bool) -> impl Iterator<Item = usize> {
-        // The shuffle of Fisher and Yates, of which only the exchanged places are kept.
+        // A lazy Fisher-Yates shuffle that stores only the swapped indexes.
         let mut moved = BTreeMap::new();
         (0..if repeats { usize::MAX } else { len }).map(move |at| {
             if repeats {

@@ -1,4 +1,4 @@
-//! The user of a key. A key that belongs to a subject is gone when the subject is revoked.
+//! Key ownership. Revoking a subject removes the keys that it owns.
 //!
 //! ```text
 //!  final value ─▶ formats ─▶ finding ─▶ assign ─▶ the owner in the key's row

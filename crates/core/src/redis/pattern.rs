@@ -1,15 +1,15 @@
-//! Patterns for names of keys: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a character that is meant
-//! itself.
+//! Glob patterns for key names: `*`, `?`, `[a-z]`, `[^a]`, and `\` to escape a character.
 
 use crate::budget::{Budget, Work};
 
-/// Whether a text matches a pattern. That can take as many steps as the product of their lengths,
-/// which the budget pays for. Once it is spent, nothing matches: the command must be refused.
+/// Returns whether `text` matches `pattern`. Each step, up to the product of their lengths, is
+/// charged to the budget. Once the budget is exhausted nothing matches, and the caller must refuse
+/// the command.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
     let mut at = 0;
     let mut read = 0;
-    // Where the pattern continues after the last `*`, and the text after what that stands for.
+    // The backtracking point: the offsets in the pattern and text after the last `*`.
     let mut star = None;
     while !budget.is_spent() {
         budget.spend(Work::pattern(1));
@@ -23,18 +23,20 @@ pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
         }
         let len = text.get(read).and_then(|byte| first_matches(&pattern[at..], *byte, budget));
         if let Some(len) = len {
-            (at, read) = (at + len, read + 1);
+at += len;
+read += 1;
             continue;
         }
-        // The last `*` stands for one byte more.
+        // Backtrack: let the last `*` match one more byte.
         let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else { return false };
-        (at, read) = (after, from + 1);
+at = after;
+read = from + 1;
         star = Some((at, read));
     }
     false
 }
 
-/// Whether a byte matches the first element of a pattern. Returns the length of that element.
+/// Returns the length of the pattern's first element if it matches `byte`.
 fn first_matches(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
@@ -49,7 +51,7 @@ fn first_matches(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
     }
 }
 
-/// Whether a byte is in the class that begins behind `[`, and the length of the rest of the class.
+/// Returns whether `byte` is in the character class after `[`, and the class's remaining length.
 fn class(rest: &[u8], byte: u8) -> (bool, usize) {
     let excludes = rest.first() == Some(&b'^');
     let mut at = usize::from(excludes);
@@ -111,7 +113,7 @@ mod tests {
         }
     }
 
-    /// Whether the text matches, and whether the budget is spent afterwards.
+    /// Returns whether the text matches, and whether the budget is spent afterwards.
     fn try_long(pattern: &str, text: &str) -> (bool, bool) {
         let budget = Budget::new(Work::STEP);
         let is = matches(pattern.as_bytes(), text.as_bytes(), &budget);

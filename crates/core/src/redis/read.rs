@@ -25,7 +25,7 @@ use crate::tenant::{Tenant, TenantRows};
 pub(super) struct DatabaseRows<'a> {
     pub(super) rows: TenantRows<'a>,
     pub(super) db: u8,
-    /// Keys whose last change is older were deleted together.
+    /// The position of the pending flush. Keys last changed before it count as deleted.
     flushed: Position,
 }
 
@@ -47,13 +47,13 @@ impl<'a> DatabaseRows<'a> {
         head.changed < self.flushed
     }
 
-    /// The head of a key's row, even if the key doesn't exist any more.
+    /// Returns the head of a key's row, even if the key has expired or was revoked.
     pub(super) fn head(&self, name: &[u8]) -> RowsResult<Option<KeyHead>> {
         let row = self.rows.tables.get(&keys::redis::key(self.rows.id(), self.db, name))?;
         row.map(|row| KeyHead::decode(self.rows.tables, &row)).transpose()
     }
 
-    /// The head of a row, if its key exists.
+    /// Returns the head of a row if its key exists.
     fn existing(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
         let head = KeyHead::decode(self.rows.tables, row)?;
         Ok((self.state_of_head(&head)? == KeyState::Exists).then_some(head))
@@ -76,7 +76,7 @@ impl<'a> DatabaseRows<'a> {
         })
     }
 
-    /// A key's [`version`], if the key exists.
+    /// Returns a key's [`version`] if the key exists.
     fn changed(&self, name: &[u8]) -> Result<Option<Position>, Error> {
         if self.rows.tables.is_spent() {
             return Err(Refusal::too_costly().into());
@@ -90,7 +90,7 @@ impl<'a> DatabaseRows<'a> {
         Ok(Some(version(head.changed, ended)))
     }
 
-    /// Whether nothing has changed since these guards were made.
+    /// Returns whether all guarded keys are unchanged.
     pub(super) fn hold(&self, guards: &[RedisKeyGuard]) -> Result<bool, Error> {
         for guard in guards {
             if self.changed(&guard.name)? != guard.changed {
@@ -115,7 +115,7 @@ impl KeySource for DatabaseRows<'_> {
     }
 }
 
-/// The head of a row whose key exists, or is only revoked or suspended with its owner.
+/// Returns the head of a key that is neither expired nor flushed, even if revoked or suspended.
 pub(crate) fn unexpired_head(
     rows: TenantRows<'_>,
     db: u8,
@@ -126,12 +126,12 @@ pub(crate) fn unexpired_head(
     Ok((DatabaseRows::open(rows, db)?.state_of_head(&head)? != KeyState::Over).then_some(head))
 }
 
-/// Answers commands that only read, in order. If the answers or the values take much memory, only
-/// the first ones, but at least one. The same after a step's work, unless they are wanted `whole`.
+/// Runs read-only commands in order, and returns at least the first reply. Stops early if the
+/// replies or values get too large or, unless `whole` is set, after one step's work.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::LimitReached`] for their cost.
-/// Failed if the rows can't be read.
+/// Returns [`Refusal::TenantUnknown`], [`Refusal::LimitReached`] if the budget is exceeded, or a
+/// storage error.
 pub fn answer(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -144,7 +144,7 @@ pub fn answer(
     let rows = DatabaseRows::open(known.rows(tables, now), db)?;
     let mut answers = Vec::with_capacity(commands.len());
     let mut bytes = 0;
-    // One for all: a large value that many commands read is decoded once.
+    // Share one draft, so that a large value that many commands read is decoded once.
     let mut draft = Draft::new(rows, now, Position::default());
     for command in commands {
         let answer = draft.run(command)?;
@@ -164,18 +164,18 @@ pub fn answer(
     Ok(answers)
 }
 
-/// Makes the budget of the rows pay for a draft's work. Both have counted the rows that the draft
-/// has read and written, so the budget pays the difference.
+/// Charges a draft's work to the budget of `tables`. Both have counted the draft's row accesses, so
+/// only the difference is charged.
 pub(super) fn pay_for_draft(tables: &dyn ReadTables, work: Work) {
     if let Some(budget) = tables.budget() {
         budget.spend(work - budget.spent());
     }
 }
 
-/// Returns a guard that holds as long as a key stays as it is.
+/// Returns a guard that holds as long as the key is unchanged.
 ///
 /// # Errors
-/// As [`answer`].
+/// Fails if the tenant is unknown, the budget is exceeded, or storage fails.
 pub fn guard(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -191,7 +191,7 @@ pub fn guard(
 /// Finds a key, for a [`Draft`] on a node.
 ///
 /// # Errors
-/// As [`answer`].
+/// Fails if the tenant is unknown, or storage fails.
 pub fn find(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -203,8 +203,8 @@ pub fn find(
     Ok(DatabaseRows::open(known.rows(tables, now), db)?.find(name)?)
 }
 
-/// Reads a page for a [`Draft`] on a node. `None`: its key has changed since the draft found it, so
-/// the page may not fit the others.
+/// Reads a page for a [`Draft`] on a node. Returns `None` if the key has changed since the draft
+/// read it, because the pages could then be inconsistent.
 ///
 /// # Errors
 /// If the rows can't be read.
@@ -223,10 +223,10 @@ pub fn find_page(
     }
 }
 
-/// Whether nothing has changed since these guards were made.
+/// Returns whether all guarded keys are unchanged.
 ///
 /// # Errors
-/// As [`answer`].
+/// Fails if the tenant is unknown, the budget is exceeded, or storage fails.
 pub fn holds(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -238,33 +238,33 @@ pub fn holds(
     DatabaseRows::open(known.rows(tables, now), db)?.hold(guards)
 }
 
-/// A part of all keys of a database.
+/// One page of a scan over the keys of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPage {
     /// Names and types.
     pub keys: Vec<(Bytes, KeyType)>,
-    /// How many of these keys have an end.
+    /// The number of keys on this page that have an expiry.
     pub ending: usize,
-    /// Where the next page begins; 0: this was the last one.
+    /// The cursor of the next page, or 0 after the last page.
     pub next: u64,
 }
 
 impl KeyPage {
-    /// About what part of all keys is on this page and the ones before it.
+    /// Estimates the fraction of all keys scanned so far.
     #[must_use]
     pub fn progress(&self) -> f64 {
         if self.next == 0 { 1.0 } else { self.next as f64 / keys::redis::PLACES as f64 }
     }
 }
 
-/// Names that can share a place. Places have 48 bits, so hardly any two names do.
+/// The maximum number of names with the same hash. Hashes have 48 bits, so collisions are rare.
 const NEIGHBOURS_MAX: usize = 1_000;
 
-/// Returns the keys from a place on. It reads about `rows_max` rows, so the page may have fewer
-/// keys. Keys that exist during the whole scan are on at least one of its pages.
+/// Returns a page of keys starting at `cursor`. Reads about `rows_max` rows, so the page may have
+/// fewer keys. A key that exists during the whole scan is returned at least once.
 ///
 /// # Errors
-/// As [`answer`].
+/// Fails if the tenant is unknown, or storage fails.
 pub fn page(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -283,7 +283,7 @@ pub fn page(
     if let Some((last, _)) = found.last().filter(|_| found.len() >= rows_max)
         && let Some(RedisKey { place, .. }) = RedisKey::of(last)
     {
-        // All names of one place are on one page, since the cursor can't point between them.
+        // Names with the same hash share a page, since the cursor can't point between them.
         let next = keys::redis::from_place(tenant, db, place + 1);
         page.next = if next.is_some() { place + 1 } else { 0 };
         let to = next.unwrap_or(end);
@@ -294,7 +294,7 @@ pub fn page(
         let head = KeyHead::decode(tables, bytes)?;
         let state = rows.state_of_head(&head)?;
         if state == KeyState::Exists || includes_suspended && state == KeyState::Suspended {
-            // A part of the key would keep all that was read with it in memory.
+            // Copy the name, because a slice would keep the whole read buffer alive.
             page.keys.push((Bytes::copy_from_slice(head.name(name)), head.kind()));
             page.ending += usize::from(head.end.is_some());
         }

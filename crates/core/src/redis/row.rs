@@ -67,7 +67,7 @@ pub enum KeyType {
 }
 
 impl KeyType {
-    /// Its name in Redis.
+    /// Returns the type's name in Redis.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -81,7 +81,7 @@ impl KeyType {
 }
 
 impl KeyValue {
-    /// Its type.
+    /// Returns the value's type.
     #[must_use]
     pub fn kind(&self) -> KeyType {
         match self {
@@ -93,7 +93,7 @@ impl KeyValue {
         }
     }
 
-    /// Its size as limits count it. Each element counts with some more bytes than it has.
+    /// Returns the size that counts towards the limits, including a fixed overhead per element.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let all = |texts: &mut dyn Iterator<Item = &Bytes>| {
@@ -108,7 +108,7 @@ impl KeyValue {
         }
     }
 
-    /// The number of its elements. A field of a hash and its value are two.
+    /// Returns the number of elements. A hash field and its value count as two.
     pub(super) fn elements(&self) -> usize {
         match self {
             Self::Text(_) => 0,
@@ -144,34 +144,34 @@ impl From<Bytes> for KeyValue {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "StoredKey")]
 pub struct StoredKey {
-    /// Its value. A collection with pages is empty here.
+    /// The inline value, which is empty for a paged collection.
     pub value: KeyValue,
-    /// When it ends; `None`: never by itself.
+    /// The expiry, or `None` if the key never expires.
     pub end: Option<KeyEnd>,
     /// Position of the last change.
     pub changed: Position,
-    /// The subject to which it belongs.
+    /// The subject that owns the key.
     pub owner: Option<KeyOwner>,
-    /// When the sweep visits it: the time in its entry of the expiry index.
+    /// The time of the key's entry in the expiry index, at which the sweep visits it.
     pub(crate) due: Option<UnixMs>,
     pub(super) pages: Option<Box<PagesHead>>,
-    /// Its name, if the row's key has only a digest of it.
+    /// The full name, if the row key contains only its digest.
     pub(super) long_name: Option<Bytes>,
 }
 
-/// Names the pages of a collection: the command that wrote the first ones, and a number within it.
+/// Identifies a collection's pages: the creating command's position, and an index within it.
 pub(super) type PagesId = (Position, u64);
 
-/// What the row of a key knows about its pages.
+/// The metadata of a paged collection, stored in its key's row.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct PagesHead {
     pub(super) id: PagesId,
-    /// The roots of its two trees.
+    /// The root page of the `members` tree.
     pub(super) members: PageLink,
     pub(super) ordered: PageLink,
-    /// The highest number that a page has had.
+    /// The highest page number allocated so far.
     pub(super) last_page: u64,
-    /// As [`KeyValue::bytes`] counts them.
+    /// The size as counted by [`KeyValue::bytes`].
     pub(super) bytes: u64,
     pub(super) field_ends: Option<FieldEnds>,
 }
@@ -179,20 +179,20 @@ pub(super) struct PagesHead {
 /// A page, and the number of members in or below it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct PageLink {
-    /// 0: it has no row.
+    /// The page number, or 0 if the page is not stored.
     pub(super) number: u64,
     pub(super) members: u64,
 }
 
-/// When the fields of a hash end.
+/// The earliest and latest expiry among the fields of a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct FieldEnds {
     pub(super) first: UnixMs,
-    /// `None`: some fields never end.
+    /// `None` if some field never expires.
     pub(super) last: Option<UnixMs>,
 }
 
-/// The key in whose row a draft has found some pages.
+/// The stored key from which a draft loaded a paged collection.
 #[derive(Clone)]
 pub struct PagesOrigin {
     pub(super) name: Bytes,
@@ -201,13 +201,13 @@ pub struct PagesOrigin {
     pub(super) bytes: usize,
 }
 
-/// When a key ends: by its own end, or with its last field.
+/// Returns the key's own expiry or the expiry of its last field, whichever is earlier.
 pub(super) fn ends_at(end: Option<KeyEnd>, pages: Option<&PagesHead>) -> Option<UnixMs> {
     end.map(|end| end.at).into_iter().chain(pages.and_then(|it| it.field_ends?.last)).min()
 }
 
-/// What guards compare. A hash also changes when a field ends, so their number is mixed into the
-/// highest bits of the position.
+/// Returns the version that guards compare. A hash also changes when a field expires, so the number
+/// of expired fields is mixed into the high bits of the position.
 pub(super) fn version(changed: Position, ended_fields: usize) -> Position {
     Position(changed.0 ^ (ended_fields as u64).reverse_bits())
 }
@@ -217,19 +217,18 @@ impl StoredKey {
         ends_at(self.end, self.pages.as_deref())
     }
 
-    /// When the first of its fields ends.
+    /// Returns the earliest expiry of any hash field.
     pub(super) fn first_field_end(&self) -> Option<UnixMs> {
         Some(self.pages.as_ref()?.field_ends?.first)
     }
 }
 
-/// The end of a key.
+/// The expiry of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyEnd {
-    /// The first instant at which it doesn't exist.
+    /// The first instant at which the key no longer exists.
     pub at: UnixMs,
-    /// Position of the command that set it, if that named a lifetime. 0: the client named the time
-    /// by its own clock.
+    /// The position of the command that set a relative expiry, or 0 if the client gave a timestamp.
     pub set: Position,
 }
 
@@ -239,26 +238,27 @@ pub struct KeyEnd {
 pub struct KeyOwner {
     /// The subject.
     pub subject: SubjectId,
-    /// The position since which the key belongs to it. Cutoffs are compared with it.
+    /// The position since which the subject has owned the key. Only later cutoffs revoke the key.
     pub since: Position,
     /// Whether no later login uses the key's name.
     pub has_unique_name: bool,
-    /// Whether its rule had `names=unique`. The sweep, which removes expired keys, has no rules.
+    /// Whether the key's rule had `names=unique`. Stored because the sweep has no access to the
+    /// rules.
     pub closes_name: bool,
 }
 
 impl KeyOwner {
-    /// The owner of a key whose name later logins may use.
+    /// Creates the owner of a key whose name later logins may reuse.
     pub(super) fn new(subject: SubjectId, since: Position) -> Self {
         Self { subject, since, has_unique_name: false, closes_name: false }
     }
 
-    /// The name under which the index by subject lists the key.
+    /// Returns the name under which the subject index lists the key.
     pub(crate) fn name(&self) -> NameDigest {
         NameDigest::of_subject(&self.subject)
     }
 
-    /// What the key depends on.
+    /// Returns the roots whose revocation removes the key.
     pub(crate) fn roots(&self) -> Roots<'_> {
         Roots {
             itself: RootsOwner::Record,
@@ -287,16 +287,16 @@ pub struct FoundKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeyState {
     Exists,
-    /// It has ended, or its database was flushed.
+    /// The key has expired, or its database was flushed.
     Over,
-    /// Its subject is suspended.
+    /// The key's owner is suspended.
     Suspended,
-    /// Its subject was revoked at this time.
+    /// The key's owner was revoked at this time.
     Revoked(UnixMs),
 }
 
 impl FoundKey {
-    /// The key, if it exists.
+    /// Returns the key, if it exists.
     #[must_use]
     pub fn key(&self) -> Option<&StoredKey> {
         (self.state == KeyState::Exists).then_some(&self.key)

@@ -72,10 +72,10 @@ impl Runnable for SetCommand {
                     return Ok(false.into());
                 }
                 let has = keys.members(from, Set)?.has(member)?;
-                // Before anything is moved: the other key may have another type.
+                // Check the destination's type before moving anything.
                 keys.members(to, Set)?;
                 if has && from != to {
-                    // First what may be refused.
+                    // Add first, because only the addition can be refused.
                     keys.edit(to, Set, [member], |set| add(set, member))?;
                     keys.edit(from, Set, [], |set| set.remove(member))?;
                 }
@@ -85,7 +85,7 @@ impl Runnable for SetCommand {
     }
 }
 
-/// Returns whether the member is new. Otherwise the set has not changed.
+/// Adds a member unless it exists, and returns whether it was added.
 fn add(set: &mut Members<'_>, member: &Bytes) -> Result<bool, Stop> {
     Ok(!set.has(member)? && set.put(Member::named(member.clone()))?)
 }

@@ -17,10 +17,10 @@ use crate::reply::{RedisAnswer, float_text};
 /// Members with their scores.
 type Scored = Vec<(Bytes, f64)>;
 
-/// The members that a span means, from the lowest score up.
+/// The members that a range selects, in ascending score order.
 enum Selection {
     Ranks(Range<usize>),
-    /// Names among different scores need not be neighbours.
+    /// A lexicographic range over different scores, whose members need not be adjacent.
     Scattered(Scored),
 }
 
@@ -28,7 +28,8 @@ fn ranked(sorted: &Members<'_>, ranks: Range<usize>) -> Result<Scored, Stop> {
     Ok(sorted.ranked(ranks)?.iter().map(|it| (it.name.clone(), score_of(it.order))).collect())
 }
 
-/// The ranks between two bounds. `rank` counts the members before a value, or also those at it.
+/// Returns the ranks between two bounds. `rank` counts the members below a value, and includes
+/// equal members if its flag is set.
 fn between<T>(
     (from, to): (&Bound<T>, &Bound<T>),
     len: usize,
@@ -43,12 +44,13 @@ fn between<T>(
     Ok(start..of(to, true)?.max(start))
 }
 
-/// The same indexes, counted from the other end if `reverse`.
+/// Mirrors `indexes` to count from the other end if `reverse` is set.
 fn mirrored(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
     if reverse { len - indexes.end..len - indexes.start } else { indexes }
 }
 
-/// With `reverse`, ranks count from the other end. Scores and names don't.
+/// Selects the members within `bounds`. `reverse` affects rank bounds, but not score or name
+/// bounds.
 fn select(bounds: &SortedSpan, sorted: &Members<'_>, reverse: bool) -> Result<Selection, Stop> {
     let len = sorted.len()?;
     Ok(Selection::Ranks(match bounds {
@@ -78,7 +80,7 @@ impl Selection {
         }
     }
 
-    /// Skips some of them from one end, and returns at most `max` of the next ones.
+    /// Skips `skip` selected members from one end, and returns up to `max` of the rest.
     fn read(
         &self,
         sorted: &Members<'_>,
@@ -99,7 +101,7 @@ impl Selection {
 
     fn remove(&self, sorted: &mut Members<'_>) -> Result<usize, Stop> {
         let len = sorted.len()?;
-        // Copying the members that stay may cost less.
+        // When most members are removed, rebuilding from the rest is cheaper.
         if let Self::Ranks(gone) = self
             && 2 * gone.len() > len
         {
@@ -112,7 +114,7 @@ impl Selection {
     }
 }
 
-/// Whether a new score replaces the old one.
+/// Returns whether a new score replaces the old one.
 fn replaces_score(when: ScoreWhen, old: Option<f64>, new: f64) -> bool {
     match old {
         None => !when.present,

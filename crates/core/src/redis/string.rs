@@ -95,13 +95,13 @@ impl Runnable for TextCommand {
     }
 }
 
-/// A string, for a command that works through all of it.
+/// Returns a string value, and charges the budget for reading all of it.
 fn read_whole(keys: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, Stop> {
     let text = keys.text(name)?.cloned();
     keys.pay(Work::read(text.as_ref().map_or(0, Bytes::len))).map(|()| text)
 }
 
-/// Replaces a string, and answers with its length.
+/// Replaces a string, and replies with its length.
 fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResult {
     let length = RedisAnswer::count(text.len());
     keys.put_value(name, KeyValue::Text(text.into())).map(|()| length)

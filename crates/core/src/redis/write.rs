@@ -1,7 +1,8 @@
 //! Writes and removes the rows of keys, with their pages and their entries in indexes.
 //!
-//! A key that can end has one entry in the expiry index. A later end doesn't move it, only the
-//! sweep does. So a session whose lifetime starts anew with each request costs one row each time.
+//! A key that can expire has one entry in the expiry index. Extending the expiry doesn't move the
+//! entry; only the sweep does. So a session that each request renews costs one row write per
+//! request.
 
 use std::collections::BTreeSet;
 
@@ -28,16 +29,16 @@ use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
 use crate::tables::{RowsResult, TablesError};
 
-/// How much longer than needed a row may stay, so that its entry in the expiry index stays, too.
+/// How long an expired row may linger, to avoid moving its entry in the expiry index.
 const SLACK: DurationMs = DurationMs::from_secs(1);
-/// The same at levels at which no subscriber waits for the sweep.
+/// The expiry slack at older levels, where no subscriber waits for expiry notifications.
 const OLDER_SLACK: DurationMs = DurationMs::from_secs(60);
-/// How often the sweep visits a key that belongs to a subject. A revocation is in force for much
-/// longer, but perhaps not until the key ends.
+/// The interval between sweep visits to an owned key. A revocation stays in force much longer, but
+/// possibly not until the key expires.
 pub(crate) const VISIT_EVERY: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
-/// When the sweep visits a key that has lost its end.
+/// The sweep time of a key whose expiry was removed.
 const NEVER: UnixMs = UnixMs(u64::MAX);
-/// The work after which a visit of the sweep leaves the other ended fields to the next one.
+/// The work limit for removing expired fields in one sweep visit.
 const FIELDS_WORK: Work = Work(Work::STEP.0 / 8);
 
 /// Writes the keys that a command has changed, or removes their rows.
@@ -62,9 +63,10 @@ pub(super) fn all(
             drop_pages(ctx, &at, was)?;
             if let Some(old_owner) = &mut was.owner {
                 match key.as_ref().and_then(|key| key.owner.as_ref()) {
-                    // The row may be older than the option.
+                    // The row may predate the rule's `names=unique` option.
                     None => old_owner.closes_name |= KeyRules::of(rules, &name).closes_name(),
-                    // This is no logout: a user who impersonates another one switches back later.
+                    // This is not a logout: a user who impersonates another user switches back
+                    // later.
                     Some(owner) if *owner != *old_owner => old_owner.closes_name = false,
                     Some(_) => {}
                 }
@@ -92,7 +94,7 @@ fn parts(key: &[u8]) -> RedisKey<'_> {
     RedisKey::of(key).expect("it is of its kind")
 }
 
-/// Notifies subscribers of a key that has ended without a command. As in Redis, a flush doesn't.
+/// Notifies subscribers that a key expired or was revoked. As in Redis, flushed keys are skipped.
 fn announce_end(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
     if !flush::has_removed(ctx.tables, key, head)? {
         let RedisKey { tenant, db, name, .. } = parts(key);
@@ -122,16 +124,16 @@ fn change_owner(
     subject_index::update(ctx, key, before.as_slice(), after.as_slice())
 }
 
-/// When the sweep must visit a key; `None`: never.
+/// Returns when the sweep must next visit a key, or `None` if never.
 fn visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
     let next = row.owner.as_ref().map(|_| now.plus(VISIT_EVERY));
     [row.ends_at(), row.first_field_end(), next].into_iter().flatten().min()
 }
 
-/// Moves the sweep's visit to a key if it would be too late.
+/// Reschedules the sweep's visit to a key if the current one would be too late.
 fn schedule(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
     let slack = if ctx.level >= Level::OF_PUBLISH { SLACK } else { OLDER_SLACK };
-    // While the sweep removes ended fields, the key waits in line behind the other rows.
+    // While the sweep removes expired fields, the key stays queued behind the other due rows.
     let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
     let is_earlier = |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
     let Some(at) = visit_at(row, ctx.now).filter(is_earlier) else { return Ok(()) };
@@ -148,7 +150,8 @@ pub(super) fn remove(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRe
     remove_row(ctx, key, bytes, &head)
 }
 
-/// Removes the key of a subject. Its pages go at once, unless there are more than a session has.
+/// Erases a subject's key. Its pages are removed at once, unless they exceed a session's size
+/// limit.
 pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let mut head = KeyHead::decode(ctx.tables, bytes)?;
     let mut next = 0;
@@ -214,8 +217,8 @@ fn remove_ended_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, S
     Ok(removed)
 }
 
-/// Corrects the ends of a hash's fields after the clock was set back. `correct` also gets the
-/// position at which one was set, and returns whether it has changed the end.
+/// Corrects the expiry of hash fields after the clock was set back. `correct` receives each expiry
+/// and the position at which it was set, and returns whether it changed the expiry.
 pub(crate) fn correct_field_ends(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -230,7 +233,7 @@ pub(crate) fn correct_field_ends(
         return Ok(());
     }
     let mut row: StoredKey = decode_row(bytes)?;
-    // At that time, no field is hidden.
+    // At time 0 no field has expired, so all fields are visible.
     edit_fields(ctx, key, &mut row, UnixMs(0), |hash, _| {
         let ending = hash.ranked(0..pages.ordered.members as usize)?;
         for field in Vec::from_iter(ending.into_iter().cloned()) {
@@ -269,7 +272,8 @@ fn edit_fields<A: Default>(
         Stop::Refused(error) => TablesError(Box::new(error)),
     })?;
     if is_changed {
-        (row.pages, row.changed) = (Some(pages::write(ctx, &id, hash, 0)?), ctx.position);
+row.pages = Some(pages::write(ctx, &id, hash, 0)?);
+row.changed = ctx.position;
     }
     Ok(answer)
 }

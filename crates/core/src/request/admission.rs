@@ -18,7 +18,7 @@ pub(crate) fn request(name: Option<&RequestName>) -> Result<RequestName, Refusal
     Ok(*name)
 }
 
-/// Every mutation needs a request id and a tenant.
+/// Returns the request id and tenant of a mutation, and refuses it if either is missing.
 pub(crate) fn mutation(command: &Command) -> Result<(RequestName, &TenantId), Refusal> {
     Ok((request(command.request.as_ref())?, tenant(command)?))
 }
@@ -28,7 +28,7 @@ pub(crate) fn tenant(command: &Command) -> Result<&TenantId, Refusal> {
     command.tenant.as_ref().ok_or_else(|| Refusal::invalid("tenant", "missing: name one"))
 }
 
-/// The position that was read at authentication can't be in the future.
+/// Refuses an authentication position that is in the future.
 pub(crate) fn authenticated_at(read: Option<Position>, now: Position) -> Result<(), Refusal> {
     if read.is_some_and(|read| read > now) {
         let problem = "beyond the present: give the position that was read at authentication";
@@ -37,8 +37,8 @@ pub(crate) fn authenticated_at(read: Option<Position>, now: Position) -> Result<
     Ok(())
 }
 
-/// A tenant may have a lower limit than the global one. All replicas remember this refusal, word
-/// for word.
+/// Refuses a lifetime above the tenant's limit, which may be lower than the global limit. The
+/// refusal's exact text is part of the replicated state.
 pub(crate) fn lifetime(span: Option<DurationMs>, tenant: &TenantSettings) -> Result<(), Refusal> {
     if span.is_some_and(|span| span > tenant.family_lifetime_max) {
         let problem = "give 1 ms up to the tenant's family_lifetime_max";

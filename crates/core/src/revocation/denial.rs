@@ -24,7 +24,7 @@ pub(crate) struct Denial {
     /// The command that denied the token, or changed the end of the denial.
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
-    /// When the token has expired anyway.
+    /// When the denial can be dropped because the token has expired.
     pub(crate) until: UnixMs,
 }
 
@@ -33,7 +33,7 @@ impl Denial {
         Mark { cause, position: self.position, at: self.at }
     }
 
-    /// The revocation that this denial stands for.
+    /// Converts this denial to the revocation that replies report.
     pub(crate) fn killed_by(&self, cause: RevocationCause) -> RevokedBy {
         RevokedBy { cause, position: self.position, at: self.at, reason: None }
     }
@@ -62,13 +62,14 @@ pub(crate) fn deny_family(
     Ok(())
 }
 
-/// Returns the replay of a code that has denied the access tokens of a family before its creation.
+/// Returns the revocation if an authorization code replay denied a family before its creation.
 pub(crate) fn of_replay(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
     let denial = in_force(rows, &keys::denied_family(rows.id(), family))?;
     Ok(denial.map(|denial| denial.killed_by(RevocationCause::CodeReplay)))
 }
 
-/// Returns when an access token has expired on all clocks. No access token may expire after `last`.
+/// Returns when an access token has expired on all clocks. Refuses an expiry beyond
+/// `latest_expiry`.
 pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, Refusal> {
     let expires_at = expires_at.unwrap_or(last);
     if expires_at > last.plus(limits::ACCESS_SKEW) {
@@ -79,7 +80,7 @@ pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, 
     Ok(expires_at.plus(limits::ACCESS_SKEW))
 }
 
-/// The time by which tokens have expired even if the clock is set back.
+/// Returns a time that has passed even if a recent clock jump is undone.
 fn certain_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     if ctx.level < Level::OF_LATE_CLOCK_CORRECTION {
         return clock::surely(ctx.tables, ctx.now);

@@ -1,9 +1,10 @@
-//! Lists what a cutoff ended, for the receivers of event streams (see [`crate::signals::stream`]).
+//! Lists the logins that a cutoff ended, for event stream receivers (see
+//! [`crate::signals::stream`]).
 //!
-//! A cutoff writes no row for what it ends, and receivers may ask when the ended rows are gone. If
-//! the tenant has streams, this list is therefore saved in the feed. A [report](super::report)
-//! writes it. Only erasures, which remove the sessions at once, and earlier levels write one list
-//! of limited length here.
+//! A cutoff writes no row for the logins that it ends, and receivers may poll after their rows are
+//! gone. So if the tenant has streams, the list is saved in the feed, normally by a
+//! [report](super::report). This module writes a single bounded list only at earlier levels, and
+//! for erasures, which remove the sessions at once.
 
 use crate::command::Criteria;
 use crate::context::Context;
@@ -16,27 +17,27 @@ use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
 
-/// Whether the tenant has any stream.
+/// Returns whether the tenant has any stream.
 pub(crate) fn wants_to_know(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, id);
     Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())
 }
 
-/// Records that what the next change revokes had already ended: another revocation ended it, or it
-/// expired so long ago that all its access tokens have expired, too.
+/// Records that the login revoked by the next change had already ended: by another revocation, or
+/// by expiring so long ago that all its access tokens have expired, too.
 pub(crate) fn was_over(ctx: &mut Context<'_>, id: &TenantId, clients_know: bool) {
     ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
 }
 
-/// How receivers learn what a cutoff has ended.
+/// The method for listing the logins that a cutoff has ended.
 pub(super) enum EndedListing {
-    /// From a report, after the cutoff is written.
+    /// A report lists them after the cutoff is written.
     Report { matching: Box<Criteria>, spares: bool },
-    /// From these logins, which were active before.
+    /// A bounded list of candidates that were active before the cutoff.
     Limited(Ended),
 }
 
-/// Lists what a cutoff may end, before the cutoff is written. `None` if the tenant has no stream.
+/// Prepares the listing before the cutoff is written. Returns `None` if the tenant has no stream.
 pub(super) fn before(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -70,12 +71,13 @@ pub(super) fn before(
         let Criteria { subject, client, device, session, .. } = matching.clone();
         let query = FamilyQuery { subject, client, device, session, ..FamilyQuery::default() };
         let (families, more) = family::list::open(rows, &query, max)?;
-        (ended.families, ended.more) = (families, ended.more || more);
+ended.families = families;
+ended.more |= more;
     }
     Ok(Some(EndedListing::Limited(ended)))
 }
 
-/// Saves which of these the cutoff really ended.
+/// Records in the feed which logins the cutoff actually ended.
 pub(super) fn after(
     ctx: &mut Context<'_>,
     id: &TenantId,

@@ -22,13 +22,14 @@ use crate::tables::{ReadTables, RowsResult};
 /// An exchanged family whose end the feed doesn't contain yet.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Exchange {
-    /// The roots under which the index lists it. Its ancestors' rows may be removed before it is.
+    /// The roots under which the family is indexed. Stored because its ancestors may be removed
+    /// first.
     roots: Vec<KeyDigest>,
-    /// Whether the feed has reported that it is suspended with an ancestor.
+    /// Whether the feed has reported the family as suspended through an ancestor.
     pub(super) is_suspended: bool,
 }
 
-/// An ancestor, or something with which an ancestor ends.
+/// An ancestor family, or one of an ancestor's roots.
 #[derive(Clone, Copy)]
 pub(super) enum AncestorRoot<'a> {
     Family(FamilyId),
@@ -51,7 +52,7 @@ impl AncestorRoot<'_> {
         KeyDigest(*digest.first_chunk().expect("it has 32 bytes"))
     }
 
-    /// The prefix of the index entries of this root.
+    /// Returns the prefix of the index entries of this root.
     pub(super) fn prefix(self, id: &TenantId) -> Vec<u8> {
         let mut key = keys::exchange_index(id, &self.digest(), &KeyDigest([0; 16]));
         key.truncate(key.len() - size_of::<KeyDigest>());
@@ -59,7 +60,7 @@ impl AncestorRoot<'_> {
     }
 }
 
-/// The key of a family's [`Exchange`].
+/// Returns the key of a family's [`Exchange`].
 pub(super) fn key(id: &TenantId, family: FamilyId) -> Vec<u8> {
     keys::exchange(id, &KeyDigest(family.0))
 }
@@ -77,7 +78,7 @@ fn for_each_ancestor(
         let Some(parent) = next else { break };
         let Some(bytes) = tables.get(&keys::family(id, parent))? else { break };
         let ancestor = FamilyRow::decode(&bytes)?;
-        // If it was created later, it is a different family with the same id.
+        // A family created after its child is a different family that reuses the id.
         if ancestor.created > bound_at {
             break;
         }
@@ -88,7 +89,7 @@ fn for_each_ancestor(
     Ok(())
 }
 
-/// Adds a family to the index if it has a parent, unless the index contains it.
+/// Adds a family to the index if it has a parent and is not indexed yet.
 pub(crate) fn insert(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -146,7 +147,7 @@ pub(crate) fn remove(
     ctx.remove(&key)
 }
 
-/// Whether an ancestor is suspended in a way that the family's own claims don't show.
+/// Returns whether an ancestor is suspended in a way that the family's own claims don't show.
 pub(super) fn has_suspended_ancestor(
     tables: &dyn ReadTables,
     id: &TenantId,

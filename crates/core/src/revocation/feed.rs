@@ -12,7 +12,7 @@
 //! the kept rows and the suspensions are a complete snapshot of everything in force.
 //!
 //! Whether the feed still reaches back to a position depends only on that position's time. So a
-//! sweep changes no answer.
+//! sweep never changes a response.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ use crate::tables::{ReadTables, TablesError};
 pub(crate) use jeton_types::feed::kept_until;
 pub use jeton_types::feed::{Change, Ended, FeedEntry, Horizon};
 
-/// The value of a row. Its key contains the position.
+/// The stored value of a feed entry. The row's key contains the position.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FeedRow {
     pub(crate) at: UnixMs,
@@ -45,7 +45,7 @@ impl FeedRow {
         kept_until(self.at, self.until)
     }
 
-    /// The names under which the index by subject lists it.
+    /// Returns the names under which the subject index lists this entry.
     pub(crate) fn names(&self) -> Vec<NameDigest> {
         let subjects = self.changes.iter().filter_map(Change::subject);
         let mut names: Vec<_> = subjects.map(NameDigest::of_subject).collect();
@@ -55,13 +55,13 @@ impl FeedRow {
     }
 }
 
-/// Writes the changes of the current command, if any, and what they have ended indirectly.
+/// Writes the current command's changes to the feed, including logins that they end indirectly.
 pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     report::to_views(ctx)?;
     write_changes(ctx)
 }
 
-/// Writes the changes of the current command as they are.
+/// Writes the current command's changes to the feed without starting any report.
 pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let mut changed = std::mem::take(&mut ctx.changes);
     if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
@@ -92,61 +92,61 @@ pub(crate) fn write(
     expiry::put(ctx, key, None, &row, row.ends_at())
 }
 
-/// Whether the feed still contains everything after a position that was reached at `at`.
+/// Returns whether the feed still contains everything after a position that was reached at `at`.
 #[must_use]
 pub fn reaches_back_to(at: UnixMs, now: UnixMs) -> bool {
     !is_undone(at, now) && !at.passed(limits::FEED_KEPT, now)
 }
 
-/// Whether a position's time is wrong, because the clock was set back since. A reader with that
-/// time may have removed revocations that are still in force.
+/// Returns whether a position's time is wrong, because the clock was set back since. A reader with
+/// that time may have removed revocations that are still in force.
 #[must_use]
 pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
     at > now.plus(clock::DOUBTED)
 }
 
-/// The cluster's clock, as readers of the feed need it.
+/// The cluster's clock for feed readers.
 ///
 /// A view removes the revocations that have expired by the time that it receives. So while a jump
 /// of the clock may still be undone, it receives the time without that jump.
 #[derive(Debug, Clone, Copy)]
 pub struct FeedClock {
     now: UnixMs,
-    /// The size of the jump that is in doubt.
+    /// The size of the clock jump that may still be undone.
     doubted: DurationMs,
     set_back_at: Option<Position>,
 }
 
 impl FeedClock {
-    /// The clock of this state.
+    /// Reads the feed clock from the state.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// Returns [`TablesError`] if the underlying store fails.
     pub fn of(tables: &dyn ReadTables, meta: &Meta) -> Result<Self, TablesError> {
         let doubted = meta.clock.since(clock::surely(tables, meta.clock)?);
         Ok(Self { now: meta.clock, doubted, set_back_at: clock::set_back_at(tables)? })
     }
 
-    /// The time that has certainly been reached.
+    /// Returns the current time minus any clock jump that may still be undone.
     #[must_use]
     pub fn surely(&self) -> UnixMs {
         self.now.minus(self.doubted)
     }
 
-    /// The same for a reader that has seen the time `seen`, which may be later than this clock.
+    /// Returns the later of this clock and the reader's time `seen`, minus any unconfirmed jump.
     #[must_use]
     pub fn surely_after(&self, seen: UnixMs) -> UnixMs {
         self.now.max(seen).minus(self.doubted)
     }
 
-    /// Whether the clock was set back after a position that was reached at `at`. That has corrected
-    /// the times of entries, so a reader must begin anew.
+    /// Returns whether the clock was set back after `position`, which was reached at `at`. A clock
+    /// correction changes the times of entries, so the reader must start over.
     #[must_use]
     pub fn was_set_back_after(&self, position: Position, at: UnixMs) -> bool {
         Some(position) < self.set_back_at || is_undone(at, self.now)
     }
 
-    /// Whether a reader can continue after a position that was reached at `at`.
+    /// Returns whether a reader can continue after a position that was reached at `at`.
     #[must_use]
     pub fn reaches_back_to(&self, position: Position, at: UnixMs) -> bool {
         !self.was_set_back_after(position, at) && !at.passed(limits::FEED_KEPT, self.surely())
@@ -156,7 +156,7 @@ impl FeedClock {
 /// Returns up to `rows_max` entries after `after`, in order.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn entries(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -181,7 +181,7 @@ pub struct Snapshot {
     /// Position and time of the first part. All parts use this time. Otherwise the snapshot could
     /// contain a suspension, but not its end.
     began: Option<(Position, UnixMs)>,
-    /// Where to continue with the suspensions.
+    /// The cursor of the scan over suspensions.
     cursor: Option<Vec<u8>>,
     suspensions_done: bool,
     after: Position,
@@ -192,7 +192,7 @@ impl Snapshot {
     /// part may be empty.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// Returns [`TablesError`] if the underlying store fails.
     pub fn part(
         &mut self,
         tables: &dyn ReadTables,
@@ -225,7 +225,7 @@ impl Snapshot {
 /// cursor to continue from.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn suspensions(
     tables: &dyn ReadTables,
     tenant: &TenantId,

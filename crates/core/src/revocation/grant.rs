@@ -1,10 +1,9 @@
-//! Revokes a grant: all records and families that belong to it, and what is later created from
-//! older ones.
+//! Revokes a grant: all its records and families, and anything later derived from them.
 //!
 //! Like every cutoff, this is one row. In addition, the few families of the grant are revoked
-//! individually. So watchers of revocations receive an event for each family, and need not know
-//! about grants. If the families are so large that the budget doesn't last, the remaining ones get
-//! only their event: the cutoff revokes them all the same.
+//! individually, so watchers receive an event for each family and need not know about grants. If
+//! large families exhaust the budget, the remaining families only get their event; the cutoff still
+//! revokes them.
 
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
-/// `RevokeGrant`.
+/// Applies the `RevokeGrant` command.
 pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGrant) -> Outcome {
     command.check()?;
     end(ctx, tenant, &command.grant, command.reason.as_ref(), RevocationCause::Cutoff)?;
@@ -32,9 +31,9 @@ pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGra
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 
-/// Revokes the grant of a code that was presented again, unless the grant was already revoked since
-/// the code was created. What belongs to the grant now was created after that revocation. A caller
-/// with a spent code must not be able to revoke it again and again.
+/// Revokes the grant of a replayed code, unless the grant was already revoked since the code was
+/// created. The grant's current logins are newer than that revocation, and a spent code must not be
+/// able to revoke them repeatedly.
 pub(crate) fn end_since(
     ctx: &mut Context<'_>,
     tenant: &Tenant,

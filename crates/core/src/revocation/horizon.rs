@@ -1,9 +1,9 @@
 //! The limits of a view: which tokens are too old for it, and whether events are missing.
 //!
 //! A view drops an entry when all access tokens that obey `access_ttl_max` and predate the entry
-//! have expired. It can't judge an older token from then on. So the *horizon* is the newest entry
-//! that has expired. Each entry has its own end, which follows from the settings of its time, so
-//! changes of the settings need no history. These ends rise with the entries' positions.
+//! have expired. From then on it can't check an older token. So the *horizon* is the newest entry
+//! that has expired. Each entry stores an expiry computed from the settings at the time, so setting
+//! changes need no history. Expiry times increase with position.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ use crate::rows::meta::Meta;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::Tenant;
 
-/// What the sweep has removed from a tenant's feed. It is written together with each removal.
+/// The point up to which the sweep has truncated a tenant's feed. Updated with each removal.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct FeedStart {
     /// The position and the time of the newest removed entry.
@@ -37,16 +37,16 @@ impl FeedStart {
     }
 }
 
-/// Notes that removals are recorded from now on, for a tenant of an earlier release.
+/// Starts tracking feed removals for a tenant that an earlier release created.
 pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     let recorded_since = ctx.now.minus(limits::FEED_KEPT);
     ctx.write(keys::feed_start(id), &FeedStart { recorded_since, ..FeedStart::default() })
 }
 
-/// Whether a revocation is in force whose events a sweep has yet to write.
+/// Returns whether a revocation is in force whose events a sweep has yet to write.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, TablesError> {
     let (from, to) = keys::all_of_tenant(keys::kind::PREDICATE, id);
     Ok(!tables.scan(&from, &to, 1)?.is_empty() || report::views_wait_since(tables, id)?.is_some())
@@ -64,7 +64,7 @@ impl HorizonCursor {
     /// Returns the horizon of a view that has dropped all entries that had expired by `now`.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// Returns [`TablesError`] if the underlying store fails.
     pub fn advance(
         &mut self,
         tables: &dyn ReadTables,
@@ -91,7 +91,8 @@ impl HorizonCursor {
         }
     }
 
-    /// Passes the expired entries up to `last`, by bisection: a day's entries may be among them.
+    /// Advances past the expired entries up to `last`. Uses binary search, since they may span a
+    /// day.
     fn search(
         &mut self,
         tables: &dyn ReadTables,

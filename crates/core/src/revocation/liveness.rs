@@ -1,4 +1,4 @@
-//! Decides whether a family or a session is active. All other rules about them come after this.
+//! Decides whether a family or a session is active. This check precedes all their other rules.
 //!
 //! A family or session ends with the first of its causes, and its retention starts then. Nothing
 //! ever becomes active again.
@@ -12,18 +12,19 @@ use crate::reply::{Refusal, RevokedBy};
 pub(crate) enum Liveness {
     /// Active.
     Alive,
-    /// It ended so long ago that answers no longer name the cause.
+    /// The login ended so long ago that replies no longer name the cause.
     Gone,
-    /// It, or one of its roots, is revoked.
+    /// The login or one of its roots is revoked.
     Revoked(RevokedBy),
-    /// It, or one of its roots, is suspended. This may end, and starts no retention.
+    /// The login or one of its roots is suspended. A suspension can be lifted, and starts no
+    /// retention.
     Suspended(RevokedBy),
-    /// Its absolute or idle lifetime has ended.
+    /// The login's absolute or idle lifetime has ended.
     Expired { absolute: UnixMs, idle: UnixMs },
 }
 
 impl Liveness {
-    /// The refusal for this state; `None` if it is active.
+    /// Returns the refusal for this state, or `None` if it is active.
     pub(crate) fn refusal(self) -> Option<Refusal> {
         match self {
             Self::Alive => None,
@@ -33,7 +34,7 @@ impl Liveness {
         }
     }
 
-    /// Returns the refusal as an error unless it is active.
+    /// Fails with this state's refusal unless the login is active.
     pub(crate) fn alive(self) -> Result<(), Refusal> {
         self.refusal().map_or(Ok(()), Err)
     }

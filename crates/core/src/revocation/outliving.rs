@@ -1,14 +1,14 @@
-//! Logins that are over for answers, but must still be revocable, and stay revoked.
+//! Logins past their retention, which must remain revocable and stay revoked.
 //!
-//! Answers forget a family or session one [retention](limits::RETENTION) after its end. Its access
-//! tokens may last longer, and the login itself is active again if a jump of the clock is undone.
+//! Replies treat a family or session as unknown one [retention](limits::RETENTION) after it ends.
+//! Its access tokens may last longer, and the login becomes active again if a clock jump is undone.
 //!
 //! | while its access tokens last | see |
 //! |---|---|
-//! | the sweep keeps its indexes and attributes, unless a mark has ended it | [`kept_until`] |
-//! | revocations still find it | [`revocable`] |
-//! | a denial takes the place of its row if it was revoked | [`leave_denial`] |
-//! | no new login gets its id | [`is_taken`] |
+//! | the sweep keeps its indexes and attributes, unless a mark ended it | [`retained_until`] |
+//! | revocations still find it | [`revocable_rows`] |
+//! | a denial takes the place of its row if it was revoked | [`store_denial`] |
+//! | no new login gets its id | [`is_id_reserved`] |
 
 use crate::context::level::{self, Level};
 use crate::context::{Context, clock, expiry};
@@ -20,19 +20,19 @@ use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, session};
 
-/// When the last access token of a login is issued. A request that waited may still rotate a family
-/// after its expiry.
+/// Returns the latest time at which a login can issue an access token. A delayed request may still
+/// rotate a family after its expiry.
 fn last_issue(ended_at: UnixMs) -> UnixMs {
     ended_at.plus(limits::REQUEST_TTL)
 }
 
-/// When a login has ended, or was marked as revoked if that was later.
+/// Returns the later of a login's end and the time at which it was marked as revoked.
 pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
     mark.map_or(ended_at, |by| by.at.max(ended_at))
 }
 
-/// Until when the sweep must leave a login as it is, if its retention has passed. One that was
-/// marked after its end is kept while views have that mark, so that its id stays taken.
+/// Returns until when the sweep must preserve a login whose retention has passed. A login marked as
+/// revoked after it ended is preserved while views hold that mark, so that its id stays reserved.
 pub(crate) fn kept_until(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -51,8 +51,8 @@ pub(crate) fn kept_until(
     Ok(until.filter(|until| ctx.now < *until))
 }
 
-/// The rows as a revocation sees them: at a time so early that no login is forgotten that may still
-/// be used. That is the present, unless access tokens last long or the clock has jumped.
+/// Returns the rows as of a time early enough that revocations find every login that may still be
+/// in use. That is the current time, unless access tokens are long-lived or the clock has jumped.
 pub(crate) fn revocable<'a>(
     ctx: &'a Context<'_>,
     tenant: &'a Tenant,
@@ -70,8 +70,8 @@ pub(crate) fn revocable<'a>(
     Ok(tenant.rows(ctx.tables, ended_at.plus(limits::RETENTION).min(ctx.now)))
 }
 
-/// Whether access tokens of a forgotten login with this id may still be in use. They would count as
-/// those of a new login. `ended_at` is the [`last_end`] of its row, if that still exists.
+/// Returns whether access tokens of a forgotten login with this id may still be in use, and would
+/// be attributed to a new login. `ended_at` is the [`last_end`] of its row, if that still exists.
 pub(crate) fn is_taken(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -84,14 +84,14 @@ pub(crate) fn is_taken(
     if let Some(ended_at) = ended_at {
         return Ok(clock::earliest(ctx)? < tenant.tokens_end(last_issue(ended_at)));
     }
-    // Most tenants have no access tokens that last longer than the retention, and need not look.
+    // Skip the lookup if no access token outlives the retention, as in most tenants.
     let may_be_denied = ctx.now < tenant.last_token(ctx.now.minus(limits::RETENTION));
     Ok(may_be_denied
         && denial::in_force(ctx.rows_of(tenant), &keys::denied_root(&tenant.id, root))?.is_some())
 }
 
-/// If a forgotten login, which expired at `ended_at`, was revoked: a denial until its last access
-/// token has expired.
+/// Returns a denial for a forgotten login that expired at `ended_at`, if it was revoked. The denial
+/// lasts until the login's last access token expires.
 pub(crate) fn denial(
     rows: TenantRows<'_>,
     root: Root<'_>,
@@ -112,7 +112,7 @@ pub(crate) fn denial(
     Ok(clock::lasts(rows.tables, rows.now, until)?.then_some(denial))
 }
 
-/// Saves that denial before the row of a family or session is removed.
+/// Stores a revoked family's or session's denial before its row is removed.
 pub(crate) fn leave_denial(
     ctx: &mut Context<'_>,
     id: &TenantId,

@@ -9,7 +9,7 @@
 //!
 //! So an update can neither save a family that a predicate matched, nor make it match later.
 //! *Written* refers to the compared fields: address and attributes. A matching row is read as if it
-//! were marked as revoked. The sweep writes exactly this mark, and changes no answer.
+//! were marked as revoked. The sweep writes exactly this mark, and changes no reply.
 //!
 //! Active predicates are pinned rows. A tenant's row contains their number. If it is 0, no
 //! predicate is looked up; otherwise they are read together with the tenant's row, once for each
@@ -48,8 +48,8 @@ pub(crate) struct Predicate {
     pub(super) spared: Spared,
     pub(super) reason: Option<Arc<str>>,
     pub(crate) progress: SweepProgress,
-    /// The predicate whose sweep also marks rows for this one, once that sweep has begun: itself or
-    /// an older one.
+    /// The predicate whose sweep marks rows for this predicate: itself or an older one. `None`
+    /// until that sweep starts.
     pub(super) walk: Option<Position>,
     /// The current stage of the sweep, and the last visited key.
     pub(super) stage: Stage,
@@ -87,7 +87,7 @@ impl MatchedFields<'_> {
     }
 }
 
-/// Whether all criteria match, for a revocation that is made now.
+/// Returns whether all criteria match under the rules of the current level.
 pub(crate) fn matches_now(
     criteria: &Criteria,
     rows: TenantRows<'_>,
@@ -98,7 +98,7 @@ pub(crate) fn matches_now(
     Ok(matches(criteria, facts, ignores_ports))
 }
 
-/// Whether all criteria match.
+/// Returns whether all criteria match.
 fn matches(criteria: &Criteria, facts: &MatchedFields<'_>, ignores_ports: bool) -> bool {
     let fits = |named: &Option<_>, known| named.as_ref().is_none_or(|name| known == Some(name));
     criteria.subject.as_ref().is_none_or(|subject| subject == facts.subject)
@@ -130,12 +130,12 @@ impl Predicate {
         }
     }
 
-    /// When the predicate is removed. Only valid once its sweep has finished.
+    /// Returns when the predicate is removed. Only valid once its sweep has finished.
     pub(crate) fn forgotten_at(&self) -> UnixMs {
         self.progress.done_at.unwrap_or(self.at).plus(limits::RETENTION)
     }
 
-    /// The name under which the index by subject lists it, once its sweep has finished.
+    /// Returns the name under which the subject index lists the predicate after its sweep.
     pub(crate) fn name(&self) -> Option<NameDigest> {
         self.matching.subject.as_ref().map(NameDigest::of_subject)
     }
@@ -168,7 +168,7 @@ pub(crate) fn hit_by(
     tenant.active.iter().find(|predicate| predicate.hits(facts, roots)).map(Predicate::by)
 }
 
-/// Returns a predicate, active or finished, that came after `facts.created_at` and matches.
+/// Returns a matching predicate, active or finished, created at or after `fields.created_at`.
 pub(crate) fn hit_since(
     rows: TenantRows<'_>,
     facts: &MatchedFields<'_>,
@@ -195,7 +195,8 @@ pub(crate) fn check_code(
     hit.map_or(Ok(()), |by| Err(Refusal::Revoked(by).into()))
 }
 
-/// Returns a predicate for which `hits` is true: an active one, or a finished one from `first` on.
+/// Returns an active predicate, or a finished one from position `first` on, for which `applies` is
+/// true.
 fn find(
     rows: TenantRows<'_>,
     first: Position,

@@ -1,4 +1,4 @@
-//! Replaced cutoffs: they say which revocation ended a login first, and decide nothing else.
+//! The archive of replaced cutoffs. It only serves to report which revocation ended a login first.
 //!
 //! ```text
 //!  REPLACED_CUTOFF ‖ tenant ‖ position of the key's first cutoff ‖ position  ──►  the cutoff
@@ -7,7 +7,7 @@
 //! The newest cutoff of a key revokes everything that the older ones did, so a check of an active
 //! login reads only that one. When a cutoff is replaced, it moves here until the logins that it
 //! ended are forgotten. These rows contain no names, and only the newest cutoff leads to them. So
-//! an erasure begins a new series, and the older rows no longer belong to anybody.
+//! an erasure begins a new series, and the older rows can't be linked to a user.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ use crate::tenant::Tenant;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReplacedCutoff {
     pub(crate) cutoff: Cutoff,
-    /// When the families and sessions that it ended are forgotten.
+    /// When the retention ends for all families and sessions that the cutoff revoked.
     pub(crate) until: UnixMs,
 }
 
@@ -61,11 +61,11 @@ pub(super) fn at(
     Ok(read_row::<ReplacedCutoff>(tables, &key)?.map(|row| row.cutoff))
 }
 
-/// Returns the first cutoff of a series that revoked something with these roots. `newest` revokes
-/// it, and `compared` is its position that cutoffs are compared with.
+/// Returns the first cutoff of a series that revoked the login with these roots. `newest` must
+/// revoke the login, and `compared` is the login's position that cutoffs are compared with.
 ///
-/// That is the next cutoff after `compared`, unless this one spared it. No cutoff spares what an
-/// earlier one has revoked, so a binary search finds the first one that did not.
+/// The result is the first cutoff after `compared` that did not spare the login. No cutoff spares a
+/// login that an earlier cutoff revoked, so a binary search finds it.
 pub(super) fn first_to_revoke(
     tables: &dyn ReadTables,
     id: &TenantId,

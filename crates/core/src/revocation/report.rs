@@ -1,12 +1,12 @@
-//! Reports: they write to the feed which logins a revocation has ended.
+//! Reports: background scans that write to the feed which logins a revocation has ended.
 //!
 //! A revocation writes one row, and the feed repeats what it names. That is not enough for a view,
 //! which knows neither the device of a login nor its ancestors. Nor is it enough for the receivers
 //! of logouts, which need the id of each session.
 //!
-//! A report walks through one index. It begins in the revoking command, and usually ends there. A
-//! longer one is saved with its progress, and the sweep of revocations continues it. A crash leaves
-//! each step either undone or done. A report never changes whether a login is active.
+//! A report scans one index. It starts in the revoking command, and usually finishes there. A
+//! longer report is saved with its cursor, and the revocation sweep continues it. Each step is
+//! atomic across crashes. A report never changes whether a login is active.
 
 mod visit;
 
@@ -29,27 +29,28 @@ use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::Tenant;
 use crate::{family, session};
 
-/// Stands for a tenant's reports in `SweepRevocation`. No predicate has this position.
+/// The sentinel position that selects a tenant's reports in `SweepRevocation`. No predicate has it.
 pub(crate) const SWEPT_AS: Position = Position(0);
-/// Rows that the revoking command itself visits, for views and again for receivers.
+/// The row limit for the revoking command's own scan, once for views and once for receivers.
 const FIRST_STEP_ROWS: usize = 256;
-/// Rows that are read at once. They may be large.
+/// The number of rows read per batch. It is small because rows may be large.
 const PAGE_ROWS: usize = 32;
 
-/// What a report is for. The sweep continues reports in this order.
+/// The purpose of a report. The sweep continues reports in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Purpose {
-    /// Ends that views can't derive from a token's claims. No view is fresh meanwhile.
+    /// Revocations that views can't derive from a token's claims. Views are stale until it
+    /// finishes.
     Views,
     /// Sessions for back-channel logouts.
     Logouts,
-    /// Logouts, and the events that replace the event of a cutoff with exceptions.
+    /// Logouts, plus per-login events in place of the single event of a cutoff with exceptions.
     Events,
-    /// Indexes the logins of earlier releases, and reports their ends to views.
+    /// Indexes the logins of earlier releases, and reports the ended ones to views.
     Backfill,
 }
 
-/// The positions of the revocations whose ends are reported, both included.
+/// The inclusive range of revocation positions that a report covers.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct RevocationSpan {
     first: Position,
@@ -82,7 +83,7 @@ impl PendingReport {
         keys::report(id, self.purpose as u64, &KeyDigest(digest))
     }
 
-    /// Whether it reports the ends of the revocation at this position.
+    /// Returns whether this report covers the revocation at this position.
     fn covers(&self, revocation: Position) -> bool {
         self.purpose == Purpose::Backfill
             || (self.span.first..=self.span.last).contains(&revocation)
@@ -119,7 +120,7 @@ fn has_done_a_step(ctx: &Context<'_>) -> bool {
     ctx.tables.budget().is_some_and(|budget| budget.spent() > Work::STEP)
 }
 
-/// Begins a report for each prefix, and saves those that don't end at once.
+/// Starts a report for each prefix, and saves any report that doesn't finish immediately.
 fn begin(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -141,7 +142,7 @@ fn begin(
     Ok(())
 }
 
-/// The shortest list that contains the sessions that a cutoff with these names can end.
+/// Returns the narrowest key prefix that covers all sessions that this cutoff can end.
 fn sessions_of(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
     Some(match matching {
         Criteria { client: Some(_), .. } => return None,
@@ -154,7 +155,7 @@ fn sessions_of(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
     })
 }
 
-/// The shortest list that contains the families that a cutoff with these names matches.
+/// Returns the narrowest key prefix that covers all families that this cutoff matches.
 fn families_of(id: &TenantId, matching: &Criteria) -> Vec<u8> {
     let [subject, client, device, session] = matching.keys();
     // Many users may call their devices by the same name.
@@ -163,7 +164,7 @@ fn families_of(id: &TenantId, matching: &Criteria) -> Vec<u8> {
         .unwrap_or_else(|| keys::all_of_tenant(kind::FAMILY, id).0)
 }
 
-/// Reports to the receivers of streams what the cutoff of the current command has ended.
+/// Reports the logins that the current command's cutoff ended to stream receivers.
 pub(super) fn to_receivers(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -185,7 +186,7 @@ pub(super) fn to_receivers(
     begin(ctx, id, Purpose::Events, prefixes)
 }
 
-/// Adds to the changes of the current command what views can't derive from them.
+/// Extends the current command's changes with the indirect effects that views can't derive.
 pub(super) fn to_views(ctx: &mut Context<'_>) -> RowsResult<()> {
     // A command revokes in only one tenant.
     let Some((id, _)) = ctx.changes.first().filter(|_| ctx.level >= Level::OF_COMPLETE_FEED) else {
@@ -216,15 +217,15 @@ pub(super) fn to_views(ctx: &mut Context<'_>) -> RowsResult<()> {
     begin(ctx, &id, Purpose::Views, prefixes)
 }
 
-/// Whether a change resumes a family that is also suspended with an ancestor. A view has one mark
-/// for both suspensions, so it must not receive that change.
+/// Returns whether a change resumes a family that is also suspended with an ancestor. A view has
+/// one mark for both suspensions, so it must not receive that change.
 fn stays_suspended(tables: &dyn ReadTables, id: &TenantId, change: &Change) -> RowsResult<bool> {
     let Change::Resumed { what: Suspendable::Family(family) } = change else { return Ok(false) };
     let exchange = read_row::<Exchange>(tables, &exchange::key(id, *family))?;
     Ok(exchange.is_some_and(|exchange| exchange.is_suspended))
 }
 
-/// The lists that contain the exchanged families whose ancestors a change can affect.
+/// Returns the key prefixes of the exchanged families whose ancestors a change can affect.
 #[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
 fn descendants_of(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
     let root = match change {
@@ -237,7 +238,7 @@ fn descendants_of(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
         }
         Change::Cutoff { device: Some(device), .. } => AncestorRoot::Device(device),
         Change::Cutoff { client: Some(client), .. } => AncestorRoot::Client(client),
-        // It denies every token, except those of the sessions that it spares.
+        // A tenant-wide cutoff denies every token, except those of spared sessions.
         Change::Cutoff { except, .. } => {
             let names = except.sessions.iter().map(|session| [session.as_str()]);
             return names.map(|name| keys::family_index(id, keys::index::SESSION, &name)).collect();
@@ -325,7 +326,7 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     }
     // These changes need no reports of their own: the index lists all descendants of a root.
     feed::write_changes(ctx)?;
-    // Fewer rows than requested make the leader pause longer, as large rows require.
+    // Reporting fewer rows than requested makes the leader back off longer, as large rows require.
     let visited = rows_max - (rows_left as u32).max(u32::from(has_done_a_step(ctx)));
     Ok(Done::Swept { visited, reclaimed: 0, more: next(ctx.tables, id)?.is_some() })
 }

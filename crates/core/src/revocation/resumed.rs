@@ -40,8 +40,8 @@ pub(super) fn note(
     Ok(())
 }
 
-/// Returns the recent suspensions of a root. One that is in force counts until now, except for a
-/// family's, which is in the family's own row.
+/// Returns the recent suspension periods of a root. An ongoing suspension counts until now, except
+/// for a family, whose own row stores it.
 pub(crate) fn periods(rows: TenantRows<'_>, what: &Suspendable) -> RowsResult<Vec<Interruption>> {
     let (kind, _) = kind_and_name(what);
     if rows.tenant.suspensions & kind == 0 {
@@ -56,12 +56,12 @@ pub(crate) fn periods(rows: TenantRows<'_>, what: &Suspendable) -> RowsResult<Ve
     Ok(periods)
 }
 
-/// When the row of a root expires.
+/// Returns when a root's suspension history expires.
 pub(crate) fn forgotten_at(row: &Interruptions) -> UnixMs {
     row.periods.last().map_or(UnixMs(0), |last| last.to.plus(limits::RETENTION))
 }
 
-/// The suspensions of a root that have ended, and are not forgotten.
+/// Returns a root's past suspensions that are still within the retention.
 fn ended(rows: TenantRows<'_>, what: &Suspendable) -> RowsResult<Interruptions> {
     let row: Option<Interruptions> = read_row(rows.tables, &key(rows.id(), what))?;
     Ok(row.filter(|row| rows.now < forgotten_at(row)).unwrap_or_default())

@@ -7,7 +7,7 @@
 //!   session, family ─────────────────────► their own rows, and so their own roots
 //! ```
 //!
-//! Families, sessions and records name their roots. [`dead_by`] is the only rule that evaluates
+//! Families, sessions and records name their roots. [`revoked_by`] is the only rule that evaluates
 //! them. A revocation writes one row, and no code enumerates what depends on a root. A revocation
 //! is permanent. A suspension is not, and starts no retention.
 //!
@@ -31,31 +31,31 @@ use crate::{family, session};
 /// always can.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Roots<'a> {
-    /// What these roots belong to.
+    /// The kind of object that has these roots.
     pub(crate) itself: RootsOwner,
     pub(crate) subject: Option<&'a SubjectId>,
     pub(crate) client: Option<&'a ClientId>,
     pub(crate) device: Option<&'a DeviceId>,
-    /// The session that it is bound to.
+    /// The session that the owner is bound to.
     pub(crate) session: Option<&'a SessionId>,
-    /// The family that created it, or that it was created for. For a family, this is not itself,
-    /// but the one whose token was exchanged for it.
+    /// The family that created the owner, or that the owner was created for. If the owner is a
+    /// family, this is its parent in a token exchange.
     pub(crate) family: Option<FamilyId>,
     pub(crate) grant: Option<&'a GrantId>,
-    /// The position that cutoffs are compared with: the oldest that it was created from.
+    /// The oldest position that the owner derives from. Cutoffs are compared with it.
     pub(crate) origin: Position,
-    /// Position of its creation. A session or family that was created later with the same id is a
-    /// different one.
+    /// The position of the owner's creation. A session or family created later with the same id is
+    /// not its root.
     pub(crate) created: Position,
     /// Position at which the user's credentials were checked, if known. `RequireReauthentication`
     /// is compared with it.
     pub(crate) authenticated_at: Option<Position>,
-    /// Whether a restore from a backup revokes it. This applies to families and sessions. Records
-    /// have a rule of their own, since some of them last.
+    /// Whether a restore from a backup revokes the owner. True for families and sessions. Records
+    /// have a separate rule, since some are permanent.
     pub(crate) cut_by_restore: bool,
 }
 
-/// What the roots belong to.
+/// The kind of object that a set of roots belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RootsOwner {
     Family(FamilyId),
@@ -90,8 +90,8 @@ pub(crate) fn first(one: Option<RevokedBy>, other: Option<RevokedBy>) -> Option<
     causes.min_by_key(|by| (!by.is_for_ever(), by.at, by.position))
 }
 
-/// Returns what revoked something with these roots: the first cause in the order of positions, or
-/// else what suspends it. `None` if it is active.
+/// Returns the earliest revocation of any of these roots, or else the earliest suspension. Returns
+/// `None` if all roots are active.
 pub(crate) fn dead_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
     let mut dead = revocation::cut_by(rows, roots)?;
     if let Some(session) = roots.session {
@@ -121,7 +121,7 @@ pub(crate) fn suspended_by(
     suspension::suspended_by(rows, subject, client)
 }
 
-/// Why a family is not active, for what depends on it: revoked, suspended, expired or forgotten.
+/// Returns why a root family is inactive (revoked, suspended, expired or forgotten), or `None`.
 fn family_dead(
     rows: TenantRows<'_>,
     family: FamilyId,

@@ -1,4 +1,4 @@
-//! Exceptions: what a revocation spares, although it matches.
+//! Exceptions: the logins that a revocation spares although they match.
 //!
 //! Only families and sessions that are active at the position of the revocation are spared. Each is
 //! saved with the position of its creation, so a later one with the same id does not match. A newer
@@ -22,8 +22,8 @@ use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 use crate::{family, limits, session};
 
-/// The cutoff that a new one with the same keys replaces, if it is in force. Earlier releases
-/// ignore it.
+/// Returns the cutoff in force that a new cutoff with these criteria would replace. Returns `None`
+/// at the levels of earlier releases.
 fn earlier(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutoff>> {
     if !matching.is_exact() || level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
         return Ok(None);
@@ -35,7 +35,7 @@ fn earlier(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutof
     Ok(found.is_in_force(rows)?.then_some(found))
 }
 
-/// Families and sessions, each with the position of its creation.
+/// The exceptions of a revocation: families and sessions, each with its creation position.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Spared {
     families: Vec<(FamilyId, Position)>,
@@ -64,8 +64,8 @@ impl Spared {
             match earlier.as_ref().filter(|it| since < it.position && !it.spared.has_session(name))
             {
                 None => spared.sessions.push((name.clone(), loaded.row.created)),
-                // The earlier cutoff has revoked a part of this session, such as the families of
-                // one client, which would become active again. Only what it has spared stays.
+                // The earlier cutoff revoked part of this session, such as one client's families,
+                // which must not become active again. Carry over only the families that it spared.
                 Some(earlier) => {
                     hit.push(name);
                     kept = earlier.spared.families.iter().map(|(family, _)| *family).collect();
@@ -106,7 +106,7 @@ impl Spared {
         Ok(spared)
     }
 
-    /// Whether `matching` ends the session to which a family is bound.
+    /// Returns whether `matching` ends the session to which a family is bound.
     fn loses_session(
         &self,
         rows: TenantRows<'_>,
@@ -120,7 +120,7 @@ impl Spared {
         matches_now(matching, rows, &session.row.facts(bound))
     }
 
-    /// Whether `matching` ends a family from which an active one was exchanged.
+    /// Returns whether `matching` revokes an ancestor of an active exchanged family.
     fn loses_ancestor(
         &self,
         rows: TenantRows<'_>,
@@ -141,7 +141,7 @@ impl Spared {
         Ok(false)
     }
 
-    /// Whether something with these roots is spared.
+    /// Returns whether the login or record with these roots is spared.
     pub(crate) fn spares(&self, roots: &Roots<'_>) -> bool {
         let family = |wanted: FamilyId, fits: &dyn Fn(Position) -> bool| {
             self.families.iter().any(|(family, life)| *family == wanted && fits(*life))
@@ -161,7 +161,7 @@ impl Spared {
         }
     }
 
-    /// Whether an access token with these claims belongs to a spared family or session.
+    /// Returns whether an access token with these claims belongs to a spared family or session.
     pub(crate) fn spares_claims(&self, claims: &Claims<'_>) -> bool {
         claims.family.is_some_and(|family| self.has_family(family))
             || claims.session.is_some_and(|session| {
@@ -177,7 +177,7 @@ impl Spared {
         self.sessions.iter().any(|(spared, _)| spared == session)
     }
 
-    /// The exceptions, as replies contain them.
+    /// Returns the exceptions in the form that replies contain.
     pub(crate) fn names(&self) -> Except {
         Except {
             families: self.families.iter().map(|(family, _)| *family).collect(),

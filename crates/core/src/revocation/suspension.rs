@@ -24,7 +24,7 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 
-/// A suspension in force: since when, and why.
+/// An active suspension, with its start and reason.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Suspended {
     position: Position,
@@ -33,7 +33,7 @@ pub(crate) struct Suspended {
 }
 
 impl Suspended {
-    /// The suspension in the form that refusals contain.
+    /// Returns the suspension in the form that refusals contain.
     pub(crate) fn by(self) -> RevokedBy {
         let Self { position, at, reason } = self;
         RevokedBy { cause: RevocationCause::Suspension, position, at, reason }
@@ -54,7 +54,10 @@ pub(crate) fn suspended_by(
     let mut first = None;
     let named = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
     for (kind, name) in named {
-        let (true, Some(name)) = (rows.tenant.suspensions & kind != 0, name) else { continue };
+let Some(name) = name else { continue };
+if rows.tenant.suspensions & kind == 0 {
+continue;
+}
         let suspended = read_row(rows.tables, &keys::suspension(rows.id(), kind, name))?;
         first = roots::first(first, suspended.map(Suspended::by));
     }
@@ -102,7 +105,7 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
     Ok(Done::Resumed { already: false })
 }
 
-/// Whether a subject, a client or the tenant has a suspension of its own.
+/// Returns whether a subject, a client or the tenant has a suspension of its own.
 pub(crate) fn has_row(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -111,14 +114,14 @@ pub(crate) fn has_row(
     Ok(tables.get(&named(id, what).1)?.is_some())
 }
 
-/// Replaces the suspension of a subject by one that begins now and has no reason. It is newer than
-/// the cutoff of an erasure at this position, so the erasure leaves it.
+/// Replaces a subject's suspension with one that starts now and has no reason. The new suspension
+/// doesn't predate an erasure at this position, so it survives the erasure.
 pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, what: &Suspendable) -> RowsResult<()> {
     let suspended = Suspended { position: ctx.position, at: ctx.now, reason: None };
     ctx.write(named(id, what).1, &suspended)
 }
 
-/// The kind and key of a root whose suspension has a row of its own.
+/// Returns the kind and row key of a subject's, client's or tenant's suspension.
 pub(super) fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
     let (kind, name) = match what {
         Suspendable::Subject(subject) => (SUBJECT, subject.as_str()),
@@ -129,7 +132,7 @@ pub(super) fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
     (kind, keys::suspension(id, kind, name))
 }
 
-/// The root that a suspension's row belongs to.
+/// Parses the suspended root from the kind and name in a row key.
 pub(crate) fn what(kind: u8, name: &str) -> Option<Suspendable> {
     match kind {
         SUBJECT => SubjectId::new(name).ok().map(Suspendable::Subject),
@@ -139,7 +142,7 @@ pub(crate) fn what(kind: u8, name: &str) -> Option<Suspendable> {
     }
 }
 
-/// A family that is revoked or expired can't be suspended or resumed: the reply contains its state.
+/// Suspends or resumes a family. A revoked or expired family is refused with its state.
 fn change_family(
     ctx: &mut Context<'_>,
     tenant: &Tenant,

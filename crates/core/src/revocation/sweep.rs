@@ -2,7 +2,7 @@
 //!
 //! The oldest predicate of a tenant is swept first. If its sweep visits all rows, it marks them for
 //! all predicates that are active when it begins. So 64 predicates need two passes, not 64. A row
-//! that several predicates match is marked with the first one, which answers name. The order of the
+//! that several predicates match is marked with the first one, which replies name. The order of the
 //! rows never changes, and rows that are added meanwhile need no visit. Each step is one entry. A
 //! crash leaves it either undone or done, together with its progress.
 //!
@@ -27,10 +27,10 @@ use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 use crate::{limits, revocation};
 
-/// Rows that are read at once. They may be large, and the budget may end before they are visited.
+/// The number of rows read per batch. Rows may be large, and the budget may run out mid-batch.
 const PAGE_ROWS: usize = 64;
 
-/// Where to find the rows that may match.
+/// The source of the rows that a predicate may match.
 pub(crate) enum Candidates {
     /// All rows of the tenant.
     All,
@@ -39,20 +39,19 @@ pub(crate) enum Candidates {
 }
 
 impl Candidates {
-    /// The smallest index of families.
+    /// Selects the narrowest family index for the criteria, or all families.
     pub(crate) fn of_families(id: &TenantId, matching: &Criteria) -> Self {
         family::index::smallest(id, matching.keys()).map_or(Self::All, Self::Index)
     }
 
-    /// The index of sessions by subject, if the criteria name one.
+    /// Selects the subject's session index if the criteria name a subject, or else all sessions.
     pub(crate) fn of_sessions(id: &TenantId, matching: &Criteria) -> Self {
         let subject = matching.subject.as_ref().map(SubjectId::as_str);
         let index = |name| keys::session_index(id, SessionIndex::OfSubject, name);
         subject.map_or(Self::All, |name| Self::Index(index(name)))
     }
 
-    /// The range of the rows of this kind, or of the index entries that lead to them, after
-    /// `after`.
+    /// Returns the key range of the remaining candidates of this kind after the cursor `after`.
     pub(crate) fn range(
         &self,
         id: &TenantId,
@@ -66,7 +65,8 @@ impl Candidates {
         (after.map_or(from, |after| keys::behind(after)), to)
     }
 
-    /// The family that a row belongs to. An index entry also contains the position of its creation.
+    /// Returns the family that a row belongs to. An index entry also contains the position of its
+    /// creation.
     pub(crate) fn family(&self, key: &[u8]) -> Option<(FamilyId, Option<Position>)> {
         match self {
             Self::All => keys::family_of(key).map(|(_, family)| (family, None)),
@@ -76,7 +76,7 @@ impl Candidates {
         }
     }
 
-    /// The session that a row belongs to.
+    /// Returns the session that a row belongs to.
     pub(crate) fn session(&self, key: &[u8]) -> Option<SessionId> {
         match self {
             Self::All => keys::session_of(key),
@@ -84,7 +84,7 @@ impl Candidates {
         }
     }
 
-    /// Returns the row of a key that was found here with this value.
+    /// Returns the row under `key`. A full scan reuses `found` instead of reading the row again.
     fn row(&self, tables: &dyn ReadTables, key: &[u8], found: &Bytes) -> RowsResult<Option<Bytes>> {
         match self {
             Self::All => Ok(Some(found.clone())),
@@ -93,7 +93,7 @@ impl Candidates {
     }
 }
 
-/// Whether sessions can match at all: they have no client.
+/// Returns whether the criteria can match sessions, which have no client.
 pub(crate) fn hits_sessions(matching: &Criteria) -> bool {
     matching.client.is_none()
 }
@@ -122,8 +122,8 @@ struct SweptPredicate {
     predicate: Predicate,
 }
 
-/// The predicates for which the sweep of the oldest marks rows, starting with the oldest. If it
-/// visits all rows, these are all that were active when it began.
+/// The predicates that share one sweep pass, oldest first. A full scan serves all predicates that
+/// were active when it started.
 struct SweepPass(Vec<SweptPredicate>);
 
 impl SweepPass {
@@ -149,7 +149,7 @@ impl SweepPass {
         Ok(Some(Self(walkers)))
     }
 
-    /// The oldest predicate, which determines the visited rows.
+    /// Returns the oldest predicate, which determines the visited rows.
     fn oldest(&mut self) -> &mut Predicate {
         &mut self.0[0].predicate
     }
@@ -256,7 +256,7 @@ fn sweep_rows(
     Ok((looked, marked))
 }
 
-/// Whether nothing can depend on the mark of a login that answers forget at `at`.
+/// Returns whether a login whose retention ends at `at` no longer needs a revocation mark.
 fn is_forgotten(ctx: &Context<'_>, tenant: &Tenant, at: UnixMs) -> RowsResult<bool> {
     Ok(ctx.now >= at && outliving::revocable(ctx, tenant)?.now >= at)
 }
@@ -275,7 +275,7 @@ fn mark_family(
     let key = keys::family(id, family);
     let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
     let mut row = FamilyRow::decode(&bytes)?;
-    // A new family may have the same id since. It has its own entry in the index.
+    // A newer family may have reused the id. That family has its own index entry.
     let another = created.is_some_and(|created| created != row.created);
     if another || row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! Reads about revocations: the state of one, and how much it matches.
+//! Queries for a revocation's status, and for the number of logins that it matches.
 
 use super::predicate::{Predicate, matches_now};
 use super::spared::Spared;
@@ -26,8 +26,7 @@ const INDEX_COUNTED_MAX: usize = 100_000;
 /// a cutoff from its creation on.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`] or [`Refusal::NotFound`]. Failed if the rows can't be
-/// read.
+/// Returns [`Refusal::TenantUnknown`], [`Refusal::NotFound`], or a storage error.
 pub fn revocation(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -85,19 +84,18 @@ fn cutoff(
 pub struct DueSweep {
     /// The predicate's tenant.
     pub tenant: TenantId,
-    /// Its position: the oldest active one of the tenant. Without any, zero stands for the tenant's
-    /// unfinished reports of ended logins.
+    /// The position of the tenant's oldest active predicate, or zero if only reports of ended
+    /// logins are pending.
     pub revocation: Position,
-    /// Whether [`limits::PREDICATES_CROWD`] or more predicates of the tenant are active. Then
-    /// callers may be waiting for room.
+    /// Whether the tenant has at least [`limits::PREDICATES_CROWD`] active predicates, so that
+    /// callers may be waiting for capacity.
     pub crowded: bool,
 }
 
-/// Returns the next predicate to sweep: of the tenant after `after`, or of the first tenant at the
-/// end.
+/// Returns the next predicate to sweep, going round-robin through the tenants after `after`.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn next_revocation_sweep(
     tables: &dyn ReadTables,
     after: Option<&TenantId>,
@@ -122,10 +120,10 @@ pub fn next_revocation_sweep(
     Ok(None)
 }
 
-/// Returns when a predicate that must be swept was made.
+/// Returns since when a sweep has been pending.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Option<UnixMs>> {
     if due.revocation == report::SWEPT_AS {
         return report::views_wait_since(tables, &due.tenant);
@@ -134,19 +132,19 @@ pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Op
     Ok(predicate.map(|predicate| predicate.at))
 }
 
-/// What to count.
+/// Selects whether to count the matches of a proposed or an applied revocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MatchScope {
-    /// What a revocation with these exceptions would revoke now: everything that matches itself and
-    /// is active or suspended.
+    /// The logins that a revocation with these exceptions would revoke now: all direct matches that
+    /// are active or suspended.
     Would(Except),
-    /// What the revocation at this position revoked: everything that matches itself and has this
-    /// revocation as its first cause. The result stays the same until the matched rows are removed.
+    /// The direct matches that the revocation at this position was the first to revoke. The count
+    /// is stable until their rows are removed.
     Has(Position),
 }
 
-/// A count of families and sessions in many short steps. It visits up to
-/// [`limits::COUNT_EXACT_MAX`] of each.
+/// Counts matching families and sessions incrementally. Visits up to [`limits::COUNT_EXACT_MAX`] of
+/// each.
 #[derive(Debug, Clone)]
 pub(crate) struct LoginWalk {
     matching: Criteria,
@@ -161,7 +159,7 @@ pub(crate) struct LoginWalk {
 }
 
 impl LoginWalk {
-    /// A count that has not visited any row.
+    /// Creates a counter that has not visited any row.
     pub(crate) fn new(matching: Criteria, counted: MatchScope) -> Self {
         let count = MatchCount { exact: true, ..MatchCount::default() };
         let spared = None;
@@ -172,8 +170,8 @@ impl LoginWalk {
     /// Visits up to `rows_max` more rows. Returns the count once it is complete.
     ///
     /// # Errors
-    /// Refused with [`Refusal::TenantUnknown`], or like the same
-    /// [`crate::command::Operation::RevokeWhere`]. Failed if the rows can't be read.
+    /// Returns [`Refusal::TenantUnknown`], a storage error, or the refusal that
+    /// [`crate::command::Operation::RevokeWhere`] would return for these criteria.
     pub(crate) fn count_more(
         &mut self,
         tables: &dyn ReadTables,
@@ -196,7 +194,8 @@ impl LoginWalk {
         } else {
             self.look_at_families(rows, rows_max)?
         };
-        // A look at families ends early when the budget is spent. Sessions have no long chains.
+        // A family scan stops early when the budget is exhausted. Sessions have no costly ancestor
+        // chains.
         let is_cut_short = !self.sessions && seen > 0 && tables.is_spent();
         let through = seen < rows_max && !is_cut_short;
         if !through && self.looked < limits::COUNT_EXACT_MAX {
@@ -204,7 +203,10 @@ impl LoginWalk {
         }
         self.close(rows, through)?;
         let more = !self.sessions && hits_sessions(&self.matching);
-        (self.sessions, self.after, self.looked, self.found) = (true, None, 0, 0);
+self.sessions = true;
+self.after = None;
+self.looked = 0;
+self.found = 0;
         Ok((!more).then_some(self.count))
     }
 
@@ -225,7 +227,7 @@ impl LoginWalk {
                     rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
                 }
             };
-            // The order of the visited families is that of their ids, which are random, or of their
+            // Extrapolate from the visited families, which are ordered by their random ids or by
             // creation.
             let scaled = u128::from(self.found) * u128::from(total.max(self.looked));
             let scaled = scaled / u128::from(self.looked.max(1));
@@ -239,8 +241,8 @@ impl LoginWalk {
         self.found += u64::from(self.hits(roots, lives, by, ends_at));
     }
 
-    /// Whether the revocation applies to something that matches. `lives` is also true if it is only
-    /// suspended. `ends_at` is its expiry.
+    /// Returns whether the revocation applies to a matching login that expires at `ends_at`.
+    /// `is_live` is also true for a suspended login.
     pub(crate) fn hits(
         &self,
         roots: &Roots<'_>,

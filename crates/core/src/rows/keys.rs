@@ -56,7 +56,7 @@ fn push_text(key: &mut Vec<u8>, text: &[u8]) {
     key.extend_from_slice(text);
 }
 
-/// A value in a key.
+/// A value that can be encoded into a row key.
 pub(crate) trait KeyPart {
     fn push(self, key: &mut Vec<u8>);
 }
@@ -97,31 +97,31 @@ impl KeyPart for Position {
     }
 }
 
-/// Defines the function that makes the key of a kind, if its fields are texts, numbers and digests.
-/// The others are below.
+/// Defines the key constructor of a row kind whose fields are strings, numbers and digests. The
+/// other constructors are written out below.
 macro_rules! key {
-    ($kind:ident $made:ident [tenant $(, $type:ident $field:ident)*]) => {
-        pub(crate) fn $made(tenant: &TenantId $(, $field: impl KeyPart)*) -> Vec<u8> {
+    ($kind:ident $constructor:ident [tenant $(, $type:ident $field:ident)*]) => {
+        pub(crate) fn $constructor(tenant: &TenantId $(, $field: impl KeyPart)*) -> Vec<u8> {
             #[allow(unused_mut, reason = "some keys end with the tenant")]
             let mut key = start(kind::$kind, tenant, 64);
             $($field.push(&mut key);)*
             key
         }
     };
-    ($kind:ident $made:ident $fields:tt) => {};
+    ($kind:ident $constructor:ident $fields:tt) => {};
 }
 
 macro_rules! keys {
     ($(
-        $(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+        $(#[$doc:meta])* $number:literal $name:ident $constructor:ident $key:tt $value:tt
             clock $clock:tt person $person:tt backup $backup:tt due $due:tt
     )*) => {
-        $(key!($name $called $key);)*
+        $(key!($name $constructor $key);)*
     };
 }
 every_kind!(keys);
 
-/// The range of all keys that begin with `prefix`.
+/// Returns the range of all keys that start with `prefix`.
 pub(crate) fn range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let mut end = prefix.clone();
     while end.pop_if(|byte| *byte == 0xff).is_some() {}
@@ -131,22 +131,22 @@ pub(crate) fn range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     (prefix, end)
 }
 
-/// The range of all rows of a kind.
+/// Returns the range of all rows of a kind.
 pub(crate) fn all(kind: u8) -> (Vec<u8>, Vec<u8>) {
     range(vec![kind])
 }
 
-/// The range of a tenant's rows of a kind.
+/// Returns the range of a tenant's rows of a kind.
 pub(crate) fn all_of_tenant(kind: u8, tenant: &TenantId) -> (Vec<u8>, Vec<u8>) {
     range(start(kind, tenant, 0))
 }
 
-/// The smallest key after this one.
+/// Returns the smallest key that sorts after `key`.
 pub(crate) fn behind(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// Returns a text that follows its length, and the bytes after it.
+/// Splits a length-prefixed string off `bytes`, and returns it with the remainder.
 pub(crate) fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let (len, rest) = bytes.split_first_chunk::<2>()?;
     let (text, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*len)))?;
@@ -174,7 +174,7 @@ pub(crate) fn name_of(key: &[u8]) -> Option<(TenantId, &str)> {
     Some((tenant, take_text(rest)?.0))
 }
 
-/// The key of the only row of kind [`kind::LEVEL`].
+/// Returns the key of the only row of kind [`kind::LEVEL`].
 pub(crate) fn level() -> [u8; 3] {
     [kind::LEVEL, 0, 0]
 }
@@ -199,7 +199,7 @@ pub(crate) fn identity(name: &IdentityName) -> Vec<u8> {
     [&identity_changes()[..], name.as_str().as_bytes()].concat()
 }
 
-/// The range of all identities.
+/// Returns the range of all identities.
 pub(crate) fn all_identities() -> (Vec<u8>, Vec<u8>) {
     (behind(&identity_changes()), vec![kind::IDENTITY + 1])
 }
@@ -229,12 +229,12 @@ pub(crate) fn audit_chain_of(key: &[u8]) -> Option<ChainId> {
     id.try_into().ok().map(ChainId)
 }
 
-/// The key of the row that counts OAuth clients.
+/// Returns the key of the row that counts OAuth clients.
 pub(crate) fn oauth_client_count() -> [u8; 3] {
     [kind::OAUTH_CLIENT, 0, 0]
 }
 
-/// The prefix of the keys of all OAuth clients with an id, in all tenants.
+/// Returns the prefix of the keys of all OAuth clients with an id, in all tenants.
 pub(crate) fn oauth_id(id: &ClientId) -> Vec<u8> {
     let mut key = oauth_client_count().to_vec();
     push_text(&mut key, id.as_str().as_bytes());
@@ -245,7 +245,7 @@ pub(crate) fn oauth_client(tenant: &TenantId, id: &ClientId) -> Vec<u8> {
     [&oauth_id(id)[..], tenant.as_str().as_bytes()].concat()
 }
 
-/// The range of all OAuth clients.
+/// Returns the range of all OAuth clients.
 pub(crate) fn all_oauth_clients() -> (Vec<u8>, Vec<u8>) {
     (behind(&oauth_client_count()), vec![kind::OAUTH_CLIENT + 1])
 }
@@ -257,7 +257,7 @@ pub(crate) fn oauth_client_of(key: &[u8]) -> Option<(TenantId, ClientId)> {
     Some((TenantId::new(tenant).ok()?, ClientId::new(id).ok()?))
 }
 
-/// The key of a cutoff: which roots it names (`mask`), and their names.
+/// Returns the key of a cutoff: which roots it names (`mask`), and their names.
 pub(crate) fn cutoff(tenant: &TenantId, mask: u8, names: [Option<&str>; 4]) -> Vec<u8> {
     let mut key = start(kind::CUTOFF, tenant, 64);
     key.push(mask);
@@ -276,7 +276,8 @@ pub(crate) fn cut_names(key: &[u8]) -> Option<[Option<&str>; 4]> {
             continue;
         }
         let (text, more) = take_text(rest)?;
-        (*name, rest) = (Some(text), more);
+*name = Some(text);
+rest = more;
     }
     Some(names)
 }
@@ -292,22 +293,22 @@ pub(crate) fn stream_of(key: &[u8]) -> Option<StreamId> {
     StreamId::new(name_of(key)?.1).ok()
 }
 
-/// The key of the row that counts a tenant's access tokens in status lists.
+/// Returns the key of the row that counts a tenant's access tokens in status lists.
 pub(crate) fn tracked_count(tenant: &TenantId) -> Vec<u8> {
     start(kind::TRACKED, tenant, 0)
 }
 
-/// The key of the access token at a place in the status lists. Sorted by place.
+/// Returns the key of the access token at a status list index. Keys sort by index.
 pub(crate) fn tracked(tenant: &TenantId, index: u64) -> Vec<u8> {
     [&tracked_count(tenant)[..], &index.to_be_bytes()].concat()
 }
 
-/// Returns the place in such a key; `None` for the key of the count.
+/// Returns the status list index in a tracked token's key, or `None` for the counter's key.
 pub(crate) fn tracked_index(key: &[u8]) -> Option<u64> {
     take_number(split_tenant(key)?.1)
 }
 
-/// The key of a suspension: the kind of root, and its name.
+/// Returns the key of a suspension: the kind of root, and its name.
 pub(crate) fn suspension(tenant: &TenantId, what: u8, name: &str) -> Vec<u8> {
     let mut key = start(kind::SUSPENSION, tenant, 64);
     key.push(what);
@@ -367,7 +368,7 @@ pub(crate) fn family_index_of(key: &[u8]) -> Option<u8> {
     split_tenant(key)?.1.first().copied()
 }
 
-/// The prefix of all keys of one index, or the whole key of a roster.
+/// Returns the prefix of all keys of one index, or the whole key of a roster.
 pub(crate) fn family_index(tenant: &TenantId, what: u8, names: &[&str]) -> Vec<u8> {
     let more = names.iter().map(|name| 2 + name.len()).sum::<usize>();
     let mut key = start(kind::FAMILY_INDEX, tenant, 1 + more + INDEX_TAIL);
@@ -376,10 +377,10 @@ pub(crate) fn family_index(tenant: &TenantId, what: u8, names: &[&str]) -> Vec<u
     key
 }
 
-/// Bytes after the names in the key of an index: created, family.
+/// The length of an index key's suffix: the creation position and the family id.
 const INDEX_TAIL: usize = 24;
 
-/// The key of a family's index entry. Sorted by creation.
+/// Returns the key of a family's index entry. Sorted by creation.
 pub(crate) fn index_entry(mut index: Vec<u8>, created: Position, family: FamilyId) -> Vec<u8> {
     index.extend_from_slice(&created.0.to_be_bytes());
     index.extend_from_slice(&family.0);
@@ -402,7 +403,7 @@ pub(crate) enum SessionIndex {
     Clients = 2,
 }
 
-/// The prefix of all entries under one name in a session index.
+/// Returns the prefix of all entries under one name in a session index.
 pub(crate) fn session_index(tenant: &TenantId, index: SessionIndex, name: &str) -> Vec<u8> {
     let mut key = start(kind::SESSION_INDEX, tenant, 128);
     key.push(index as u8);
@@ -410,7 +411,7 @@ pub(crate) fn session_index(tenant: &TenantId, index: SessionIndex, name: &str) 
     key
 }
 
-/// The key of an entry in a session index: `entry` is a session or a client.
+/// Returns the key of an entry in a session index: `entry` is a session or a client.
 pub(crate) fn session_entry(mut prefix: Vec<u8>, entry: &str) -> Vec<u8> {
     push_text(&mut prefix, entry.as_bytes());
     prefix
@@ -423,15 +424,15 @@ pub(crate) fn session_entry_of<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a s
 
 /// The types of rows of kind [`kind::ANCESTOR`].
 mod ancestor {
-    /// Leads from a digest to its family and generation.
+    /// Maps a digest to its family and generation.
     pub(crate) const BY_DIGEST: u8 = 0;
-    /// Leads from a family and generation to a digest, so that the digest can be removed.
+    /// Maps a family and generation to a digest, so that the digest can be removed.
     pub(crate) const OF_FAMILY: u8 = 1;
     /// The sweep visits this row to remove all rows of a family.
     pub(crate) const CHAIN: u8 = 2;
 }
 
-/// The key of the row that leads from an opaque token to its family.
+/// Returns the key of the row that leads from an opaque token to its family.
 pub(crate) fn ancestor(tenant: &TenantId, digest: SecretDigest) -> Vec<u8> {
     let mut key = start(kind::ANCESTOR, tenant, 17);
     key.push(ancestor::BY_DIGEST);
@@ -439,12 +440,12 @@ pub(crate) fn ancestor(tenant: &TenantId, digest: SecretDigest) -> Vec<u8> {
     key
 }
 
-/// Whether a key of kind [`kind::ANCESTOR`] is one of [`ancestor`].
+/// Returns whether a key of kind [`kind::ANCESTOR`] maps a token digest to its family.
 pub(crate) fn is_ancestor(key: &[u8]) -> bool {
     split_tenant(key).is_some_and(|(_, rest)| rest.first() == Some(&ancestor::BY_DIGEST))
 }
 
-/// The key of the row that the sweep visits when it may remove a family's chain. `created`
+/// Returns the key of the row that the sweep visits when it may remove a family's chain. `created`
 /// distinguishes families that had the same id one after the other.
 pub(crate) fn chain(tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
     of_life(ancestor::CHAIN, tenant, family, created)
@@ -465,18 +466,18 @@ fn of_life(what: u8, tenant: &TenantId, family: FamilyId, created: Position) -> 
     key
 }
 
-/// The prefix of the keys of all digests of a family that was created at `created`.
+/// Returns the prefix of the keys of all digests of a family that was created at `created`.
 pub(crate) fn links(tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
     of_life(ancestor::OF_FAMILY, tenant, family, created)
 }
 
-/// The prefix of the keys of one generation's digests; `links` is the family's prefix.
+/// Returns the prefix of the keys of one generation's digests; `links` is the family's prefix.
 pub(crate) fn links_of(mut links: Vec<u8>, generation: Generation) -> Vec<u8> {
     links.extend_from_slice(&generation.0.to_be_bytes());
     links
 }
 
-/// The key of one such digest, after the prefix of its `generation`.
+/// Returns the key that links a generation to a token digest. `generation` is the key prefix.
 pub(crate) fn link(mut generation: Vec<u8>, digest: SecretDigest) -> Vec<u8> {
     generation.extend_from_slice(&digest.0);
     generation
@@ -493,13 +494,13 @@ pub(crate) fn reply(tenant: &TenantId, request: RequestId) -> Vec<u8> {
     key
 }
 
-/// The key of a denial of all access tokens of a family. No client has an empty name.
+/// Returns the key of a denial of all access tokens of a family. No client has an empty name.
 pub(crate) fn denied_family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {
     denied(tenant, family.to_string().as_str(), "")
 }
 
-/// The key of a denial of all access tokens of a family or session that has ended, and of which no
-/// other row remains. No `jti` and no id of a family that was never created looks like this.
+/// Returns the key that denies all access tokens of an ended family or session whose row is gone.
+/// It can't collide with the denial of a `jti`, or of a family that was never created.
 pub(crate) fn denied_root(tenant: &TenantId, root: Root<'_>) -> Vec<u8> {
     match root {
         Root::Family(family) => denied(tenant, format!("family {family}").as_str(), ""),
@@ -507,7 +508,7 @@ pub(crate) fn denied_root(tenant: &TenantId, root: Root<'_>) -> Vec<u8> {
     }
 }
 
-/// What an access token is bound to.
+/// The family or session that an access token is bound to.
 #[derive(Clone, Copy)]
 pub(crate) enum Root<'a> {
     Family(FamilyId),
@@ -519,7 +520,7 @@ pub(crate) fn feed_position(key: &[u8]) -> Option<Position> {
     take_number(split_tenant(key)?.1).map(Position)
 }
 
-/// The start of the entries due at `due` or later, in an index by due time.
+/// Returns the start of the entries due at `due` or later, in an index by due time.
 fn due_from(kind: u8, due: u64) -> Vec<u8> {
     let mut key = Vec::with_capacity(11 + 64);
     key.extend_from_slice(&[kind, 0, 0]);
@@ -527,21 +528,21 @@ fn due_from(kind: u8, due: u64) -> Vec<u8> {
     key
 }
 
-/// Returns the due time of such an entry, and the key of its row.
+/// Returns the due time and the target row key of an entry in an index by due time.
 pub(crate) fn due_target(key: &[u8]) -> Option<(u64, &[u8])> {
     let (due, target) = key.get(3..)?.split_first_chunk::<8>()?;
     (!target.is_empty()).then_some((u64::from_be_bytes(*due), target))
 }
 
-/// The key of an entry in the expiry index: the sweep visits the row `target` at `due`. Sorted by
-/// due time.
+/// Returns the key of an entry in the expiry index: the sweep visits the row `target` at `due`.
+/// Sorted by due time.
 pub(crate) fn expiry(due: UnixMs, target: &[u8]) -> Vec<u8> {
     let mut key = expiry_from(due);
     key.extend_from_slice(target);
     key
 }
 
-/// The start of the entries due at `due` or later.
+/// Returns the start of the entries due at `due` or later.
 pub(crate) fn expiry_from(due: UnixMs) -> Vec<u8> {
     due_from(kind::EXPIRY, due.0)
 }
@@ -551,19 +552,19 @@ pub(crate) fn expiry_target(key: &[u8]) -> Option<&[u8]> {
     due_target(key).map(|(_, target)| target)
 }
 
-/// The key of an entry in the index by lease time: the row `target` is visited at `due`.
+/// Returns the key of an entry in the index by lease time: the row `target` is visited at `due`.
 pub(crate) fn lease_due(due: LeaseMs, target: &[u8]) -> Vec<u8> {
     let mut key = lease_due_from(due);
     key.extend_from_slice(target);
     key
 }
 
-/// The start of the entries due at `due` or later.
+/// Returns the start of the entries due at `due` or later.
 pub(crate) fn lease_due_from(due: LeaseMs) -> Vec<u8> {
     due_from(kind::LEASE_DUE, due.0)
 }
 
-/// Returns the tenant and the lock in the key of any kind of lock row, and a waiter's place.
+/// Returns the tenant and the lock in the key of any kind of lock row, and a waiter's position.
 pub(crate) fn lock_of(key: &[u8]) -> Option<(TenantId, LockName, Option<Position>)> {
     let (tenant, rest) = split_tenant(key)?;
     let (lock, rest) = take_text(rest)?;

@@ -10,10 +10,10 @@
 //! | `backup` | does a backup contain it (`backup.rs`)? |
 //! | `due` | what does the sweep do when the row is due (`sweep.rs`)? |
 //!
-//! The files in the table are in `maintenance/`. The function that makes its key is `keys::`,
-//! followed by its name.
+//! The files in the table are in `maintenance/`. A kind's key constructor is the function of the
+//! same name in `keys`.
 //!
-//! `by` names the function that does it, if one word is not enough.
+//! `by` names a custom handler, for cases that no keyword covers.
 
 /// Passes the table to another macro.
 macro_rules! every_kind {
@@ -92,7 +92,7 @@ macro_rules! every_kind {
             0x12 DELETED_TENANT deleted_tenant [tenant] [crate::tenant::DeletedTenant]
                 clock [stays "a later time only refuses more"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::tenant_deletion::visit]
-            /// What nodes check locally. Pinned.
+            /// The setting for local checks on nodes. Pinned.
             0x13 LOCAL_CHECKS local_checks [no_tenant]
                 [crate::admin::local_checks::LocalCheckSetting]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
@@ -105,7 +105,7 @@ macro_rules! every_kind {
                 [crate::revocation::report::PendingReport]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [nobody] backup [kept] due [never]
-            /// What the sweep has removed from a tenant's feed. Pinned.
+            /// The point up to which the sweep has truncated a tenant's feed. Pinned.
             0x16 FEED_START feed_start [tenant] [crate::revocation::horizon::FeedStart]
                 clock [moves |by, row| by.instant(&mut row.removed_at)
                     | by.instant(&mut row.recorded_since) | by.instant(&mut row.checked_at)]
@@ -148,7 +148,7 @@ macro_rules! every_kind {
             /// An entry of an index of records.
             0x48 RECORD_INDEX record_index [tenant, text record_kind, record_index] [()]
                 clock [stays "moves with its record"] person [nobody] backup [kept] due [never]
-            /// Look-ups that found nothing.
+            /// A counter of failed record lookups.
             0x49 ATTEMPTS attempts [tenant, text record_kind, guesser]
                 [crate::record::attempts::Misses]
                 clock [moves |by, row| by.instant(&mut row.ends_at)]
@@ -171,7 +171,7 @@ macro_rules! every_kind {
             0x4e DENIED denied [tenant, text jti, text client] [crate::revocation::denial::Denial]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.until]
-            /// What a command revoked, for watchers.
+            /// A feed entry with one command's revocations, for watchers.
             0x4f FEED feed [tenant, number position] [crate::revocation::feed::FeedRow]
                 clock [moves |by, row| by.instant(&mut row.at) && by.instant(&mut row.until)]
                 person [by is_change_of without_changes] backup [kept]
@@ -197,8 +197,8 @@ macro_rules! every_kind {
             0x54 HEARD heard [tenant, text stream] [crate::signals::stream::Acknowledged]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [nobody] backup [kept] due [never]
-            /// An access token with a place in a status list, and the number of places given so
-            /// far.
+            /// An access token with an index in a status list, and the number of indexes allocated
+            /// so far.
             0x55 TRACKED tracked [tenant, place] [by tracked]
                 clock [stays "its bit lasts longer"] person [shown is_token_of] backup [kept]
                 due [by crate::signals::tracked::visit]
@@ -209,12 +209,12 @@ macro_rules! every_kind {
             /// An entry of the index by subject.
             0x57 SUBJECT_INDEX subject_index [tenant, digest name, target] [()]
                 clock [stays "moves with its target"] person [nobody] backup [kept] due [never]
-            /// How far older rows were added to the index by subject, until all of them are.
+            /// The progress of the subject index backfill, until it completes.
             0x58 SUBJECT_BACKFILL subject_backfill [no_tenant]
                 [crate::maintenance::personal_data::backfill::Backfill]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::personal_data::backfill::visit]
-            /// The Redis sessions that have ended with their users under one name.
+            /// The tombstone of the ended Redis sessions under one key name.
             0x59 REDIS_ENDED redis_ended [tenant, database, digest name]
                 [crate::redis::owner::EndedKey]
                 clock [moves |by, row| by.ended_key(row)]
@@ -229,12 +229,12 @@ macro_rules! every_kind {
                 [crate::family::trail::TrailPage]
                 clock [moves |by, row| by.instant(&mut row.followed_at)]
                 person [nobody] backup [out] due [ends |row| row.forgotten_at()]
-            /// Opaque tokens that were revoked before an import could bring them.
+            /// Opaque tokens that were revoked before they were imported.
             0x5f UNKNOWN_TOKENS unknown_tokens [tenant, number group]
                 [crate::family::import::UnknownTokens]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at()]
-            /// Some members of a large collection of the Redis protocol.
+            /// One page of a large Redis collection.
             0x60 REDIS_PAGE redis_page [tenant, number created, number nth, number page]
                 [own crate::redis::collection::MemberPage]
                 clock [stays "moved afterwards, with its key"]
@@ -249,7 +249,7 @@ macro_rules! every_kind {
                 clock [moves |by, row| row.correct(|at| by.instant(at))]
                 person [nobody] backup [out]
                 due [ends |row| crate::revocation::resumed::forgotten_at(&row)]
-            /// An exchanged family whose end the feed doesn't contain yet. It goes with its family.
+            /// An exchanged family whose end is not in the feed yet. Removed with the family.
             0x63 EXCHANGE exchange [tenant, digest family] [crate::revocation::exchange::Exchange]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// An entry of the index of exchanged families by the roots of their ancestors.
@@ -265,12 +265,12 @@ pub(crate) use every_kind;
 
 macro_rules! numbers {
     ($(
-        $(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+        $(#[$doc:meta])* $number:literal $name:ident $constructor:ident $key:tt $value:tt
             clock $clock:tt person $person:tt backup $backup:tt due $due:tt
     )*) => {
         /// Kinds of rows: the first byte of their keys. Numbers are never reused.
         pub(crate) mod kind {
-            $($(#[$says])* pub(crate) const $name: u8 = $number;)*
+            $($(#[$doc])* pub(crate) const $name: u8 = $number;)*
         }
     };
 }

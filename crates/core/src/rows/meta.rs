@@ -12,7 +12,7 @@ use crate::tables::digest::bytes_digest;
 pub struct Meta {
     /// Added to log indexes in positions. 0 until a restore sets it above everything ever issued.
     pub base: u64,
-    /// The largest stamp so far, unless the clock was set back since.
+    /// The largest timestamp so far, unless the clock was set back since.
     pub clock: UnixMs,
     /// Lease time: milliseconds on the leaders' monotonic clocks since the cluster was created.
     pub lease_clock: LeaseMs,
@@ -23,7 +23,7 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// The digest of the whole state: all rows and these counters.
+    /// Returns the digest of the whole state: all rows and these counters.
     #[must_use]
     pub fn digest(&self) -> StateDigest {
         StateDigest(bytes_digest(&encode(self)))

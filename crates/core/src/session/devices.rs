@@ -8,10 +8,10 @@ use crate::ids::{DeviceId, SessionId, TenantId};
 use crate::rows::keys;
 use crate::tables::RowsResult;
 
-/// The prefix of the entries of a device.
+/// Returns the prefix of the entries of a device.
 pub(crate) fn prefix(id: &TenantId, device: &DeviceId) -> Vec<u8> {
     let mut key = keys::device_session(id, device.as_str(), "");
-    // The empty name has left only its length.
+    // Drop the length prefix of the empty session id.
     key.truncate(key.len() - size_of::<u16>());
     key
 }

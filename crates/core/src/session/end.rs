@@ -28,7 +28,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
     let most = limits::NOTIFIED_CLIENTS_MAX;
     let (clients, more) =
         index::clients(ctx.tables, id, &command.session, loaded.row.created, None, most)?;
-    // A suspension may end, so a suspended session can still be ended.
+    // A suspension can be lifted, so a suspended session can still be ended.
     let ended = loaded.ended(ctx.now);
     let already = ended.is_some();
     // The access tokens of an expired session may live longer.
@@ -36,7 +36,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         && ended.is_some_and(|by| by.is_by_clock())
         && super::killed(ctx.rows_of(tenant), &command.session, loaded.row.created)?.is_none();
     let is_new = !already || expired;
-    // It may have ended with its device, and a view doesn't know a session's device.
+    // A device cutoff may have ended the session, and views don't know a session's device.
     let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
         && loaded.row.device.is_some()
         && loaded.row.dead.is_none();
@@ -55,7 +55,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
     Ok(Done::SessionEnded(SessionEnded { already, clients, more }))
 }
 
-/// Puts a session that had already ended into the feed. Nobody but views is told again.
+/// Adds an already ended session to the feed for views. Stream receivers are not notified again.
 fn tell_views(ctx: &mut Context<'_>, id: &TenantId, session: SessionId) -> RowsResult<()> {
     if ended::wants_to_know(ctx, id)? {
         ended::was_over(ctx, id, true);

@@ -1,9 +1,9 @@
 //! The two indexes of sessions: the sessions of a subject, and the clients of a session.
 //!
 //! ```text
-//!  OfSubject │ subject │ session      made with the session
+//!  BySubject │ subject │ session      made with the session
 //!  Clients   │ session │ client       made with the first family of a client that is bound to it,
-//!                                     or when the client is noted
+//!                                     or when `TouchSession` adds the client
 //! ```
 //!
 //! An index entry is written in the same log entry as the session or client that it leads to, and
@@ -24,7 +24,7 @@ use crate::rows::keys::{self, SessionIndex};
 use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::TenantRows;
 
-/// An entry of an index.
+/// An entry of a session index.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct IndexRow {
     /// Position of its session's creation. The entry does not apply to another session with the
@@ -34,7 +34,7 @@ pub(crate) struct IndexRow {
     pub(crate) forgotten_at: UnixMs,
 }
 
-/// The key of a session in the index of its subject.
+/// Returns the key of a session in the index of its subject.
 pub(super) fn of_subject(id: &TenantId, subject: &SubjectId, session: &SessionId) -> Vec<u8> {
     let prefix = keys::session_index(id, SessionIndex::OfSubject, subject.as_str());
     keys::session_entry(prefix, session.as_str())
@@ -53,7 +53,7 @@ pub(super) fn enter(ctx: &mut Context<'_>, key: Vec<u8>, session: &SessionRow) -
     Ok(true)
 }
 
-/// Keeps an index entry at least until `until`, because the sweep keeps its session that long.
+/// Extends an index entry's retention to at least `until`, to match its session's.
 pub(super) fn keep(ctx: &mut Context<'_>, key: Vec<u8>, until: UnixMs) -> RowsResult<()> {
     match read_row::<IndexRow>(ctx.tables, &key)? {
         Some(entry) if entry.forgotten_at < until => {
@@ -100,7 +100,7 @@ pub(super) fn note(
     Ok(true)
 }
 
-/// Whether a user signed in to a client in the session created at `created`.
+/// Returns whether a user signed in to a client in the session created at `created`.
 pub(super) fn has_client(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -113,7 +113,7 @@ pub(super) fn has_client(
     Ok(entry.is_some_and(|entry| entry.session == created))
 }
 
-/// Returns up to `most` clients of the session created at `created` after `after`, and whether
+/// Returns up to `limit` clients of the session created at `created` after `after`, and whether
 /// there are more. Sorted by the length of their names, then by bytes.
 pub(super) fn clients(
     tables: &dyn ReadTables,
@@ -129,7 +129,7 @@ pub(super) fn clients(
     Ok((names.iter().filter_map(|name| ClientId::new(name).ok()).collect(), more))
 }
 
-/// Returns up to `most` sessions of a subject after `after` that are not forgotten, and whether
+/// Returns up to `limit` sessions of a subject after `after` that are not forgotten, and whether
 /// there are more.
 pub(super) fn sessions(
     rows: TenantRows<'_>,
@@ -143,8 +143,8 @@ pub(super) fn sessions(
     Ok((names.iter().filter_map(|name| SessionId::new(name).ok()).collect(), more))
 }
 
-/// Returns up to `most` entries under `prefix` after `after` for which `there` is true, and whether
-/// there are more. Entries that the sweep will remove don't count.
+/// Returns up to `limit` entries under `prefix` after `after` that satisfy `is_current`, and
+/// whether there are more. Stale entries that await the sweep don't count.
 fn page(
     tables: &dyn ReadTables,
     prefix: &[u8],

@@ -11,11 +11,11 @@ use crate::revocation::liveness::Liveness;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 
-/// Returns a session. One that has ended contains the cause.
+/// Returns a session, including the cause if it has ended.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]; or with [`Refusal::NotFound`] if the session never
-/// existed or ended longer than [`limits::RETENTION`] ago. Failed if the rows can't be read.
+/// Returns [`Refusal::TenantUnknown`], a storage error, or [`Refusal::NotFound`] if the session
+/// never existed or ended more than [`limits::RETENTION`] ago.
 pub fn session(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -31,7 +31,7 @@ pub fn session(
 /// has passed. So a page may contain fewer rows, or none, although another page follows.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+/// Returns [`Refusal::TenantUnknown`] or a storage error.
 pub fn sessions(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -61,8 +61,8 @@ pub fn sessions(
     Ok(Page { rows, next })
 }
 
-/// Returns up to `most` active sessions of a subject, and whether there may be more. It skips ended
-/// sessions, at most about ten times as many, and stops when the budget is spent.
+/// Returns up to `limit` active sessions of a subject, and whether there may be more. Stops after
+/// skipping about ten times `limit` ended sessions, or when the budget is exhausted.
 pub(crate) fn open(
     rows: TenantRows<'_>,
     subject: &SubjectId,
@@ -95,7 +95,7 @@ pub(crate) fn open(
 /// names, then by bytes. Available as long as the session.
 ///
 /// # Errors
-/// Refused as for [`session`]. Failed if the rows can't be read.
+/// Fails if the tenant or session is unknown, or storage fails.
 pub fn session_clients(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -112,7 +112,7 @@ pub fn session_clients(
     Ok(Page { rows, next })
 }
 
-/// Returns a session that answers may still contain.
+/// Loads a session that is active or still within its retention.
 fn known(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -151,7 +151,7 @@ fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
 /// Returns the subject of a session if the user signed in to this client in it.
 ///
 /// # Errors
-/// As for [`session`].
+/// Fails if the tenant or session is unknown, or storage fails.
 pub fn signed_in(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -159,7 +159,7 @@ pub fn signed_in(
     session: &SessionId,
     client: &ClientId,
 ) -> Result<Option<SubjectId>, Error> {
-    // A client that was away gets its logout long after the session's end.
+    // A client that was offline may receive its logout long after the session ended.
     let known = Tenant::known(tables, tenant)?;
     let loaded = super::load(known.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
     let has = index::has_client(tables, tenant, session, loaded.row.created, client)?;

@@ -23,10 +23,10 @@ use crate::revocation::roots::{self, Roots, RootsOwner};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "SessionRow")]
 pub(crate) struct SessionRow {
-    /// When it expires if it isn't touched before; never after `expires_at`.
+    /// When the session expires unless it is touched first. Never after `expires_at`.
     pub(crate) idle_expires_at: UnixMs,
     pub(crate) touched_at: UnixMs,
-    /// Its own end by `EndSession` or a predicate. Cutoffs are looked up separately.
+    /// The session's revocation by `EndSession` or a predicate. Cutoffs are looked up separately.
     pub(crate) dead: Option<RevokedBy>,
     /// Counts changes of attributes and payload.
     pub(crate) version: u64,
@@ -57,7 +57,7 @@ impl SessionRow {
         assert!(self.authenticated_at <= self.created, "it was made from what came before it");
     }
 
-    /// The roots that it depends on.
+    /// Returns the roots that the session depends on.
     pub(crate) fn roots<'a>(&'a self, session: &'a SessionId) -> Roots<'a> {
         Roots {
             itself: RootsOwner::Session,
@@ -74,7 +74,7 @@ impl SessionRow {
         }
     }
 
-    /// The fields that revocations compare.
+    /// Returns the fields that revocation criteria are matched against.
     pub(crate) fn facts<'a>(&'a self, session: &'a SessionId) -> MatchedFields<'a> {
         MatchedFields {
             subject: &self.subject,
@@ -88,13 +88,13 @@ impl SessionRow {
         }
     }
 
-    /// When nothing remains of the session. Its id may then be used again. No bound family is
-    /// remembered longer.
+    /// Returns when the session's row can be removed and its id reused. No bound family is retained
+    /// longer.
     pub(crate) fn forgotten_at(&self) -> UnixMs {
         self.expires_at.plus(limits::RETENTION)
     }
 
-    /// When it ended or will expire. Cutoffs are not considered, because they can move.
+    /// Returns when the session ended or will expire. Ignores cutoffs, because they can move.
     pub(super) fn ends_at(&self) -> UnixMs {
         self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
     }
@@ -105,8 +105,8 @@ impl SessionRow {
         liveness(self.expires_at, self.idle_expires_at, revoked, now, now)
     }
 
-    /// Returns what ended it first, for what depends on it. The cause is always the session,
-    /// whatever ended that. A suspension does not end it.
+    /// Returns the session's first revocation or expiry, as reported for its bound families and
+    /// records. The cause is always `Session`. A suspension does not end a session.
     pub(crate) fn ended(&self, revoked: Option<&RevokedBy>, now: UnixMs) -> Option<RevokedBy> {
         let killed = revoked.filter(|by| by.is_for_ever()).cloned();
         let expired = (now >= self.idle_expires_at).then(|| ended_by_itself(self.idle_expires_at));
@@ -115,14 +115,14 @@ impl SessionRow {
     }
 }
 
-/// The expiry of a session, for what depends on it. It has no position.
+/// Represents a session's expiry as a revocation, without a position, of everything bound to it.
 pub(crate) fn ended_by_itself(at: UnixMs) -> RevokedBy {
     let cause = RevocationCause::Session;
     let position = Position::default();
     RevokedBy { cause, position, at, reason: None }
 }
 
-/// Removes data that no answer contains any more. Returns whether it removed anything.
+/// Clears the payload, attributes and proof after the retention. Returns whether the row changed.
 pub(crate) fn tidy(row: &mut SessionRow, now: UnixMs) -> bool {
     let spent = row.ends_at().passed(limits::RETENTION, now);
     let carries = !row.payload.is_empty() || !row.attributes.is_empty() || row.proof.is_some();
@@ -135,7 +135,8 @@ pub(crate) fn tidy(row: &mut SessionRow, now: UnixMs) -> bool {
     changed
 }
 
-/// When the sweep should visit the session again. Always later than `now`, until it is forgotten.
+/// Returns when the sweep should visit the session again. Always later than `now`, until it is
+/// forgotten.
 pub(crate) fn next_visit(row: &SessionRow, now: UnixMs) -> UnixMs {
     let spent_at = row.ends_at().plus(limits::RETENTION);
     if now < spent_at { spent_at.min(row.forgotten_at()) } else { row.forgotten_at() }

@@ -37,7 +37,7 @@ pub fn escaped(text: &str) -> String {
 /// Returns the issuer of a tenant.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn of(tables: &dyn ReadTables, tenant: &TenantId) -> Result<Option<KeptIssuer>, TablesError> {
     read_row(tables, &keys::issuer(tenant))
 }
@@ -45,7 +45,7 @@ pub fn of(tables: &dyn ReadTables, tenant: &TenantId) -> Result<Option<KeptIssue
 /// Returns the issuers of all tenants.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn all(tables: &dyn ReadTables) -> Result<Vec<(TenantId, KeptIssuer)>, TablesError> {
     read_rows(tables, keys::all(kind::ISSUER), limits::TENANTS_MAX, keys::tenant_of)
 }

@@ -18,9 +18,9 @@ use crate::tables::{ReadTables, RowsResult, TablesError};
 
 /// How long an entry is kept for a stream that has not received it.
 const UNDELIVERED_KEPT: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
-/// How often the sweep visits such an entry.
+/// The interval between sweep visits to an undelivered entry.
 const VISIT_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// How often the sweep reads the progress of all streams of a tenant, at most.
+/// The minimum interval between the sweep's reads of a tenant's stream progress.
 const PROGRESS_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
 /// Called by the sweep for an entry of the feed.
@@ -49,7 +49,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     Ok(result)
 }
 
-/// The position up to which no stream of the tenant needs the feed.
+/// Returns the position up to which no stream of the tenant needs the feed.
 fn delivered(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
     let mut delivered = ctx.position;
     for (name, kept) in stream::of_tenant(ctx.tables, id)? {
@@ -62,8 +62,8 @@ fn delivered(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
     Ok(delivered)
 }
 
-/// Whether a row is an entry of the feed that names an erased subject. The erasure has promised
-/// when that name is gone, so nothing may delay the entry's removal.
+/// Returns whether a row is a feed entry that names an erased subject. An erasure guarantees a
+/// deadline for removing the name, so nothing may delay the entry's removal.
 pub(crate) fn names_erased_subject(
     tables: &dyn ReadTables,
     key: &[u8],
@@ -81,10 +81,10 @@ pub(crate) fn names_erased_subject(
     Ok(false)
 }
 
-/// Whether the feed may have lost events that a stream with this progress has not received.
+/// Returns whether the feed may have lost events that a stream with this progress has not received.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn has_missed_events(
     tables: &dyn ReadTables,
     tenant: &TenantId,

@@ -1,11 +1,11 @@
-//! The secret order in which a status list shows its tokens. Without it, the index in a token would
-//! reveal how many tokens were issued before.
+//! The secret permutation of a status list's slots. Without it, the index in a token would reveal
+//! how many tokens were issued before.
 //!
-//! A Feistel network permutes the 2^20 places of a list. Tokens contain the result. So it must
-//! never change.
+//! A Feistel network permutes the 2^20 slots of a list. Tokens contain the result, so the algorithm
+//! must never change.
 //!
 //! ```text
-//!  place │ upper half │ lower half │     each round:  upper, lower = lower, upper ^ mix(lower)
+//!  slot │ upper half │ lower half │     each round:  upper, lower = lower, upper ^ mix(lower)
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use crate::limits::STATUS_LIST_LEN;
 use crate::signals::issuer::{Hidden, Issuer};
 
 const ROUNDS: usize = 10;
-/// The number of values of half a place.
+/// The number of values that half of a slot number can have.
 const HALF: usize = 1 << (STATUS_LIST_LEN.trailing_zeros() / 2);
 
 /// The secret order of a tenant's lists.
@@ -28,7 +28,7 @@ pub(crate) struct Shuffle {
 }
 
 impl Shuffle {
-    /// An order that only those can compute who know the issuer's private keys, or this row.
+    /// Derives a permutation that can't be computed without the issuer's private keys or this row.
     pub(crate) fn new(from: u64, issuer: &Issuer, position: Position) -> Self {
         let mut seed = Sha256::new_with_prefix(b"jeton/shuffle/1");
         issuer.keys.iter().for_each(|key| seed.update(&key.private.0));
@@ -36,12 +36,12 @@ impl Shuffle {
         Self { from, seed: Hidden(seed.finalize().to_vec()) }
     }
 
-    /// Returns the index that a place of a list has in tokens.
+    /// Returns the public index of a slot in a list.
     pub(crate) fn index(&self, list: u64, place: u32) -> u32 {
         permuted(place, |round, half| self.mix(list, round, half))
     }
 
-    /// The order of one list, for many places.
+    /// Precomputes the permutation of one list, for many lookups.
     pub(crate) fn of_list(&self, list: u64) -> ListOrder {
         let all = (0..ROUNDS).flat_map(|round| (0..HALF).map(move |half| (round, half)));
         ListOrder(all.map(|(round, half)| self.mix(list, round, half)).collect())
@@ -62,7 +62,7 @@ impl Shuffle {
 pub(crate) struct ListOrder(Vec<u16>);
 
 impl ListOrder {
-    /// See [`Shuffle::index`].
+    /// Returns the public index of a slot, like [`Shuffle::index`].
     pub(crate) fn index(&self, place: u32) -> u32 {
         permuted(place, |round, half| self.0[round * HALF + half])
     }

@@ -2,7 +2,7 @@
 //! See [`crate::signals::tracked`].
 //!
 //! ```text
-//!  feed since the last update ─▶ News ─┐
+//!  feed since the last update ─▶ names ┐
 //!  tokens of the list ─────────────────┴▶ check ─▶ bits
 //! ```
 //!
@@ -30,12 +30,12 @@ use crate::tenant::{Tenant, TenantRows};
 #[derive(Debug)]
 pub struct StatusList {
     number: u64,
-    /// The order in which the bits show the places; `None`: that of the places.
+    /// The permutation from slots to bit indexes, or `None` if the list is not shuffled.
     order: Option<ListOrder>,
     bits: Vec<u8>,
-    /// How often a bit changed.
+    /// The number of bit changes so far.
     changes: u64,
-    /// The names in the checked tokens, by place.
+    /// The name hashes of the checked tokens, by slot.
     names: Vec<Names>,
     /// The state up to which the feed is included; `None` before the first update.
     seen: Option<Moment>,
@@ -47,29 +47,29 @@ pub struct StatusList {
 struct Moment {
     position: Position,
     clock: UnixMs,
-    /// Changes whenever other predicates are active. The feed only contains what a predicate
-    /// revoked after its sweep.
+    /// A hash of the active predicates. The feed only contains a predicate's revocations after its
+    /// sweep.
     predicates: u64,
 }
 
-/// An update of the whole list, in several parts.
+/// The progress of an incremental update of the list.
 #[derive(Debug)]
 struct Round {
     begun: Moment,
     news: ChangedNames,
-    /// Where to continue in the feed; `None` if all of it was read.
+    /// The feed cursor, or `None` once the feed has been read to its end.
     after: Option<Position>,
-    /// Tokens before this place were known when the update began.
+    /// The number of slots that had been checked when the update started.
     known: usize,
-    /// Where to continue with the known tokens.
+    /// The next previously checked slot to compare with the changes.
     compared: usize,
 }
 
-/// Number of known tokens that one part compares with the recent changes.
+/// The number of known tokens that one update step compares with the recent changes.
 const COMPARED_A_PART: usize = 8 * 1_024;
 
 impl StatusList {
-    /// An empty list, before its first update.
+    /// Creates an empty list that has not been updated yet.
     ///
     /// # Panics
     /// If the number is too large for any list.
@@ -81,14 +81,14 @@ impl StatusList {
         Self { number, order: None, bits, changes: 0, names, seen: None, round: None }
     }
 
-    /// One bit for each index, starting with the lowest bit of the first byte: 1 if the token is
-    /// denied.
+    /// Returns one bit for each index, starting with the lowest bit of the first byte: 1 if the
+    /// token is denied.
     #[must_use]
     pub fn bits(&self) -> &[u8] {
         &self.bits
     }
 
-    /// The number of changes. If it is the same, so are the bits.
+    /// Returns a counter that increases whenever the bits change.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.changes
@@ -98,7 +98,7 @@ impl StatusList {
     /// update is complete. Then the list is correct as of the beginning of the update, or later.
     ///
     /// # Errors
-    /// [`TablesError`] if the store below failed.
+    /// Returns [`TablesError`] if the underlying store fails.
     pub fn part(
         &mut self,
         tables: &dyn ReadTables,
@@ -107,7 +107,7 @@ impl StatusList {
         rows_max: usize,
     ) -> Result<bool, TablesError> {
         let Some(tenant) = Tenant::load(tables, id)? else {
-            // It was deleted meanwhile. No token may count as valid.
+            // The tenant was deleted, so no token may count as valid.
             self.bits.fill(u8::MAX);
             self.changes += 1;
             return Ok(true);
@@ -157,7 +157,7 @@ impl StatusList {
             self.round = Some(round);
             return Ok(false);
         }
-        // Only a restore adds to these.
+        // Only a restore adds lost slots, so marking them once is enough.
         if self.seen.is_none() {
             for (from, to) in tracked::places(tables, id)?.lost {
                 (from.max(begin)..to.min(end)).for_each(|place| self.set(place, true));
@@ -254,9 +254,9 @@ impl Name<'_> {
 /// The names in a token as hashes: 28 bytes for each token.
 #[derive(Debug, Clone, Copy, Default)]
 struct Names {
-    /// By type; 0 if the token has no such name.
+    /// One hash per type of name, or 0 if the token has no such name.
     numbers: [u32; 6],
-    /// See [`Tracked`].
+    /// Whether the token depends on a root that it doesn't name. See [`Tracked`].
     hangs_elsewhere: bool,
 }
 

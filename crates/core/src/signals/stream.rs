@@ -1,4 +1,4 @@
-//! Streams: who receives a tenant's revocation events, how, and how far delivery has come.
+//! Streams: the receivers of a tenant's revocation events, with delivery method and progress.
 //!
 //! ```text
 //!  FEED:  e1  e2  e3  e4  e5  e6
@@ -8,7 +8,7 @@
 //!
 //! The events come from the feed (see [`crate::revocation::feed`]), so the store only keeps each
 //! receiver's progress. This is part of the replicated state, so any node can continue the
-//! delivery. The feed is kept longer for a receiver that is away: see `retention`.
+//! delivery. The feed is kept longer for a receiver that is offline: see `retention`.
 
 use crate::codec::{decode_row, encode, read_row, read_rows};
 use crate::command::Suspendable;
@@ -29,7 +29,7 @@ pub use crate::command::signals::stream::{
 /// Returns a stream of a tenant, and its delivery progress.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn of(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -39,7 +39,7 @@ pub fn of(
     Ok(Some((stream, read_row(tables, &keys::heard(tenant, id))?.unwrap_or_default())))
 }
 
-/// Whether a tenant has as many streams as it may have.
+/// Returns whether a tenant has reached its limit of streams.
 fn has_no_room(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, tenant);
     Ok(tables.scan(&from, &to, limits::STREAMS_MAX)?.len() == limits::STREAMS_MAX)
@@ -48,7 +48,7 @@ fn has_no_room(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, Table
 /// Returns all streams of a tenant, by id: at most [`limits::STREAMS_MAX`].
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn of_tenant(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -63,7 +63,7 @@ pub type NamedStream = ((TenantId, StreamId), KeptStream);
 /// Returns up to `rows_max` streams of all tenants, after `after`.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn page(
     tables: &dyn ReadTables,
     after: Option<&(TenantId, StreamId)>,
@@ -75,10 +75,10 @@ pub fn page(
     read_rows(tables, (from, to), rows_max, name)
 }
 
-/// Whether the OAuth client that owns a stream is suspended.
+/// Returns whether the OAuth client that owns a stream is suspended.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn is_client_suspended(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -119,8 +119,8 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     Ok(Done::StreamSet { version: stream.as_ref().map_or(0, |_| version + 1) })
 }
 
-/// Deletes the stream without acknowledgements for the longest time, if it counts as abandoned.
-/// Some receivers create a stream at every start and never delete it.
+/// Deletes the least recently acknowledged stream if it counts as abandoned. Some receivers create
+/// a stream at every start and never delete it.
 fn end_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> {
     let mut oldest: Option<(UnixMs, StreamId)> = None;
     for (id, kept) in of_tenant(ctx.tables, tenant)? {

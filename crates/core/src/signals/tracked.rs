@@ -1,12 +1,12 @@
-//! `TrackAccessToken`: gives an access token a place in a status list. The list has one bit for
-//! each token, which says whether it is usable (OAuth's Token Status List).
+//! `TrackAccessToken`: allocates a slot in a status list to an access token. The list has one bit
+//! for each token, which indicates whether it is valid (OAuth's Token Status List).
 //!
 //! ```text
-//!  place │ 0 1 2 … 1048575 │ 1048576 …    one after the other, in the order of issue
+//!  slot  │ 0 1 2 … 1048575 │ 1048576 …    one after the other, in the order of issue
 //!  list  │        0        │     1        shows its tokens in a secret order: [`Shuffle`]
 //! ```
 //!
-//! A place is never reused. Its row contains the token's claims until the token expires. So its bit
+//! A slot is never reused. Its row contains the token's claims until the token expires. So its bit
 //! can always be computed again, by the same rule as for `CheckAccess`.
 
 use std::ops::Range;
@@ -34,37 +34,37 @@ use crate::{family, limits, session};
 
 pub use crate::command::access::{StatusPlace, TrackAccessToken};
 
-/// An access token with a place.
+/// An access token with a slot in a status list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tracked {
     /// The claims of the token.
     pub claims: AccessClaims,
-    /// When it has expired on all clocks.
+    /// When the token has expired on all clocks.
     pub until: UnixMs,
-    /// Whether it also depends on something that it does not name, like an exchanged token.
+    /// Whether the token depends on a root that it does not name, as an exchanged token does.
     pub hangs_elsewhere: bool,
 }
 
 impl Tracked {
-    /// The name under which the index by subject lists it.
+    /// Returns the name under which the subject index lists the token.
     pub(crate) fn name(&self) -> Option<NameDigest> {
         self.claims.subject.as_ref().map(NameDigest::of_subject)
     }
 }
 
-/// The places that were given to access tokens.
+/// A tenant's allocation state for status list slots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Places")]
 pub struct StatusPlaces {
-    /// The next free place.
+    /// The next free slot.
     pub next: u64,
-    /// Ranges of places that may have been given after a backup that was then restored. Their
+    /// Ranges of slots that may have been allocated after a backup that was later restored. Their
     /// tokens are unknown, so they are denied. Newest last.
     pub lost: Vec<(u64, u64)>,
     /// The base URLs of the lists, each with the first list that uses it, oldest first. Tokens
     /// contain the URL of their list, so it must not change until they expire.
     pub homes: Vec<(u64, Arc<str>)>,
-    /// The order in which newer lists show their tokens.
+    /// The secret permutation of the newer lists.
     pub(crate) shuffle: Option<Shuffle>,
 }
 
@@ -73,9 +73,9 @@ pub struct StatusPlaces {
 const HOMES_MAX: usize = 16;
 
 impl StatusPlaces {
-    /// The places of a tenant that has no row for them. If the tenant was restored from a backup,
-    /// it may have given places after the backup. So this skips one list for each second since the
-    /// tenant was created, because no list fills in one second.
+    /// Returns the initial state for a tenant without a row. A restored tenant may have allocated
+    /// slots after its backup, so this skips one list per second since the tenant's creation. No
+    /// list fills in one second.
     fn first(tenant: &Tenant) -> Self {
         let Some(restored) = &tenant.restored else { return Self::default() };
         let lists = restored.at.since(tenant.created_at).0 / 1_000 + 2;
@@ -83,7 +83,7 @@ impl StatusPlaces {
         Self { next, lost: vec![(0, next)], ..Self::default() }
     }
 
-    /// Starts a new list for the next place if the base URL has changed.
+    /// Starts a new list for the next slot if the base URL has changed.
     fn at_home(&mut self, endpoints: &Arc<str>) {
         if self.homes.last().is_none_or(|(_, home)| home != endpoints) {
             let list = self.new_list();
@@ -92,20 +92,20 @@ impl StatusPlaces {
         }
     }
 
-    /// Leaves the remaining places of the last list empty. Returns the number of the next one.
+    /// Skips the remaining slots of the last list, and returns the number of the next list.
     fn new_list(&mut self) -> u64 {
         let list = self.next.div_ceil(limits::STATUS_LIST_LEN);
         self.next = list * limits::STATUS_LIST_LEN;
         list
     }
 
-    /// The order in which a list shows its tokens; `None`: that of issue.
+    /// Returns a list's permutation, or `None` if the list is in issue order.
     pub(crate) fn order(&self, list: u64) -> Option<ListOrder> {
         let shuffle = self.shuffle.as_ref().filter(|it| it.from <= list)?;
         Some(shuffle.of_list(list))
     }
 
-    /// Returns the list that contains a place, and the place's index in it.
+    /// Returns the list that contains a slot, and the slot's public index in that list.
     #[must_use]
     pub fn index(&self, place: u64) -> (u64, u32) {
         let list = place / limits::STATUS_LIST_LEN;
@@ -114,7 +114,7 @@ impl StatusPlaces {
         (list, shuffle.map_or(place, |it| it.index(list, place)))
     }
 
-    /// The URL of a list. `endpoints` is the current base URL.
+    /// Returns the URL of a list. `endpoints` is the current base URL.
     #[must_use]
     pub fn uri(&self, tenant: &TenantId, list: u64, endpoints: &str) -> String {
         let from = self.homes.iter().rev().find(|(from, _)| *from <= list);
@@ -122,13 +122,13 @@ impl StatusPlaces {
         format!("{home}/t/{}/status-lists/{list}", issuer::escaped(tenant.as_str()))
     }
 
-    /// Whether a list with this number exists.
+    /// Returns whether a list with this number exists.
     #[must_use]
     pub fn has_list(&self, number: u64) -> bool {
         number < self.next.div_ceil(limits::STATUS_LIST_LEN)
     }
 
-    /// Whether all tokens of a list are unknown.
+    /// Returns whether all tokens of a list are unknown.
     #[must_use]
     pub fn has_lost(&self, number: u64) -> bool {
         let begin = number * limits::STATUS_LIST_LEN;
@@ -136,14 +136,13 @@ impl StatusPlaces {
     }
 }
 
-/// The number of restores whose unknown places are remembered. Tokens from before have expired by
-/// then.
+/// The number of restores whose lost slots are remembered. Older tokens have expired by then.
 const RESTORES_MAX: usize = 16;
 
-/// Returns the places that a tenant gave to access tokens.
+/// Loads a tenant's slot allocation state.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn places(tables: &dyn ReadTables, tenant: &TenantId) -> Result<StatusPlaces, TablesError> {
     if let Some(places) = read_row(tables, &keys::tracked_count(tenant))? {
         return Ok(places);
@@ -151,8 +150,8 @@ pub fn places(tables: &dyn ReadTables, tenant: &TenantId) -> Result<StatusPlaces
     Ok(Tenant::load(tables, tenant)?.as_ref().map(StatusPlaces::first).unwrap_or_default())
 }
 
-/// Skips all places that may have been given since the backup was created at `made`: one list for
-/// each second, because no list fills in one second.
+/// Skips all slots that may have been allocated since `backup_at`: one list per second, because no
+/// list fills in one second.
 pub(crate) fn restore(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -170,7 +169,7 @@ pub(crate) fn restore(
     Ok(())
 }
 
-/// Skips all places that a deleted tenant with the same name may have given: ten lists for each
+/// Skips all slots that a deleted tenant with the same name may have allocated: ten lists per
 /// second since 1970, which is more than its tokens and restores can have used.
 pub(crate) fn skip_all_earlier(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     let next = ctx.now.0 / 100 * limits::STATUS_LIST_LEN;
@@ -178,10 +177,10 @@ pub(crate) fn skip_all_earlier(ctx: &mut Context<'_>, id: &TenantId) -> Result<(
     ctx.write(keys::tracked_count(id), &places)
 }
 
-/// Returns up to `rows_max` tokens with one of these places, in order.
+/// Returns up to `rows_max` tokens in a range of slots, in order.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn page(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -241,7 +240,7 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
 }
 
-/// Returns the token's claims, completed with those of its family.
+/// Fills in the token's claims from its family. Also returns whether the token has unnamed roots.
 fn completed(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -251,7 +250,7 @@ fn completed(
     // A family or session that does not exist yet may be created later, with names that the token
     // lacks.
     let mut hangs_elsewhere = claims.family.is_some() || claims.session.is_some();
-    // If the token was not created from an earlier reply, it is created from this one.
+    // A token with neither a position nor an issue time gets this command's position.
     if claims.issued_at.is_none() {
         claims.position.get_or_insert(ctx.position);
     }

@@ -7,7 +7,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
-/// The hash of one row. The digest of a state is the wrapping sum over all rows.
+/// Returns the hash of one row. The digest of a state is the wrapping sum over all rows.
 #[must_use]
 pub fn row_digest(key: &[u8], value: &[u8]) -> u128 {
     // The key is the seed. So no buffer is needed to join key and value, and the boundary between
@@ -15,7 +15,7 @@ pub fn row_digest(key: &[u8], value: &[u8]) -> u128 {
     xxh3_128_with_seed(value, xxh3_64(key))
 }
 
-/// The hash of a single byte string. Only use it for comparisons, never for security.
+/// Returns the hash of a single byte string. Only use it for comparisons, never for security.
 pub(crate) fn bytes_digest(bytes: &[u8]) -> u128 {
     xxh3_128(bytes)
 }

@@ -1,4 +1,4 @@
-//! Pays for the reads of rows from a [budget](crate::budget).
+//! Charges row reads to a [budget](crate::budget).
 
 use std::ops::{Deref, DerefMut};
 
@@ -7,15 +7,15 @@ use bytes::Bytes;
 use super::{ReadTables, RowsResult, Tables};
 use crate::budget::{Budget, Work};
 
-/// Rows whose reads are paid from a budget. Writes are paid where they begin, in `Context`, since a
-/// transaction collects them before they arrive here.
+/// A store wrapper that charges reads to a budget. Writes are charged in `Context`, because a
+/// transaction buffers them before they reach this wrapper.
 pub struct Metered<'a, R> {
     tables: R,
     budget: &'a Budget,
 }
 
 impl<'a, R> Metered<'a, R> {
-    /// `tables` is a reference to rows.
+    /// Wraps `tables`, a reference to a store, and charges its reads to `budget`.
     pub fn new(tables: R, budget: &'a Budget) -> Self {
         Self { tables, budget }
     }
@@ -24,8 +24,8 @@ impl<'a, R> Metered<'a, R> {
 /// The first bytes of the keys of families, sessions and records.
 pub(crate) const LOGIN_KINDS: [u8; 3] = [0x40, 0x43, 0x47];
 
-/// What a large row costs beyond the reading of its bytes. It is unpacked from a frame of its own,
-/// and copied when it is decoded. Redis keys also pay by their elements, so theirs begins later.
+/// Returns the extra cost of a large row, which is decompressed from its own frame and copied when
+/// decoded. Redis keys are also charged per element, so their threshold is higher.
 fn surcharge(key: &[u8], bytes: usize) -> Work {
     let is_login = key.first().is_some_and(|kind| LOGIN_KINDS.contains(kind));
     let usual_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };
@@ -63,7 +63,7 @@ impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
     }
 }
 
-/// Reads rows without paying for them, because not every replica does.
+/// Runs `read` without charging the budget, for reads that not every replica performs.
 pub(crate) fn unmetered<R>(tables: &dyn ReadTables, read: impl FnOnce(&dyn ReadTables) -> R) -> R {
     let before = tables.budget().map(|budget| (budget, budget.spent()));
     let found = read(tables);

@@ -1,4 +1,4 @@
-//! Draft changes over rows that stay unchanged.
+//! Buffers a transaction's writes in an overlay, leaving the underlying rows unchanged.
 //!
 //! A draft is a [`Context`] over an overlay. All its changes are either written ([`Draft::commit`])
 //! or dropped. If they are dropped, nothing remains: no row, digest, event or feed entry.
@@ -16,10 +16,10 @@ use crate::reply::{Event, LoginEvent, Replies, Reply};
 use crate::revocation::feed::Change;
 use crate::tables::{ReadTables, RowsResult, Tables};
 
-/// The rows of `base` with some changes.
+/// A view of `base` with uncommitted writes applied.
 pub(super) struct Overlay<'a> {
     base: &'a dyn ReadTables,
-    /// `None`: removed.
+    /// The uncommitted writes. `None` marks a deleted row.
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
 }
 
@@ -113,7 +113,7 @@ pub(super) fn draft<W>(
     let mut over = Context {
         tables: &mut tables,
         replies: &mut raised,
-        // A cache of its own: the draft may be dropped.
+        // Use a separate cache, because the draft may be discarded.
         tenants: &mut TenantCache::new(),
         rows: &mut rows,
         now: ctx.now,

@@ -1,7 +1,7 @@
-//! Reads and changes the members of a collection, and keeps its two trees in step.
+//! Reads and changes the members of a collection, and keeps its two trees consistent.
 //!
-//! A field of a hash that has ended stays in the trees until the sweep removes it. It is hidden
-//! here, so a million fields can end at once, and no command has to remove them.
+//! An expired hash field stays in the trees until the sweep removes it. This module hides such
+//! fields, so a million can expire at once without any command having to remove them.
 
 use std::ops::Range;
 
@@ -21,7 +21,7 @@ use crate::redis::row::{FieldEnds, KeyEnd, KeyType};
 const SCAN_MEMBERS: usize = 256;
 const SCAN_BYTES: usize = 64 * 1024;
 
-/// A collection at one moment, with the way to its pages.
+/// A view of a collection at a fixed time, which loads pages on demand.
 pub(in crate::redis) struct Members<'a> {
     of: &'a mut Collection,
     reader: PageReader<'a>,
@@ -50,7 +50,7 @@ impl Members<'_> {
         self.of.bytes
     }
 
-    /// The number of fields that have ended, and were not removed yet.
+    /// Returns the number of expired fields that have not been removed yet.
     pub fn ended(&self) -> Result<usize, Stop> {
         match self.of.field_ends {
             Some(ends) if ends.first <= self.now => self.rank(self.now.0 + 1, b""),
@@ -83,7 +83,7 @@ impl Members<'_> {
         Ok(self.get(name)?.map(|member| score_of(member.number)))
     }
 
-    /// All members, in the order of their names or of the list.
+    /// Returns all members sorted by name, or in list order for a list.
     pub fn all(&self) -> Result<Vec<&Member>, Stop> {
         let mut all = self.range(0..self.of.members.len())?;
         all.retain(|member| self.exists(member));
@@ -91,7 +91,7 @@ impl Members<'_> {
         Ok(all)
     }
 
-    /// The elements of a list with these indexes.
+    /// Returns the list elements at `indexes`.
     pub fn range(&self, indexes: Range<usize>) -> Result<Vec<&Member>, Stop> {
         self.of.members.range(&self.reader, indexes)
     }
@@ -101,23 +101,23 @@ impl Members<'_> {
         self.of.members.walk(&self.reader, 0..usize::MAX, reverse, visit)
     }
 
-    /// The number of members before this place in the second tree.
+    /// Returns the number of members that sort before `(order, name)` in the `ordered` tree.
     pub fn rank(&self, order: u64, name: &[u8]) -> Result<usize, Stop> {
         Ok(self.of.ordered.seek(&self.reader, (order, name))?.0)
     }
 
-    /// The members with these ranks in the second tree.
+    /// Returns the members at `ranks` in the `ordered` tree.
     pub fn ranked(&self, ranks: Range<usize>) -> Result<Vec<&Member>, Stop> {
         self.of.ordered.range(&self.reader, ranks)
     }
 
-    /// The lowest and the highest order in the second tree.
+    /// Returns the lowest and the highest order in the `ordered` tree.
     pub fn extremes(&self) -> Result<Option<(u64, u64)>, Stop> {
         let Some(last) = self.of.ordered.len().checked_sub(1) else { return Ok(None) };
         Ok(Some((self.ranked(0..1)?[0].order, self.ranked(last..last + 1)?[0].order)))
     }
 
-    /// One step of a scan, and the next cursor. Without pages, there is only one step.
+    /// Returns one batch of a scan and the next cursor. An inline collection is a single batch.
     pub fn scan(&self, cursor: u64, pattern: Option<&Bytes>) -> Result<(Vec<&Member>, u64), Stop> {
         let tree = &self.of.members;
         let reader = &self.reader;
@@ -127,7 +127,7 @@ impl Members<'_> {
         let mut next = 0;
         tree.walk(reader, from..usize::MAX, false, &mut |_, member| {
             let is_full = found.len() >= SCAN_MEMBERS || bytes >= SCAN_BYTES;
-            // No cursor can point between names with one digest.
+            // A cursor can't point between names with the same digest.
             if is_full && found.last().is_some_and(|last| last.order < member.order) {
                 next = member.order;
                 return false;
@@ -142,14 +142,13 @@ impl Members<'_> {
         Ok((found, next))
     }
 
-    /// Chooses up to `count` members. A negative number chooses exactly as many, some of them more
-    /// than once.
+    /// Picks up to `count` random members. A negative `count` picks exactly `-count`, with repeats.
     pub fn choose(&self, seed: u64, count: i64) -> Result<Vec<&Member>, Stop> {
         let len = self.len()?;
         let most = if count < 0 && len > 0 { limits::KEY_CHOICES_MAX } else { len };
         let wanted = most.min(count.unsigned_abs() as usize);
         if count < 0 && self.ended()? > len && wanted > len {
-            // Most tries would hit a field that has ended.
+            // Most random picks would hit an expired field.
             let all = self.all()?;
             let indexes = SeededRandom(seed).indexes(len, true);
             return Ok(indexes.take(wanted).filter_map(|at| all.get(at).copied()).collect());
@@ -164,7 +163,7 @@ impl Members<'_> {
         Ok(chosen)
     }
 
-    /// A copy that shares no page with it.
+    /// Returns a deep copy that shares no pages with this collection.
     pub fn copy(&self) -> Result<Collection, Stop> {
         let members = self.range(0..self.of.members.len())?.into_iter().cloned();
         let twins = self.ranked(0..self.of.ordered.len())?.into_iter().cloned();
@@ -178,7 +177,7 @@ impl Members<'_> {
         self.put_with(member.twin(), member)
     }
 
-    /// Adds or replaces a field with an end, which was set at this position.
+    /// Adds or replaces a field whose expiry was set at the position `set`.
     pub fn put_field(
         &mut self,
         field: (Bytes, Bytes),
@@ -191,7 +190,8 @@ impl Members<'_> {
     }
 
     fn put_with(&mut self, twin: Option<Member>, mut new: Member) -> Result<bool, Stop> {
-        (new.order, self.is_changed) = (self.order_of(&new.name), true);
+new.order = self.order_of(&new.name);
+self.is_changed = true;
         self.of.bytes += bytes_of(self.of.kind, &new);
         let number = new.number;
         let old = self.of.members.put(&self.reader, None, new)?;
@@ -205,8 +205,8 @@ impl Members<'_> {
         Ok(old.is_none_or(|old| !self.exists(&old)))
     }
 
-    /// Removes a member, and returns whether it existed. A field that has ended is removed, too:
-    /// it would return if the clock was set back.
+    /// Removes a member, and returns whether it existed. Also removes an expired field, which would
+    /// otherwise reappear if the clock were set back.
     pub fn remove(&mut self, name: &[u8]) -> Result<bool, Stop> {
         let key = (self.order_of(name), name);
         let Some(old) = self.of.members.take(&self.reader, key)? else { return Ok(false) };
@@ -222,7 +222,7 @@ impl Members<'_> {
         names.into_iter().map(|name| self.remove(name).map(usize::from)).sum()
     }
 
-    /// Accounts for a member that has left the first tree.
+    /// Updates the size and the `ordered` tree after a member was removed from `members`.
     fn forget(&mut self, old: &Member, keeps_twin: bool) -> Result<(), Stop> {
         self.is_changed = true;
         self.of.bytes -= bytes_of(self.of.kind, old);
@@ -249,10 +249,12 @@ impl Members<'_> {
     /// Replaces all members. The old ones cost nothing, because the sweep removes their pages.
     pub fn replace(&mut self, members: Vec<Member>) {
         *self.of = Collection::of(self.of.kind, members);
-        (self.reader.origin, self.is_changed) = (None, true);
+self.reader.origin = None;
+self.is_changed = true;
     }
 
-    /// Must follow all changes. Returns whether there were any.
+    /// Updates the field expiry bounds, and returns whether anything changed. Call it after all
+    /// changes.
     pub fn finish(&mut self) -> Result<bool, Stop> {
         if self.is_changed && self.of.kind == KeyType::Hash {
             let all_end = self.of.ordered.len() == self.of.members.len();

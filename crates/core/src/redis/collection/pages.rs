@@ -1,8 +1,8 @@
 //! Writes and removes the rows of a collection's pages.
 //!
-//! Pages are stored under an id, so renaming a key moves none of them. Exactly one row names each
-//! id: first the key's, and then a [`DroppedPages`], from which the sweep removes them in steps.
-//! One entry exchanges these two rows, so a crash never leaves pages that no row names.
+//! Pages are stored under an id, so renaming a key moves none of them. Exactly one row references
+//! each id: first the key's row, then a [`DroppedPages`] row while the sweep removes the pages. One
+//! log entry swaps these two rows, so a crash never orphans pages.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,17 +15,17 @@ use crate::redis::row::{PagesHead, PagesId};
 use crate::rows::keys;
 use crate::tables::RowsResult;
 
-/// Pages that are read at once. They may be large.
+/// The number of pages read per batch. It is small because pages may be large.
 const READ_ROWS: usize = 8;
 
-/// The pages of a collection that no key has any more.
+/// Tracks the removal of pages that no key references any more.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DroppedPages {
     /// All pages with lower numbers were removed.
     next: u64,
 }
 
-/// Writes the changed pages of a collection. `nth` tells it from the others of this command.
+/// Writes the changed pages of a collection. `index` must be unique within the command.
 pub(in crate::redis) fn write(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
@@ -44,7 +44,7 @@ pub(in crate::redis) fn write(
     Ok(Box::new(head))
 }
 
-/// Leaves the pages of a collection to the sweep.
+/// Schedules the pages of a collection for removal by the sweep.
 pub(in crate::redis) fn drop_later(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
@@ -53,7 +53,7 @@ pub(in crate::redis) fn drop_later(
     expiry::write(ctx, keys::redis::dropped(tenant, id), &DroppedPages { next: 0 }, ctx.now)
 }
 
-/// Removes a few pages from the number `next` on, and returns how many.
+/// Removes a batch of pages, starting at page `next`, and returns how many it removed.
 pub(in crate::redis) fn drop_some(
     ctx: &mut Context<'_>,
     tenant: &TenantId,

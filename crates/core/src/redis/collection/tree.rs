@@ -1,4 +1,4 @@
-//! A B+ tree that counts its members, so it finds one by its rank as quickly as by its name.
+//! A counted B+ tree, which finds a member by rank as quickly as by name.
 //!
 //! ```text
 //!  root: 1,000 ─┬─ 480 ─┬─ 12 members      Each page is a row. It is read when a command
@@ -25,7 +25,7 @@ use crate::tables::{RowsResult, TablesError};
 
 /// A larger page is split. Changing this changes what apply writes, so it needs a new level.
 const PAGE_BYTES: usize = 768;
-/// What a member or a subtree counts in a page, besides its texts.
+/// The size overhead of a member or subtree in a page, excluding its strings.
 const ITEM_BYTES: usize = 16;
 
 /// An element of a collection. The table in [`super`] says what its fields mean.
@@ -37,7 +37,7 @@ pub(crate) struct Member {
     pub(crate) number: u64,
 }
 
-/// What members are sorted by.
+/// The sort key of a member: its order, then its name.
 pub(super) type SortKey<'a> = (u64, &'a [u8]);
 
 /// The row of a page.
@@ -47,10 +47,10 @@ pub(crate) enum MemberPage {
     Branch(Vec<Subtree>),
 }
 
-/// A page, as the page above it knows it.
+/// A branch page's reference to a child page.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Subtree {
-    /// None of its members sorts lower. The first subtree of a page has no edge.
+    /// The separator key: a lower bound for the subtree's members. Empty in a page's first subtree.
     edge: (u64, Bytes),
     link: PageLink,
     #[serde(skip)]
@@ -59,7 +59,7 @@ pub(crate) struct Subtree {
     is_changed: bool,
 }
 
-/// Members in their order.
+/// An ordered sequence of members, stored in pages.
 #[derive(Clone, Default)]
 pub(super) struct Tree {
     root: Subtree,
@@ -67,17 +67,17 @@ pub(super) struct Tree {
     freed: Vec<u64>,
 }
 
-/// Reads the pages of one collection, and pays for the work on them.
+/// Reads the pages of one collection, and charges the work to the budget.
 pub(super) struct PageReader<'a> {
     pub(super) source: &'a dyn KeySource,
     pub(super) origin: Option<PagesOrigin>,
     pub(super) budget: &'a Budget,
 }
 
-/// The pages that must be written, by their numbers. `None`: its row must be removed.
+/// The pages to write, by page number. `None` deletes the page.
 pub(in crate::redis) type PageChanges = Vec<(u64, Option<Vec<u8>>)>;
 
-/// Receives members with their ranks, and returns whether it wants more.
+/// A callback that receives each member with its rank, and returns whether to continue.
 pub(super) type Visit<'v, 'm> = &'v mut dyn FnMut(usize, &'m Member) -> bool;
 
 impl Member {
@@ -89,7 +89,7 @@ impl Member {
         ITEM_BYTES + self.name.len() + self.value.len()
     }
 
-    /// The shortest edge between the member before and this one.
+    /// Returns the shortest separator key between `before` and this member.
     fn edge_after(&self, before: &Self) -> (u64, Bytes) {
         let common = self.name.iter().zip(&before.name).take_while(|(a, b)| a == b).count();
         let len = if self.order == before.order { self.name.len().min(common + 1) } else { 0 };
@@ -115,7 +115,7 @@ impl PageReader<'_> {
 }
 
 impl MemberPage {
-    /// A page has at most two texts of the largest size.
+    /// Decodes a page, which holds at most two strings of the maximum size.
     pub(crate) fn decode(row: &[u8]) -> RowsResult<Self> {
         let bytes_max = 2 * limits::KEY_VALUE_BYTES_MAX + PAGE_BYTES;
         decode(row, bytes_max).map_err(|error| TablesError(Box::new(error)))
@@ -143,7 +143,8 @@ impl MemberPage {
                 members.shrink_to_fit();
                 (half[0].edge_after(&members[members.len() - 1]), Self::Leaf(half))
             }
-            // With fewer, long edges could make the tree as high as it has members.
+            // With fewer children, long separator keys could make the tree's height linear in its
+            // size.
             (true, Self::Branch(subtrees)) if subtrees.len() >= 4 => {
                 let mut half = subtrees.split_off(subtrees.len() / 2);
                 (std::mem::take(&mut half[0].edge), Self::Branch(half))
@@ -154,12 +155,12 @@ impl MemberPage {
     }
 }
 
-/// The subtree in which a key belongs.
+/// Returns the index of the subtree in which `key` belongs.
 fn holder_of(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
     subtrees[1..].partition_point(|it| (it.edge.0, &it.edge.1[..]) <= key)
 }
 
-/// The subtrees that have some of these ranks, each with the rank of its first member.
+/// Returns the index and first rank of each subtree that overlaps `ranks`.
 fn overlapping(subtrees: &[Subtree], first: usize, ranks: &Range<usize>) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut next = first;
@@ -172,7 +173,7 @@ fn overlapping(subtrees: &[Subtree], first: usize, ranks: &Range<usize>) -> Vec<
     found
 }
 
-/// The indexes of these ranks in a leaf.
+/// Converts `ranks` to indexes into a leaf that starts at rank `first`.
 fn within(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<usize> {
     ranks.start.saturating_sub(first)..leaf.len().min(ranks.end - first)
 }
@@ -204,7 +205,7 @@ impl Subtree {
         Ok(self.page.get_mut().expect("it was read"))
     }
 
-    /// Splits a changed page until it fits, and returns the new subtrees behind it.
+    /// Splits a changed page until it fits, and returns its new right siblings.
     fn split(&mut self) -> Vec<Self> {
         let Some(mut half) = self.page.get_mut().and_then(MemberPage::split_off) else {
             return Vec::new();
@@ -247,7 +248,7 @@ impl Subtree {
         Ok(old)
     }
 
-    /// `first` is the rank of its first member.
+    /// Removes the members at `ranks`. `first` is the rank of this subtree's first member.
     fn remove(
         &mut self,
         reader: &PageReader<'_>,
@@ -277,7 +278,7 @@ impl Subtree {
         Ok(())
     }
 
-    /// Returns whether `visit` wants more.
+    /// Visits the members at `ranks`. Returns `false` if `visit` stopped early.
     fn walk<'m>(
         &'m self,
         reader: &PageReader<'_>,
@@ -330,12 +331,12 @@ impl Subtree {
 }
 
 impl Tree {
-    /// A tree whose pages are in rows.
+    /// Opens a stored tree from the link to its root page.
     pub(super) fn stored(link: PageLink) -> Self {
         Self { root: Subtree { link, ..Subtree::default() }, freed: Vec::new() }
     }
 
-    /// A new tree. Members that sort alike keep their order.
+    /// Builds a tree in memory. Members with equal sort keys keep their order.
     pub(super) fn of(mut members: Vec<Member>) -> Self {
         members.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         let mut tree = Self { root: Subtree::new(MemberPage::Leaf(members)), freed: Vec::new() };
@@ -343,7 +344,7 @@ impl Tree {
         tree
     }
 
-    /// The members of a tree that was never stored.
+    /// Returns the members of a tree that was never stored.
     pub(super) fn into_members(self) -> Vec<Member> {
         let mut all = Vec::with_capacity(self.len());
         self.root.drain_into(&mut all);
@@ -363,7 +364,7 @@ impl Tree {
         }
     }
 
-    /// The number of members before a key, and the member that has it.
+    /// Returns the number of members before `key`, and the member with that key, if any.
     pub(super) fn seek(
         &self,
         reader: &PageReader<'_>,
@@ -446,7 +447,7 @@ impl Tree {
         Ok(())
     }
 
-    /// The members with these ranks.
+    /// Returns the members at `ranks`.
     pub(super) fn range(
         &self,
         reader: &PageReader<'_>,

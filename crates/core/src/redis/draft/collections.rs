@@ -1,4 +1,4 @@
-//! How the commands of a draft read and change collections.
+//! Reads and edits collections in a draft.
 
 use bytes::Bytes;
 
@@ -13,7 +13,8 @@ use crate::redis::row::{KeyType, KeyValue};
 use crate::reply::RedisAnswer;
 
 impl Draft<'_> {
-    /// The members of a key, which must have this type. Only [`Self::edit`] may change them.
+    /// Returns the members of a key, which must have type `kind`. Only [`Self::edit`] may change
+    /// them.
     pub(in crate::redis) fn members(
         &mut self,
         name: &Bytes,
@@ -29,8 +30,8 @@ impl Draft<'_> {
         Ok(collection.open(&*self.source, &self.budget, self.now))
     }
 
-    /// Changes a collection, which is created if there is none. `edit` may add the `added` texts.
-    /// It must change nothing before it refuses.
+    /// Edits a collection, creating it if needed. `added` lists the strings that `edit` may add. If
+    /// `edit` refuses the command, it must not have changed anything.
     pub(in crate::redis) fn edit<'t, A>(
         &mut self,
         name: &Bytes,
@@ -48,8 +49,8 @@ impl Draft<'_> {
         Ok(answer)
     }
 
-    /// Older levels limit the size of a whole collection. If an edit may exceed that, this returns
-    /// a copy by which it can be undone.
+    /// Checks the size limits for an edit. Older levels limit the whole collection: if the edit may
+    /// exceed that limit, returns a copy for rollback.
     fn prepare_edit(
         &mut self,
         name: &Bytes,
@@ -92,7 +93,7 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Replaces a key by a set or sorted set, and answers with the number of members.
+    /// Replaces a key with a set or sorted set, and replies with the number of members.
     pub(in crate::redis) fn store(&mut self, name: &Bytes, value: KeyValue) -> CommandResult {
         let count = value.elements();
         if count == 0 {
@@ -106,7 +107,7 @@ impl Draft<'_> {
         Ok(RedisAnswer::count(count))
     }
 
-    /// A copy of a key that shares no page with it.
+    /// Returns a deep copy of a key that shares no pages with the original.
     pub(in crate::redis) fn copy(&mut self, name: &Bytes) -> Result<Option<Key>, Stop> {
         let Some(key) = self.get(name)? else { return Ok(None) };
         let mut copy = Key { owner: key.owner.clone(), ..Key::new(key.value.clone(), key.end) };

@@ -24,7 +24,7 @@ use crate::redis::row::{KeyType, KeyValue};
 use crate::reply::RedisAnswer;
 
 impl Draft<'_> {
-    /// Whether a command other than a logout has changed a suspended session.
+    /// Returns whether a command other than a logout has changed a suspended session.
     pub(in crate::redis) fn changes_suspended_session(&self) -> bool {
         self.touched.values().any(|touched| touched.is_protected && touched.is_changed)
     }
@@ -38,7 +38,7 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Applies this module's rule to a command that has just succeeded.
+    /// Decides whether a successful command logs out, changes or ignores a suspended session.
     pub(super) fn settle_suspended(
         &mut self,
         command: &RedisCommand,
@@ -156,7 +156,8 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Whether a value names the user of the stored key. Returns `None` if it is unreadable.
+    /// Returns whether a value names the user of the stored key. Returns `None` if it is
+    /// unreadable.
     fn names_owner(&self, name: &Bytes, value: &KeyValue) -> Option<bool> {
         let (owner, _) = self.touched.get(name)?.owner.as_ref()?;
         match KeyRules::of(self.owner_rules, name).find(value, &self.budget) {
@@ -197,7 +198,7 @@ impl Draft<'_> {
     }
 }
 
-/// Whether a command with the condition `when` moves an expiry to an earlier time.
+/// Returns whether a command with the condition `when` moves an expiry to an earlier time.
 fn shortens(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
     replaces_end(when, old, new) && replaces_end(EndWhen::Earlier, old, new)
 }

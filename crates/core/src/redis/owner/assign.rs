@@ -3,15 +3,15 @@
 //! | the value | the key |
 //! |---|---|
 //! | names a user | belongs to that user |
-//! | names nobody, or is no session | belongs to nobody |
+//! | names no user, or is not a session | has no owner |
 //! | can't be read | keeps its owner |
 //! | continues a session that has ended | stays as it is: the write is dropped |
-//! | the same, by a command that only creates keys | refused: the caller would rely on a lock |
+//! | continues it by a create-only command | refused: the caller would rely on a lock |
 //! | belongs to a suspended user | refused: nobody could read it |
 //! | is a hash that has outgrown a session's size | refused: its user could not be checked |
 //!
-//! An adopted session is neither a late save nor a new login. So the app's logouts and suspensions
-//! don't keep it out, but a revocation since its beginning does.
+//! An adopted session is neither a late save nor a new login. So logouts by the app and suspensions
+//! don't block it, but a revocation since the session began does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,17 +34,17 @@ use crate::revocation::{cut_since, roots};
 #[derive(Default)]
 pub(in crate::redis) struct OwnedChanges {
     pub(in crate::redis) keys: Vec<(Bytes, Option<Key>)>,
-    /// How many values may be sessions, and could not be read.
+    /// The number of values that may be sessions but could not be parsed.
     pub(in crate::redis) unreadable: u32,
     /// How many writes were dropped.
     pub(in crate::redis) late: u32,
 }
 
-/// What decides the owners in one entry.
+/// The inputs for assigning owners to the keys that one log entry changed.
 pub(in crate::redis) struct Assignment<'a> {
     pub(in crate::redis) rows: DatabaseRows<'a>,
     pub(in crate::redis) command: &'a RunKeys,
-    /// Those steps of the command that have run.
+    /// The steps of the command that were executed.
     pub(in crate::redis) steps: &'a [RedisCommand],
     /// The owners of the keys that existed before.
     pub(in crate::redis) former: BTreeMap<Bytes, KeyOwner>,
@@ -116,7 +116,7 @@ impl Assignment<'_> {
             }
             _ => false,
         };
-        // It may have been larger before there were rules.
+        // The hash may have exceeded the limit before owner rules were configured.
         let before = key.origin().filter(|origin| origin.name == name);
         let bytes_max = before.map_or(0, |it| it.bytes).max(limits::KEY_VALUE_BYTES_MAX);
         if is_hash && may_be_owned && key.bytes() > bytes_max {
@@ -135,7 +135,7 @@ impl Assignment<'_> {
         if closes_name && content != PlaceContent::Nothing && self.has_lost_user(name, &rules)? {
             return Ok(false);
         }
-        // Most writes save an active session again. They need no more rows.
+        // Fast path: most writes save an active session again, and need no further reads.
         if let (PlaceContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
             && former.subject == *subject
         {
@@ -143,7 +143,7 @@ impl Assignment<'_> {
             key.owner = Some(KeyOwner { has_unique_name, closes_name, ..former.clone() });
             return Ok(true);
         }
-        // The old row, the mark, a cutoff and a suspension.
+        // Charge for reading the old row, the tombstone, a cutoff and a suspension.
         self.pay(Work::rows(4))?;
         let head = self.rows.head(name)?;
         let state = head.as_ref().map(|head| self.rows.state_of_head(head)).transpose()?;
@@ -163,7 +163,7 @@ impl Assignment<'_> {
         };
         let has_unique_name = rules.has_unique_name(subject.as_ref());
         let stored = stored.filter(|owner| Some(&owner.subject) == subject.as_ref());
-        // A new key without a user may be what a late request has changed in a session.
+        // A new key without a user may be a late request's partial update of a session.
         let is_new =
             if subject.is_some() { stored.is_none() } else { state != Some(KeyState::Exists) };
         let DatabaseRows { rows, db, .. } = self.rows;
@@ -209,7 +209,7 @@ impl Assignment<'_> {
         }
     }
 
-    /// Whether the stored hash still exists, but the field that named its user has expired.
+    /// Returns whether the stored hash still exists, but the field that named its user has expired.
     fn has_lost_user(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, Stop> {
         if !self.paged.contains(name)
             || !self.former.contains_key(name)
@@ -225,7 +225,7 @@ impl Assignment<'_> {
         Ok(finding == OwnerFinding::Read(PlaceContent::Nothing))
     }
 
-    /// Whether a session of this name has just ended, and no key has replaced it.
+    /// Returns whether a session of this name has just ended, and no key has replaced it.
     fn has_just_ended(&self, name: &[u8]) -> Result<bool, Stop> {
         self.pay(Work::rows(4))?;
         let head = self.rows.head(name)?;

@@ -1,12 +1,14 @@
-//! The mark that a session has ended with its user, so that a late save can't bring it back.
+//! Tombstones of revoked sessions, which keep a late save from recreating the session.
 //!
-//! While the row of a revoked key exists, the row and the revocation show this. The command that
-//! replaces or removes the row writes the mark, so a crash never loses it. The mark needs neither
-//! the row nor the revocation. It contains digests and a time: no name, subject or value.
+//! While the row of a revoked key exists, the row and the revocation are enough. The command that
+//! replaces or removes the row writes the tombstone, so a crash never loses it. The tombstone needs
+//! neither the row nor the revocation. It contains digests and a time, but no name, subject or
+//! value.
 //!
 //! An app may log a session out just before its user is revoked, so that the revocation finds no
-//! key. For that case a short mark keeps the session's position, which revocations are compared
-//! with. Under `names=unique`, that mark closes the name by itself, and an expiry leaves one, too.
+//! key. For that case a short-lived tombstone keeps the session's position, which revocations are
+//! compared with. Under `names=unique`, that tombstone alone blocks writes to the key name, and an
+//! expiry also leaves one.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -27,10 +29,10 @@ use crate::rows::keys::redis::RedisKey;
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
-/// Users of one name whose ends are remembered: the latest ones.
+/// The maximum number of ended sessions that a tombstone remembers. The latest are retained.
 const OWNERS_MAX: usize = 8;
 
-/// The sessions that have ended under one name.
+/// The tombstone of a key name, which lists the sessions that have ended under that name.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct EndedKey {
     pub(crate) sessions: Vec<EndedSession>,
@@ -43,12 +45,13 @@ pub(crate) struct EndedSession {
     owner: [u8; 16],
     pub(crate) at: UnixMs,
     has_unique_name: bool,
-    /// If the app or an expiry has ended it, and no revocation had: the position at which it began.
+    /// The session's start position, if a logout by the app or an expiry ended it before any
+    /// revocation.
     logged_out: Option<Position>,
 }
 
 impl EndedKey {
-    /// The ended sessions under a name: those in its mark, and that in its row, if it has one.
+    /// Loads the ended sessions of a key name from its tombstone and from its row, if any.
     pub(super) fn load(
         rows: TenantRows<'_>,
         db: u8,
@@ -63,8 +66,9 @@ impl EndedKey {
         Ok(ended)
     }
 
-    /// Whether a save for this user comes late; `None`: for any user. `has_unique_name` is what the
-    /// rules say now, so that an operator can correct them.
+    /// Returns whether a save would recreate a revoked session of `subject`, or of any user if
+    /// `None`. `has_unique_name` comes from the current rules, so that an operator can correct
+    /// them.
     pub(super) fn is_late(
         &self,
         rows: TenantRows<'_>,
@@ -77,9 +81,9 @@ impl EndedKey {
         Ok(owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject))))
     }
 
-    /// For a rule with `names=unique`: whether a logout, revocation or expiry has closed the name.
-    /// That holds for all users, because the session may have had another one before. `head` is
-    /// that of the key's row, if it still has one.
+    /// Returns whether a logout, revocation or expiry blocks a key name under `names=unique`. The
+    /// block applies to all users, because the session may have changed its user. `head` is the
+    /// head of the key's row, if that still exists.
     pub(super) fn has_any_end(
         mut self,
         database: DatabaseRows<'_>,
@@ -93,7 +97,8 @@ impl EndedKey {
         Ok(sessions.any(|session| session.has_unique_name))
     }
 
-    /// The sessions whose name is still closed. A doubted jump of the clock opens none.
+    /// Returns the sessions that still block the key name. An unconfirmed clock jump lifts no
+    /// block.
     fn in_force(
         &self,
         rows: TenantRows<'_>,
@@ -102,12 +107,13 @@ impl EndedKey {
         let surely =
             if self.sessions.is_empty() { rows.now } else { clock::surely(rows.tables, rows.now)? };
         let now = rows.now;
-        // A session that has ended since the jump has a time after it.
+        // A session that ended after the jump has a post-jump timestamp.
         let now_for = move |session: &EndedSession| if session.at <= surely { surely } else { now };
         Ok(self.sessions.iter().filter(move |it| now_for(it) < it.until(has_unique_name)))
     }
 
-    /// Whether the app has just logged this user's session out, and the user was revoked since.
+    /// Returns whether the app has just logged this user's session out, and the user was revoked
+    /// since.
     pub(super) fn is_revoked_after_logout(
         &self,
         rows: TenantRows<'_>,
@@ -120,14 +126,14 @@ impl EndedKey {
         Ok(revoked_by(rows, &owner)?.is_some())
     }
 
-    /// When the mark is no longer needed.
+    /// Returns when the tombstone expires.
     pub(crate) fn ends_at(&self) -> UnixMs {
         self.sessions.iter().map(|session| session.until(true)).max().unwrap_or_default()
     }
 }
 
 impl EndedSession {
-    /// The session in a row, if a revocation or a restore has ended it before it expired.
+    /// Returns the row's session if a revocation or a restore ended it before it expired.
     fn in_row(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         let Some(by) = revoked_by(rows, owner)? else { return Ok(None) };
@@ -139,7 +145,7 @@ impl EndedSession {
         }))
     }
 
-    /// The session in a row that the app removes now, unless it has expired.
+    /// Returns the session in a row that the app is removing, unless it has expired.
     fn logged_out(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         Ok(had_not_expired(rows, head, rows.now)?.then(|| Self {
@@ -151,7 +157,7 @@ impl EndedSession {
         }))
     }
 
-    /// The session in a row whose name is unique, if it has expired.
+    /// Returns the row's session if it has expired. The key name must be unique.
     fn expired(name: &[u8], head: &KeyHead, now: UnixMs) -> Option<Self> {
         let owner = head.owner.as_ref()?;
         Some(Self {
@@ -173,7 +179,7 @@ impl EndedSession {
     }
 }
 
-/// Whether a key had not expired at some time, or only by a jump of the clock that may be undone.
+/// Returns whether a key was unexpired at `at`, ignoring a clock jump that may still be undone.
 fn had_not_expired(rows: TenantRows<'_>, head: &KeyHead, at: UnixMs) -> RowsResult<bool> {
     let Some(end) = head.ends_at().filter(|end| *end <= at) else { return Ok(true) };
     Ok(clock::surely(rows.tables, rows.now)? < end)
@@ -190,7 +196,7 @@ fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
     *digest.finalize().first_chunk().expect("it has 32 bytes")
 }
 
-/// Writes the mark for the row under `key`, which is about to lose its owner.
+/// Writes the tombstone for the row under `key`, which is about to lose its owner.
 pub(in crate::redis) fn mark_if_ended(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -200,7 +206,8 @@ pub(in crate::redis) fn mark_if_ended(
         return Ok(());
     }
     let RedisKey { tenant: id, db, name, .. } = RedisKey::of(key).expect("it is of its kind");
-    let (Some(tenant), name) = (ctx.tenant(&id)?, head.name(name)) else { return Ok(()) };
+let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
+let name = head.name(name);
     // After a flush, the same sessions may be imported again.
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
         && !flush::has_removed(ctx.tables, key, head)?;

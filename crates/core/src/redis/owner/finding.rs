@@ -1,8 +1,8 @@
-//! Decides from a key's name and value whose it is.
+//! Determines a key's owner from its name and value.
 //!
-//! A rule with a prefix says that these keys are sessions. A rule without one must guess. It leaves
-//! out what a logout must never remove, as far as name and value show it: deny-lists, locks, and
-//! hashes with entries of several users. Lists, sets and sorted sets never belong to a user.
+//! A rule with a prefix declares that matching keys are sessions. A rule without a prefix uses
+//! heuristics to exclude keys that a logout must never remove: deny-lists, locks, and hashes with
+//! entries of several users. Lists, sets and sorted sets never belong to a user.
 
 use bytes::Bytes;
 
@@ -38,31 +38,31 @@ const SESSION_FIELDS: [&str; 3] = ["data", "session", "sessionAttr:SPRING_SECURI
 /// Values by which apps clear a session, in JSON, PHP's format and msgpack.
 const CLEARED_VALUES: [&[u8]; 6] = [b"null", b"false", b"[]", b"\"\"", b"N;", b"\xc0"];
 
-/// Whose a key is, or why it is nobody's.
+/// The owner of a key, or the reason why it has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OwnerFinding {
-    /// No rule is for its name.
+    /// No rule matches the key's name.
     NoRule,
-    /// Only rules without a prefix are, and it is named like a deny-list or a lock.
+    /// Only rules without a prefix match, and the key is named like a deny-list or a lock.
     NoSessionName,
-    /// It is a list, a set, a sorted set, or a hash that is too large to search.
+    /// The key is a list, a set, a sorted set, or a hash that is too large to search.
     Collection,
-    /// It is a hash whose fields name different users.
+    /// The key is a hash whose fields name different users.
     Shared,
-    /// What its value contains at the places of the rules.
+    /// The content found at the rules' paths in the value.
     Read(PlaceContent),
 }
 
-/// The rules that are for one key.
+/// The owner rules that match one key.
 pub struct KeyRules<'a> {
     name: &'a [u8],
-    /// Those with a prefix come first.
+    /// The matching rules. Rules with a prefix come first.
     rules: Vec<&'a OwnerRule>,
     is_excluded: bool,
 }
 
 impl<'a> KeyRules<'a> {
-    /// Chooses among the rules of a tenant.
+    /// Selects the tenant's rules that match the key `name`.
     #[must_use]
     pub fn of(all: &'a [OwnerRule], name: &'a [u8]) -> Self {
         let fits = all.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
@@ -74,18 +74,18 @@ impl<'a> KeyRules<'a> {
         Self { name, rules, is_excluded }
     }
 
-    /// Whether a prefix says that the key is a session.
+    /// Returns whether a rule's prefix identifies the key as a session.
     pub(super) fn has_prefix(&self) -> bool {
         self.rules.first().is_some_and(|rule| !rule.prefix.is_empty())
     }
 
-    /// Whether the app's own logout and an expiry close this name.
+    /// Returns whether a logout by the app or an expiry blocks further writes to this key name.
     pub(in crate::redis) fn closes_name(&self) -> bool {
         self.rules.first().is_some_and(|rule| rule.closes_names)
     }
 
-    /// Whether each login gets a new name, so that this name is over once its session has ended.
-    /// If the name is made of the subject, the rule must declare that.
+    /// Returns whether each login gets a new key name, so that this name is never reused. A name
+    /// that contains the subject is only unique if the rule declares it.
     pub(super) fn has_unique_name(&self, subject: Option<&SubjectId>) -> bool {
         let Some(rule) = self.rules.first().filter(|_| self.has_prefix()) else { return false };
         let mut parts = self.name[rule.prefix.len()..].split(|byte| *byte == b':');
@@ -96,8 +96,8 @@ impl<'a> KeyRules<'a> {
         rule.closes_names || !rule.reuses_names && !subject.is_some_and(is_subject)
     }
 
-    /// Reads a value. The first rule that finds a user decides. The result means nothing if the
-    /// budget is spent.
+    /// Finds the owner in a value. The first rule that finds a user wins. The result is meaningless
+    /// if the budget is exhausted.
     #[must_use]
     pub fn find(&self, value: &KeyValue, budget: &Budget) -> OwnerFinding {
         if self.rules.is_empty() {
@@ -125,7 +125,7 @@ impl<'a> KeyRules<'a> {
         }
     }
 
-    /// The same for a key whose value may be in pages. It reads only the fields that it needs.
+    /// Finds the owner of a key whose value may be in pages. Reads only the fields that it needs.
     pub(super) fn find_in_key(
         &self,
         key: &mut Key,
@@ -137,7 +137,7 @@ impl<'a> KeyRules<'a> {
         else {
             return Ok(self.find(&key.value, budget));
         };
-        // A field that only a jump of the clock has ended may return.
+        // A field that expired only because of a clock jump may reappear.
         let surely = clock::surely(database.rows.tables, database.rows.now)?;
         let hash = hash.open(&database, budget, surely);
         let pair = |field: &Member| (field.name.clone(), field.value.clone());
@@ -154,14 +154,14 @@ impl<'a> KeyRules<'a> {
         })
     }
 
-    /// `None`: the other fields must be searched.
+    /// Searches the known session fields. Returns `None` if the other fields must be searched, too.
     fn in_known_fields(&self, hash: &Hash, budget: &Budget) -> Option<OwnerFinding> {
         let known = self.rules.iter().filter_map(|rule| in_known_field(hash, &rule.place, budget));
         let found = best(known);
         (found != PlaceContent::Nothing || self.has_prefix()).then_some(OwnerFinding::Read(found))
     }
 
-    /// Any field may be the session, or each field a session of its own.
+    /// Searches all fields: any field may hold the session, or each may hold a separate session.
     fn in_any_field<'v>(
         &self,
         values: impl Iterator<Item = &'v Bytes>,
@@ -186,7 +186,7 @@ impl<'a> KeyRules<'a> {
 }
 
 fn is_deny_list_or_lock(name: &[u8]) -> bool {
-    // Capitals begin words only before the last colon. Random ids follow it, and contain any word.
+    // Split camel case only before the last colon. The random id after it could contain any word.
     let prefix = &name[..name.iter().rposition(|byte| *byte == b':').unwrap_or(0)];
     let is_one_word = |one: &u8, next: &u8| !one.is_ascii_lowercase() || !next.is_ascii_uppercase();
     let parts = || prefix.chunk_by(is_one_word).chain([name]);
@@ -198,7 +198,7 @@ fn is_deny_list_or_lock(name: &[u8]) -> bool {
     has(&DENYING_WORDS) || has(&LOCKING_WORDS) && !has(&["sess", "session", "sessions"])
 }
 
-/// The first user. Without one, a doubt counts more than the certainty that one place is empty.
+/// Returns the first user found. Without a user, an unreadable value outranks an empty one.
 fn best(contents: impl IntoIterator<Item = PlaceContent>) -> PlaceContent {
     let mut best = PlaceContent::Nothing;
     for content in contents {
@@ -212,7 +212,7 @@ fn best(contents: impl IntoIterator<Item = PlaceContent>) -> PlaceContent {
 }
 
 fn in_text(text: &[u8], place: &str, budget: &Budget) -> PlaceContent {
-    // Readers pass over a value once for each name in the place.
+    // The parsers scan the value once for each path segment.
     budget.spend(Work::built(1) + Work::visited(text.len() * (1 + place.matches('.').count())));
     if budget.is_spent() {
         return PlaceContent::Malformed;
@@ -223,8 +223,8 @@ fn in_text(text: &[u8], place: &str, budget: &Budget) -> PlaceContent {
     }
 }
 
-/// Reads the field that the place is, or begins with, or else that in which libraries store a
-/// session. `None`: the hash has none of these.
+/// Reads the field named by `path` or its first segment, falling back to the fields in which
+/// libraries store sessions. Returns `None` if the hash has none of them.
 fn in_known_field(hash: &Hash, place: &str, budget: &Budget) -> Option<PlaceContent> {
     if let Some(value) = hash.get(place.as_bytes()) {
         // Some libraries store each field as JSON.

@@ -1,10 +1,10 @@
 //! Finds the user in a serialized session: JSON, pickle, msgpack or PHP's formats.
 //!
-//! Each reader follows the structure of its format from the first byte, and skips all that is not
-//! on the way to the place. It never searches for a name, so text that a user typed can't be taken
-//! for a field. It never validates what it skips, so such text can't hide the user either. No
-//! reader recurses, builds an object, or trusts a length. If a field occurs twice, the last one
-//! counts, as in the parsers of apps.
+//! Each parser follows the structure of its format from the first byte, and skips everything off
+//! the path. It never searches for a name, so user input can't be mistaken for a field. It never
+//! validates what it skips, so user input can't hide the user id either. No parser recurses, builds
+//! an object, or trusts a length. If a field occurs twice, the last occurrence wins, as in the
+//! parsers of apps.
 //!
 //! Apply uses the results, so they can only change with a level.
 
@@ -15,23 +15,23 @@ mod pickle;
 
 use crate::ids::SubjectId;
 
-/// What a value contains at a place.
+/// The content of a serialized value at a field path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlaceContent {
     /// A user.
     Subject(SubjectId),
-    /// Nothing, or null: nobody is logged in.
+    /// The field is missing or null: no user is logged in.
     Nothing,
     /// Something that can't be a subject, such as an object.
     NoId,
-    /// Unknown: the value begins like a known format, and doesn't continue so.
+    /// The value starts like a known format, but fails to parse.
     Malformed,
     /// Unknown: the value has no known format. It may be compressed or encrypted.
     OtherFormat,
 }
 
 impl PlaceContent {
-    /// The content of a place that contains a text.
+    /// Interprets a string as a subject id.
     pub(super) fn of_text(text: &[u8]) -> Self {
         if text.is_empty() {
             return Self::Nothing;
@@ -45,10 +45,10 @@ impl PlaceContent {
     }
 }
 
-/// Whether a value begins like a format, and its reader, which returns `None` if it is malformed.
+/// A format's detector and its parser. The parser returns `None` for malformed input.
 type Format = (fn(&[u8]) -> bool, fn(&[u8], &[&str]) -> Option<PlaceContent>);
 
-/// PHP's sessions come last: they begin with any name.
+/// The formats in detection order. PHP sessions come last, because they can start with any name.
 const FORMATS: [Format; 5] = [
     (json::begins, json::read),
     (pickle::begins, pickle::read),
@@ -57,7 +57,7 @@ const FORMATS: [Format; 5] = [
     (php::begins_session, php::read_session),
 ];
 
-/// Reads what a value contains at a place, given as the names of nested fields.
+/// Returns the content of a serialized value at `path`, a list of nested field names.
 #[must_use]
 pub fn read_place(value: &[u8], path: &[&str]) -> PlaceContent {
     // Laravel's cache serializes the session a second time.
@@ -73,7 +73,7 @@ pub fn read_place(value: &[u8], path: &[&str]) -> PlaceContent {
     content
 }
 
-/// The bytes that a reader has not passed yet.
+/// The input that a parser has not consumed yet.
 #[derive(Clone, Copy)]
 struct Input<'a>(&'a [u8]);
 
@@ -86,25 +86,25 @@ impl<'a> Input<'a> {
         self.0.split_off(..bytes)
     }
 
-    /// Passes these bytes, if they come next.
+    /// Consumes `bytes` if the input starts with them.
     fn expect(&mut self, bytes: &[u8]) -> Option<()> {
         self.0 = self.0.strip_prefix(bytes)?;
         Some(())
     }
 
-    /// Returns the bytes before the next `end`, and passes that, too.
+    /// Consumes the input through the next `end`, and returns the bytes before it.
     fn until(&mut self, end: u8) -> Option<&'a [u8]> {
         let before = self.take(self.0.iter().position(|byte| *byte == end)?)?;
         self.byte().map(|_| before)
     }
 
-    /// The bytes that were passed since `earlier`.
+    /// Returns the bytes consumed since `earlier`.
     fn since(self, earlier: Self) -> &'a [u8] {
         &earlier.0[..earlier.0.len() - self.0.len()]
     }
 }
 
-/// The number with these bytes, the most significant first; `None` if it has too many.
+/// Decodes a big-endian integer. Returns `None` on overflow.
 fn integer<'a>(mut bytes: impl Iterator<Item = &'a u8>, is_signed: bool) -> Option<i128> {
     let Some(first) = bytes.next() else { return Some(0) };
     let first = if is_signed { i128::from(first.cast_signed()) } else { i128::from(*first) };

@@ -1,4 +1,4 @@
-//! Tells an operator whose a key is.
+//! Reports the owner of a key to an operator.
 
 use super::ended::EndedKey;
 use super::finding::{KeyRules, OwnerFinding};
@@ -14,7 +14,7 @@ use crate::reply::Refusal;
 use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
-/// Whose a key is.
+/// The ownership status of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OwnerReport {
     /// There is no such key.
@@ -23,20 +23,20 @@ pub enum OwnerReport {
     Ended,
     /// The key exists.
     Stored {
-        /// The user with whom it ends.
+        /// The user whose revocation removes the key.
         subject: Option<SubjectId>,
-        /// Whether it is hidden, because that user or the tenant is suspended.
+        /// Whether the key is hidden because its user or tenant is suspended.
         is_suspended: bool,
-        /// What the rules find in it now. They may have changed since it was written.
+        /// The result of the current rules, which may have changed since the key was written.
         finding: OwnerFinding,
     },
 }
 
-/// Finds out whose a key is.
+/// Returns the ownership status of a key.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::LimitReached`] for its cost. Failed
-/// if the rows can't be read.
+/// Returns [`Refusal::TenantUnknown`], [`Refusal::LimitReached`] if the budget is exceeded, or a
+/// storage error.
 pub fn report(
     tables: &dyn ReadTables,
     now: UnixMs,

@@ -1,8 +1,8 @@
-//! Denies the access tokens of a lost cluster, in whose place an empty one has formed.
+//! Denies the access tokens of a lost cluster that an empty cluster has replaced.
 //!
-//! The new cluster knows none of their revocations, and their `jpos` says nothing about its own
-//! positions. Only their `iat` shows that they are older. Clocks may have been wrong at the
-//! forming, so its earliest plausible time counts.
+//! The new cluster knows none of their revocations, and their `jpos` is unrelated to its own
+//! positions. Only their `iat` shows that they are older. Clocks may have been wrong when the
+//! cluster formed, so the earliest plausible formation time is used.
 
 use super::{Access, Basis, Claims, Mark};
 use crate::context::level::{self, Level};
@@ -19,7 +19,7 @@ use crate::tenant::Tenant;
 /// `formed_at` is the time in the cluster's id, and `host_now` is the time on this host.
 ///
 /// # Errors
-/// [`TablesError`] if the store below failed.
+/// Returns [`TablesError`] if the underlying store fails.
 pub fn horizon(
     tables: &dyn ReadTables,
     meta: &Meta,
@@ -30,21 +30,22 @@ pub fn horizon(
     if meta.base != 0 || level::in_force(tables)? < Level::OF_FORMING_TIME {
         return Ok(UnixMs(0));
     }
-    // The id keeps a wrong time for ever. The tenant's time is corrected with the cluster's clock.
+    // A wrong time in the cluster id is permanent, but a clock correction fixes the tenant's time.
     let created_at = Tenant::load(tables, tenant)?.map_or(formed_at, |known| known.created_at);
     // Lease time is how long the cluster has run, so this is right as soon as the host's clock is.
     let running_since = host_now.minus(DurationMs(meta.lease_clock.0));
     Ok(formed_at.min(created_at).min(running_since).minus(limits::ACCESS_SKEW))
 }
 
-/// Whether a token has a position, and was issued before `time`. An `iat` of 0 counts as missing.
+/// Returns whether a token has a position, and was issued before `time`. An `iat` of 0 counts as
+/// missing.
 #[must_use]
 pub fn predates(claims: &Claims<'_>, time: UnixMs) -> bool {
     claims.position.is_some() && claims.issued_at.is_some_and(|at| UnixMs(0) < at && at < time)
 }
 
-/// Returns the denial of a token that [`predates`] the [`horizon`]. The forming counts as a cutoff
-/// before the first position.
+/// Returns the denial of a token that [`predates`] the [`horizon`]. The cluster's formation counts
+/// as a cutoff before the first position.
 #[must_use]
 pub fn denial(horizon: UnixMs) -> Access {
     let forming = Mark { cause: RevocationCause::Cutoff, position: Position(0), at: horizon };

@@ -1,5 +1,5 @@
-//! What a report does with one login. It reads the login's current state, so an outdated index
-//! entry never reports an active login as ended.
+//! Processes one login for a report. Reads the login's current state, so an outdated index entry
+//! never reports an active login as ended.
 
 use super::{PendingReport, Purpose};
 use crate::codec::read_row;
@@ -40,12 +40,12 @@ pub(super) fn login(
     session.map_or(Ok(()), |session| visit(ctx, tenant, report, session))
 }
 
-/// Whether a cutoff has ended a login by a name that all its access tokens contain.
+/// Returns whether a cutoff has ended a login by a name that all its access tokens contain.
 fn is_cut_by_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsResult<bool> {
     Ok(revocation::cut_by(rows, &Roots { device: None, grant: None, ..roots })?.is_some())
 }
 
-/// Whether the backfill has found an end so old that the login's access tokens have expired.
+/// Returns whether the backfill found a login that ended so long ago that its tokens have expired.
 fn is_outdated(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -93,7 +93,7 @@ fn session_for_views(
     {
         return Ok(());
     }
-    // The mark keeps the id of an expired session taken while views deny it.
+    // The mark keeps the id of an expired session reserved while views deny it.
     if row.idle_expires_at < by.at {
         row.dead = Some(by);
         ctx.write(key, &row)?;
@@ -131,7 +131,7 @@ fn family_for_views(
     {
         return Ok(());
     }
-    // The feed reports the end of its session, which its tokens name.
+    // The feed already reports the end of the family's session, which its tokens name.
     if let Some(session) = &row.session
         && session::killed(rows, session, row.created)?.is_some()
     {
@@ -139,7 +139,7 @@ fn family_for_views(
     }
     let receivers_know = revocation::cut_by(rows, &row.roots(family))?.is_some();
     let change = Change::FamilyRevoked { family, cause: by.cause };
-    // The mark keeps the id of an expired family taken while views deny it.
+    // The mark keeps the id of an expired family reserved while views deny it.
     if row.idle_expires_at < by.at {
         row.die(by);
         ctx.put(key, Some(&bytes), row.encode());
@@ -147,7 +147,7 @@ fn family_for_views(
     push(ctx, id, change, receivers_know)
 }
 
-/// Reports that an exchanged family is suspended with an ancestor, or is no longer.
+/// Reports that an exchanged family was suspended or resumed through an ancestor.
 fn suspension(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -171,7 +171,8 @@ fn suspension(
     Ok(())
 }
 
-/// Whether the first end of a login belongs into a report. Its own mark has an event of its own.
+/// Returns whether a report includes a login's first revocation. A revocation that is marked in the
+/// login's own row has a separate event.
 fn is_reported(report: &PendingReport, end: Option<RevokedBy>, mark: Option<&RevokedBy>) -> bool {
     end.is_some_and(|by| {
         by.is_for_ever()

@@ -17,7 +17,7 @@ use super::{kind as row, name_of, push_text, split_tenant, start, take_text};
 const BY_INDEX_KEY: u8 = 0;
 const BY_EXPIRY: u8 = 1;
 
-/// The start of a key, with capacity for the digests that follow.
+/// Returns the key prefix of a record kind, with capacity for the digests that follow.
 fn of_kind(row: u8, tenant: &TenantId, kind: &RecordKind) -> Vec<u8> {
     let mut key = start(row, tenant, 2 + kind.as_str().len() + 40);
     push_text(&mut key, kind.as_str().as_bytes());
@@ -29,7 +29,7 @@ fn with(mut key: Vec<u8>, digest: &KeyDigest) -> Vec<u8> {
     key
 }
 
-/// The prefix of the entries of an index key.
+/// Returns the prefix of the entries of an index key.
 pub(crate) fn index_of(tenant: &TenantId, kind: &RecordKind, index: &KeyDigest) -> Vec<u8> {
     let mut key = of_kind(row::RECORD_INDEX, tenant, kind);
     key.push(BY_INDEX_KEY);
@@ -45,7 +45,7 @@ pub(crate) fn indexed(
     with(index_of(tenant, kind, index), key)
 }
 
-/// The start of the entries for kept records that expire at `at` or later.
+/// Returns the start of the entries for kept records that expire at `at` or later.
 pub(crate) fn kept_from(tenant: &TenantId, kind: &RecordKind, at: UnixMs) -> Vec<u8> {
     let mut key = of_kind(row::RECORD_INDEX, tenant, kind);
     key.push(BY_EXPIRY);
@@ -62,12 +62,12 @@ pub(crate) fn indexed_key(entry: &[u8]) -> Option<KeyDigest> {
     entry.last_chunk::<16>().map(|key| KeyDigest(*key))
 }
 
-/// Returns the kind in the key of its settings.
+/// Parses the record kind from the key of its settings row.
 pub(crate) fn kind_of(key: &[u8]) -> Option<RecordKind> {
     RecordKind::new(name_of(key)?.1).ok()
 }
 
-/// The key of a guesser's misses; with `None`, of the whole tenant's.
+/// Returns the key that counts the failed lookups of a caller, or of the whole tenant if `None`.
 pub(crate) fn attempts(
     tenant: &TenantId,
     kind: &RecordKind,

@@ -1,13 +1,13 @@
-//! Keys of rows for keys of the Redis protocol.
+//! Row keys for Redis data.
 //!
 //! ```text
-//!  REDIS_KEY   │ tenant │ database (1) │ place (6) │ name, or the digest of a long one
+//!  REDIS_KEY   │ tenant │ database (1) │ hash (6) │ name, or the digest of a long one
 //!  REDIS_PAGE  │ tenant │ id of the collection (16) │ number (8)
 //!  REDIS_ENDED │ tenant │ database (1) │ digest of the name (16)
 //! ```
 //!
-//! The place is a hash of the name. `SCAN` follows it, and its cursor is the next place: a number
-//! that all clients can represent, and that every node understands.
+//! Rows sort by a hash of the name. `SCAN` follows this order, and its cursor is the next hash: a
+//! number that all clients can represent, and that every node understands.
 
 use sha2::{Digest as _, Sha256};
 
@@ -16,19 +16,19 @@ use crate::ids::{Position, TenantId};
 use crate::limits;
 use crate::tables::digest::bytes_digest;
 
-/// Bits of a place.
+/// The width of a key name's hash, in bits.
 const PLACE_BITS: u32 = 48;
 pub(crate) const PLACES: u64 = 1 << PLACE_BITS;
 const PLACE_BYTES: usize = PLACE_BITS as usize / 8;
 
-/// The prefix of the keys of all rows of a database.
+/// Returns the prefix of the keys of all rows of a database.
 pub(crate) fn database(tenant: &TenantId, db: u8) -> Vec<u8> {
     let mut key = start(kind::REDIS_KEY, tenant, 64);
     key.push(db);
     key
 }
 
-/// The start of all rows at a place or later. `None`: there is no such place.
+/// Returns the lower bound of the rows with this hash or higher, or `None` if it is out of range.
 pub(crate) fn from_place(tenant: &TenantId, db: u8, place: u64) -> Option<Vec<u8>> {
     let bytes = place.to_be_bytes();
     let (none, place) = bytes.split_at(bytes.len() - PLACE_BYTES);
@@ -40,9 +40,9 @@ pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     let digest = (name.len() > limits::KEY_SHORT_NAME_BYTES).then(|| Sha256::digest(name));
     let name = digest.as_ref().map_or(name, |digest| &digest[..]);
     let place = (bytes_digest(name) >> (u128::BITS - PLACE_BITS)) as u64;
-    // So a long name never has the row of the short one that equals its digest.
+    // Flip a bit, so that a long name never collides with a short name that equals its digest.
     let place = place ^ u64::from(digest.is_some());
-    let mut key = from_place(tenant, db, place).expect("it has as many bits as a place");
+    let mut key = from_place(tenant, db, place).expect("the hash fits in HASH_BITS");
     key.extend_from_slice(name);
     key
 }
@@ -65,8 +65,8 @@ impl<'a> RedisKey<'a> {
     }
 }
 
-/// The key of the mark that sessions have ended under a name. It outlasts an erasure, so it must
-/// not contain the name.
+/// Returns the key of a session name's tombstone. It survives an erasure, so it must not contain
+/// the name.
 pub(crate) fn ended(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     let mut key = start(kind::REDIS_ENDED, tenant, 17);
     key.push(db);
@@ -74,14 +74,14 @@ pub(crate) fn ended(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     key
 }
 
-/// The key of the row that deletes all keys of a database.
+/// Returns the key of the row that deletes all keys of a database.
 pub(crate) fn flush(tenant: &TenantId, db: u8) -> Vec<u8> {
     let mut key = start(kind::REDIS_FLUSH, tenant, 1);
     key.push(db);
     key
 }
 
-/// Returns the tenant and the database in such a key.
+/// Parses the tenant and the database from the key of a flush row.
 pub(crate) fn flush_of(key: &[u8]) -> Option<(TenantId, u8)> {
     let (tenant, rest) = split_tenant(key)?;
     let [db] = rest else { return None };
@@ -92,12 +92,12 @@ pub(crate) fn page(tenant: &TenantId, (created, nth): (Position, u64), number: u
     super::redis_page(tenant, created, nth, number)
 }
 
-/// The key of the row that leads the sweep to the pages of a collection.
+/// Returns the key of the row that schedules a collection's pages for removal.
 pub(crate) fn dropped(tenant: &TenantId, (created, nth): (Position, u64)) -> Vec<u8> {
     super::redis_dropped(tenant, created, nth)
 }
 
-/// Returns the tenant and the collection's id in such a key.
+/// Parses the tenant and the collection id from a key that [`dropped`] built.
 pub(crate) fn dropped_of(key: &[u8]) -> Option<(TenantId, (Position, u64))> {
     let (tenant, rest) = split_tenant(key)?;
     let ([created, nth], []) = rest.as_chunks() else { return None };

@@ -4,7 +4,7 @@ use crate::ids::{Position, TenantId};
 
 use super::{all_of_tenant, split_tenant, take_number};
 
-/// The range of the rows of a kind, in all tenants after this one.
+/// Returns the range of the rows of a kind, in all tenants after this one.
 pub(crate) fn behind_tenant(kind: u8, tenant: Option<&TenantId>) -> (Vec<u8>, Vec<u8>) {
     let end_of = |tenant| all_of_tenant(kind, tenant).1;
     (tenant.map_or(vec![kind], end_of), vec![kind + 1])

@@ -34,7 +34,8 @@ impl NameDigest {
         Self::new(3, &family.0)
     }
 
-    /// The subject in an entry of the expiry index, if an erasure may remove the entry's row.
+    /// Returns the digest of the subject in an expiry index entry, if an erasure may remove its
+    /// row.
     pub(crate) fn in_expiry(entry: &[u8]) -> Option<Self> {
         split_at_subject(entry).map(|(_, subject, _)| Self::of_subject(subject))
     }
@@ -45,12 +46,12 @@ impl NameDigest {
     }
 }
 
-/// The prefix of the entries that lead from a name to the rows of one kind.
+/// Returns the prefix of the entries that lead from a name to the rows of one kind.
 pub(crate) fn entries(tenant: &TenantId, name: NameDigest, kind: u8) -> Vec<u8> {
     of_tenant(tenant, name, &[kind])
 }
 
-/// The key of the entry that leads from a name to the row `target`.
+/// Returns the key of the entry that leads from a name to the row `target`.
 pub(crate) fn entry(name: NameDigest, target: &[u8]) -> Vec<u8> {
     let row = if target[0] == kind::EXPIRY { expiry_target(target) } else { Some(target) };
     let tenant = row.and_then(tenant_of).expect("only rows of tenants have names");
@@ -62,7 +63,7 @@ pub(crate) fn target(entry: &[u8], subject: &SubjectId) -> Option<Vec<u8>> {
     Some(with_subject(split_tenant(entry)?.1.get(NAME_BYTES..)?, subject.as_str()))
 }
 
-/// The key of the only row of kind [`kind::SUBJECT_BACKFILL`].
+/// Returns the key of the only row of kind [`kind::SUBJECT_BACKFILL`].
 pub(crate) fn backfill() -> [u8; 3] {
     [kind::SUBJECT_BACKFILL, 0, 0]
 }

@@ -1,5 +1,5 @@
-//! Reads a place in JSON. It skips by quotes and brackets alone, so it passes all that apps write
-//! although the standard forbids it, such as `NaN` or half of a surrogate pair.
+//! Reads a field path in JSON. Values are skipped by quotes and brackets alone, which tolerates the
+//! non-standard JSON that apps write, such as `NaN` or a lone surrogate.
 
 use std::borrow::Cow;
 
@@ -30,7 +30,7 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
     })
 }
 
-/// The value of the last field with this name. `object` must be exactly one object.
+/// Returns the value of the last field called `name`. `object` must be exactly one object.
 fn field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
     let mut input = Input(object.strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii());
     let mut found = None;
@@ -50,7 +50,7 @@ fn field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
     Some(found)
 }
 
-/// Passes one value and the blanks around it, and returns the value.
+/// Consumes one value and the surrounding whitespace, and returns the value.
 fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     input.0 = input.0.trim_ascii_start();
     let start = *input;
@@ -74,7 +74,7 @@ fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Passes the rest of a string.
+/// Consumes the rest of a string.
 fn skip_string(input: &mut Input<'_>) -> Option<()> {
     loop {
         match input.byte()? {
@@ -85,7 +85,7 @@ fn skip_string(input: &mut Input<'_>) -> Option<()> {
     }
 }
 
-/// The content of a string that was skipped; `None` if it has a wrong escape.
+/// Unquotes a string. Returns `None` if it contains an invalid escape.
 fn text(string: &[u8]) -> Option<Cow<'_, [u8]>> {
     if string.contains(&b'\\') {
         return serde_json::from_slice(string).ok().map(|text: String| text.into_bytes().into());

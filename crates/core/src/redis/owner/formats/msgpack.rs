@@ -1,15 +1,15 @@
-//! Reads a place in msgpack, as Flask-Session writes it.
+//! Reads a field path in msgpack, as written by Flask-Session.
 
 use super::{Input, PlaceContent, integer};
 
-/// The beginning of a value. The elements of a collection follow it.
+/// The header of a value. A collection's elements follow its header.
 enum Head<'a> {
     Nothing,
     Text(&'a [u8]),
     Number(i128),
-    /// With this many fields.
+    /// A map with this many fields.
     Map(usize),
-    /// With this many elements.
+    /// An array with this many elements.
     Array(usize),
     Other,
 }
@@ -44,7 +44,7 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PlaceContent> {
     })
 }
 
-/// Passes one value, and returns it.
+/// Consumes one value, and returns its bytes.
 fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     let start = *input;
     let mut left = 1_usize;

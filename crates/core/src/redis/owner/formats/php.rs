@@ -1,7 +1,7 @@
-//! Reads a place in the text of PHP's `serialize`, and in its sessions: `name|value name|value`.
+//! Reads a field path in PHP's `serialize` format, and in its sessions: `name|value name|value`.
 //!
-//! A place may continue into a string that contains an array or object. Symfony stores its token
-//! like that.
+//! A path may continue into a string that contains a serialized array or object, which is how
+//! Symfony stores its token.
 
 use super::{Input, PlaceContent};
 
@@ -25,8 +25,8 @@ pub(super) fn begins(value: &[u8]) -> bool {
     matches!(token(&mut Input(value)), Some(Token::Array | Token::Object))
 }
 
-/// The first name must look like one. Otherwise a value of another format could pass for a session
-/// because of a `|` that a user has typed.
+/// Detects PHP's session format. The first name must be plausible, or a `|` in user input could
+/// make another format look like a session.
 pub(super) fn begins_session(value: &[u8]) -> bool {
     let mut input = Input(value);
     let is_in_name = |it: char| !it.is_control() && !"\"{".contains(it);
@@ -34,7 +34,7 @@ pub(super) fn begins_session(value: &[u8]) -> bool {
     name.is_some_and(|name| name.chars().all(is_in_name)) && token(&mut input).is_some()
 }
 
-/// The content of a value that is exactly one string.
+/// Returns the content of a value that is exactly one string.
 pub(super) fn string(value: &[u8]) -> Option<&[u8]> {
     let mut input = Input(value);
     let Token::Text(text) = token(&mut input)? else { return None };
@@ -79,13 +79,13 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PlaceContent> {
     })
 }
 
-/// The name of a private or protected property follows its class, between two zero bytes.
+/// Strips the class prefix, enclosed in zero bytes, from a private or protected property's name.
 fn without_class(property: &[u8]) -> &[u8] {
     let mut input = Input(property);
     input.expect(b"\0").and_then(|()| input.until(0)).map_or(property, |_| input.0)
 }
 
-/// The value of the last field with this name. `input` must be exactly the rest of a collection.
+/// Returns the value of the last field called `name`. `input` must be exactly a collection's body.
 fn field<'a>(
     mut input: Input<'a>,
     name: &str,
@@ -102,7 +102,7 @@ fn field<'a>(
     Some(found)
 }
 
-/// Passes one value, and returns it.
+/// Consumes one value, and returns its bytes.
 fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     let start = *input;
     let mut depth = 0_usize;
@@ -145,12 +145,12 @@ fn length(input: &mut Input<'_>) -> Option<usize> {
     str::from_utf8(input.until(b':')?).ok()?.parse().ok()
 }
 
-/// Passes the number of a collection's fields, and its bracket.
+/// Consumes a collection's field count and opening brace.
 fn open(input: &mut Input<'_>) -> Option<()> {
     length(input).and_then(|_| input.expect(b"{"))
 }
 
-/// Returns the bytes that follow their length, between two delimiters.
+/// Reads a length-prefixed byte string between two delimiters.
 fn counted<'a>(input: &mut Input<'a>, before: &[u8], after: &[u8]) -> Option<&'a [u8]> {
     let bytes = length(input)?;
     input.expect(before)?;

@@ -1,18 +1,18 @@
-//! Reads a place in Python's pickle, protocols 2 to 5, as Django writes it.
+//! Reads a field path in Python's pickle, protocols 2 to 5, as Django writes it.
 //!
 //! A pickle is a program for a stack machine. This reader only follows which item is where: it
 //! calls nothing, and keeps only those entries of dictionaries whose keys occur in the path.
 
 use super::{Input, PlaceContent, integer};
 
-/// What is known of an item on the stack or in the memo.
+/// An item on the stack or in the memo, reduced to what the path lookup needs.
 #[derive(Clone, Copy)]
 enum Item<'a> {
     Nothing,
     Text(&'a [u8]),
     /// An integer: its bytes, the least significant first, and whether it is signed.
     Number(&'a [u8], bool),
-    /// A dictionary, with a number that no other has.
+    /// A dictionary, with its unique id.
     Dict(usize),
     /// An instance of a class, which may have entries like a dictionary.
     Object(usize),
@@ -48,7 +48,7 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
 }
 
 impl<'a> Machine<'a> {
-    /// What the finished item contains at the path.
+    /// Returns the content of the unpickled item at the path.
     fn content(&self) -> Option<PlaceContent> {
         let mut item = *self.stack.last()?;
         for name in self.path {
@@ -72,9 +72,9 @@ impl<'a> Machine<'a> {
         })
     }
 
-    /// Follows one instruction. The comments have the names of Python's `pickletools`.
+    /// Interprets one opcode. The comments use the names from Python's `pickletools`.
     fn step(&mut self, opcode: u8, input: &mut Input<'a>) -> Option<()> {
-        // No two instructions have as many bytes behind them.
+        // The remaining input length is unique to each instruction, so it serves as an id.
         let new = input.0.len();
         let item = match opcode {
             0x80 => return input.take(1).map(drop), // PROTO
@@ -133,7 +133,7 @@ impl<'a> Machine<'a> {
         Some(())
     }
 
-    /// Picklers number their memo without gaps, from 0 or 1.
+    /// Stores the top item in the memo. Picklers number their memo without gaps, from 0 or 1.
     fn remember(&mut self, index: usize) -> Option<()> {
         if index > self.memo.len() + 1 {
             return None;
@@ -144,7 +144,7 @@ impl<'a> Machine<'a> {
     }
 }
 
-/// Follows an instruction that pushes an item, and uses no other.
+/// Interprets an opcode that pushes an item without reading the stack.
 fn constant<'a>(opcode: u8, input: &mut Input<'a>) -> Option<Item<'a>> {
     Some(match opcode {
         b'N' | 0x89 => Item::Nothing,                         // NONE, NEWFALSE
@@ -169,7 +169,7 @@ fn length(input: &mut Input<'_>, bytes: usize) -> Option<usize> {
     usize::try_from(integer(input.take(bytes)?.iter().rev(), false)?).ok()
 }
 
-/// Returns the bytes that follow their length, which has so many bytes itself.
+/// Reads a byte string with a length prefix of `length_bytes` bytes.
 fn counted<'a>(input: &mut Input<'a>, length_bytes: usize) -> Option<&'a [u8]> {
     let bytes = length(input, length_bytes)?;
     input.take(bytes)
