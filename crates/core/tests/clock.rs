@@ -1,4 +1,4 @@
-//! What a wrong clock leaves behind once it was set back: nothing.
+//! Tests that a clock jump leaves no trace in the state after the clock is set back.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ rotate old.0
 clock +50s
 digest";
 
-/// Things that happen while the clock is wrong, to what is older and to what is new.
+/// Commands that run while the clock is wrong, on both existing and new objects.
 const MEANWHILE: &str = "
 rotate old.1 id=again
 rotate older.0
@@ -56,7 +56,8 @@ stream rp
 clock +10s
 rotate old.2";
 
-/// What is only corrected from level 13 on: before the jump, and while the clock is wrong.
+/// Commands whose rows are corrected only from level 13 on. The first script runs before the jump,
+/// and the second while the clock is wrong.
 const EXACT: [&str; 2] = [
     "
 level 13
@@ -85,7 +86,7 @@ cut subject=frank
 cut subject=frank",
 ];
 
-/// The rows after all that, without those that only record the past, such as replies.
+/// Runs the scripts and returns the rows, except for cached replies and recorded clock jumps.
 fn rows([before, meanwhile]: [&str; 2], jump: &str, end: &str) -> BTreeMap<Bytes, Bytes> {
     let mut story = Story::over(Memory::default());
     let parts = [BEFORE, before, jump, MEANWHILE, meanwhile, end];
@@ -133,7 +134,7 @@ fn the_sweep_survives_what_an_older_release_has_moved() {
     assert_eq!(records_after("clock +5d, digest, run 11, sweep 1000"), 0);
 }
 
-/// The keys of a story, as a script on a node reads them.
+/// Reads the Redis keys of a story in the way that a Lua script on a node does.
 struct KeysOf<'a>(&'a Memory, &'a TenantId);
 
 impl KeySource for KeysOf<'_> {

@@ -1,4 +1,4 @@
-//! Collections in pages: they answer as those in one row do, and leave no page behind.
+//! Tests that paged Redis collections reply like single-row collections and leak no pages.
 
 use jeton_core::budget::{Budget, Work};
 use jeton_core::command::*;
@@ -42,7 +42,8 @@ pub const NEWER_LINES: &[&str] = &[
     "SPUBLISH news hello",
 ];
 
-/// `#` is a number, `%` one that may be negative, and `?` is 0 or 1. What follows `|` is repeated.
+/// Command templates. `#` is a number, `%` a signed number, and `?` is 0 or 1. The text after `|`
+/// is repeated.
 const FORMS: &[&str] = &[
     "SADD s?| m#",
     "SREM s?| m#",
@@ -122,7 +123,8 @@ fn words(numbers: std::ops::Range<usize>, form: &str) -> String {
     numbers.map(|number| form.replace('#', &number.to_string())).collect()
 }
 
-/// Runs the same on two states, of which only the first is swept. In the end, no row is left.
+/// Runs the same commands on two states and sweeps only the first. Asserts that the replies are
+/// equal, and that no row remains after `FLUSHALL`.
 fn compare(mut states: [State; 2], forms: &[&str], steps: &[(usize, u64)]) {
     for (form, seed) in steps {
         for lines in [fill(forms[form % forms.len()], *seed), fill(CONTENTS, *seed)] {

@@ -1,4 +1,5 @@
-//! A subject is erased: of all rows, only those name it still that are named here, and for a day.
+//! Tests the erasure of a subject. Only the kinds of rows listed here still contain the subject's
+//! name afterwards, and only for a day.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ pub fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
     }))
 }
 
-/// All that a person may leave: the name is in each of them.
+/// Creates every kind of personal data for a subject, and includes `name` in each.
 pub fn life(state: &mut State, name: &str, first: u64) {
     let text = |what: &str| Arc::<str>::from(format!("{what} of {name}"));
     let client = || ClientId::new("web").unwrap();
@@ -87,7 +88,7 @@ pub fn life(state: &mut State, name: &str, first: u64) {
     }
 }
 
-/// Kinds of rows in which a name stands, and how many of each.
+/// Counts the rows that contain `name`, by kind of row.
 pub fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
     let mut found = BTreeMap::new();
     let named = |bytes: &[u8]| bytes.windows(name.len()).any(|part| part == name.as_bytes());
@@ -99,7 +100,7 @@ pub fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
     found
 }
 
-/// One step; where to go on.
+/// Runs one erasure step and returns the cursor for the next step, if any.
 pub fn erase(
     state: &mut State,
     name: &str,
@@ -108,7 +109,7 @@ pub fn erase(
 ) -> Option<SubjectCursor> {
     let step = EraseSubject { tenant: acme(), subject: subject(name), place, rows_max };
     match state.ask(Operation::EraseSubject(Box::new(step))) {
-        // As it travels to the caller, and back.
+        // Round-trip the cursor through its encoding, as a real caller would.
         Ok(Done::SubjectErased { next, .. }) => {
             next.map(|next| codec::decode(&codec::encode(&next), 2_048).unwrap())
         }
@@ -116,7 +117,8 @@ pub fn erase(
     }
 }
 
-/// Time passes, and then some until a jump of the clock is accepted; what is due is swept.
+/// Advances the clock by `seconds`, and then further until the jump is accepted. Sweeps after each
+/// step.
 pub fn wait(state: &mut State, seconds: u64) {
     for pause in [seconds].into_iter().chain([60; 11]) {
         state.now = state.now.plus(DurationMs::from_secs(pause));
@@ -166,7 +168,7 @@ fn nothing_of_an_erased_subject_is_left_but_what_the_manual_names() {
 
         resume(&mut state, "alice");
         let mut place = erase(&mut state, "alice", None, rows_max);
-        // She comes back before it is through.
+        // Alice logs in again before the erasure has finished.
         let again = || family(|new| new.family = FamilyId(number(50)));
         let mut back = state.ask(again()).is_ok();
         while place.is_some() {
@@ -175,16 +177,16 @@ fn nothing_of_an_erased_subject_is_left_but_what_the_manual_names() {
         }
         assert!(back);
         assert_eq!(traces(&state, "bobby"), bobby, "nobody else is touched");
-        assert_eq!(traces(&state, "alice")["family"], 1, "her new one");
+        assert_eq!(traces(&state, "alice")["family"], 1, "only the new family remains");
 
         erase_all(&mut state, "alice", rows_max);
         let left = traces(&state, "alice");
         let named = ["cutoff", "erased", "expiry", "feed", "reply"];
         assert!(left.keys().all(|kind| named.contains(kind)), "{left:?}");
         assert_eq!((left["cutoff"], left["erased"], left["feed"]), (1, 1, 1), "{left:?}");
-        assert_eq!(left["expiry"], 1, "that they go: {left:?}");
+        assert_eq!(left["expiry"], 1, "their removal is scheduled: {left:?}");
 
-        // She comes back once more, with what she had: nothing gets into the way of that.
+        // Alice logs in again with the same cap, and no leftover row prevents it.
         state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let cap = FamilyCap { max: 9, scope: CapScope::Subject, policy: CapPolicy::Deny };
         let login = family(|new| (new.family, new.cap) = (FamilyId(number(60)), Some(cap)));
@@ -278,7 +280,7 @@ fn large_values_come_on_pages_that_fit_into_an_answer() {
     assert_eq!(left.count(), 0);
 }
 
-/// What is made anew under names that were erased is swept as ever.
+/// Rows that are created under an erased name are swept normally.
 #[test]
 fn who_signs_in_again_is_nobody_that_the_sweep_stumbles_over() {
     for rows_max in [1, 1_000] {
@@ -318,7 +320,7 @@ fn what_follows_after_an_erasure_has_begun_is_refused_if_it_is_older() {
     assert!(place.is_some());
     let update = RevokeFamily { family: FamilyId(number(1)), reason: None };
     let done = state.ask(Operation::RevokeFamily(update)).unwrap();
-    assert_eq!(done, Done::Revoked { already: true }, "dead from the first step on");
+    assert_eq!(done, Done::Revoked { already: true }, "revoked by the first step");
     let unknown = SubjectId::new("carol").unwrap();
     let place = Some(SubjectCursor::default());
     let step = EraseSubject { tenant: acme(), subject: unknown, place, rows_max: 9 };

@@ -1,4 +1,5 @@
-//! Large revocations reach receivers and views in steps, and the feed waits for absent receivers.
+//! Tests that large revocations reach receivers and views in batches, and that the feed retains
+//! events for offline receivers.
 
 use jeton_core::command::*;
 use jeton_core::feed::{self, Change, HorizonCursor};
@@ -70,7 +71,7 @@ fn finish_sweeps(state: &mut State) {
     }
 }
 
-/// Lets time pass in steps that are no jumps of the clock, and sweeps every hour.
+/// Advances the clock in steps too small to count as jumps, and sweeps every hour.
 fn pass_hours(state: &mut State, hours: u64) {
     for _ in 0..hours {
         for _ in 0..60 {
@@ -159,7 +160,7 @@ fn a_session_of_an_earlier_release_ends_with_its_device_before_and_after_the_bac
     }
 }
 
-/// A state with a session on a device, and an exchanged family, that all end within an hour.
+/// Returns a state with a device session and an exchanged family, which expire within an hour.
 fn with_indexed_logins() -> State {
     let mut state = upgraded();
     let lifetime = Some(DurationMs::from_secs(3_600));
@@ -175,7 +176,7 @@ fn with_indexed_logins() -> State {
     state
 }
 
-/// A state with each kind of rows that only the feed needs.
+/// Returns a state that contains every kind of row that only the feed uses.
 pub fn with_all_rows() -> State {
     let mut state = with_indexed_logins();
     revoke(&mut state, Criteria { client: ClientId::new("other").ok(), ..Criteria::default() });
@@ -222,7 +223,7 @@ fn a_raised_access_ttl_leaves_the_horizon_at_the_last_removed_event() {
     let mut state = upgraded();
     revoke(&mut state, alice());
     let revoked = state.machine.meta().position;
-    // It doesn't need events from before its creation.
+    // A new stream doesn't retain events from before its creation.
     add_stream(&mut state);
     pass_hours(&mut state, 25);
     assert_eq!(changes(&state), []);

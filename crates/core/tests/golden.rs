@@ -1,7 +1,7 @@
-//! Bytes that outlive the process: entries, rows and tokens, as every release so far wrote them.
+//! Golden tests for the persistent encodings of entries, rows and tokens in all releases so far.
 //!
-//! A line of a golden file is a name and its bytes in hexadecimal. Nothing here may change for a
-//! format version that was released. Before that, or with a new version, write them anew:
+//! Each line of a golden file holds a name and its bytes in hexadecimal. The bytes of a released
+//! format version must never change. For an unreleased or new version, regenerate the files:
 //!
 //! ```text
 //! JETON_GOLDEN=write cargo test --test rules golden
@@ -35,7 +35,8 @@ fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
-/// Compares with the golden file, or writes it.
+/// Asserts that `lines` match the golden file, and returns the file's lines. With
+/// `JETON_GOLDEN=write`, writes the file first.
 pub fn golden(name: &str, lines: &[(String, String)]) -> Vec<(String, String)> {
     if std::env::var("JETON_GOLDEN").is_ok_and(|how| how == "write") {
         let text: String = lines.iter().map(|(name, text)| format!("{name} {text}\n")).collect();
@@ -169,7 +170,7 @@ fn consume() -> Consume {
     }
 }
 
-/// Operations on records, in the order of their numbers.
+/// Returns the record operations, ordered by their encoding tags.
 fn record_operations() -> Vec<(&'static str, Operation)> {
     let Consume { kind, key, .. } = consume();
     let guesser = KeyDigest([0xc3; 16]);
@@ -223,7 +224,7 @@ fn set_identity(roles: &[Role]) -> SetIdentity {
     }
 }
 
-/// One of every operation, in the order of their numbers.
+/// Returns an example of every operation, ordered by their encoding tags.
 fn operations() -> Vec<(&'static str, Operation)> {
     let settings = TenantSettings::default();
     let key = KeyMaterial([7; 32]);
@@ -308,7 +309,8 @@ fn operations() -> Vec<(&'static str, Operation)> {
     operations
 }
 
-/// Operations that have grown, and those that came with them. In the order of their numbers.
+/// Returns the operations that gained fields later, and the operations added at the same time,
+/// ordered by their encoding tags.
 fn grown_operations() -> Vec<(&'static str, Operation)> {
     let grant = || Some(GrantId::new("consent-1").unwrap());
     let RecordKey { kind, key } = source();
@@ -413,7 +415,7 @@ fn what_has_grown_keeps_its_bytes() {
         let entry = entry(60 + index, operation);
         machine.apply(&mut tables, LogIndex(index as u64 + 1), &entry, &mut replies).unwrap();
     }
-    // The family was made from the code, so it comes back.
+    // Creating the family already consumed the code, so the second use is refused.
     let refused: Vec<_> = replies.0.iter().filter(|reply| reply.outcome.is_err()).collect();
     assert!(matches!(refused[..], [Reply { outcome: Err(Refusal::Already { .. }), .. }]));
     let ours = |key: &[u8]| {
@@ -434,7 +436,7 @@ fn what_has_grown_keeps_its_bytes() {
     }
 }
 
-/// Every comparison, and every operation that can be part of a transaction.
+/// Returns a transaction with every comparison and every operation that it may contain.
 fn transact() -> Transact {
     let Consume { kind, key, .. } = consume();
     let others = record_operations().into_iter().map(|(_, operation)| operation);
@@ -512,8 +514,8 @@ fn entries_keep_their_bytes() {
     }
 }
 
-/// Every kind of row: a tenant, its keys, cutoffs, a suspension, a session with its indexes,
-/// families, one with a full ring, replies, a lock with a waiter and a result, the indexes.
+/// Builds a state with many kinds of rows: a tenant, its keys, cutoffs, a suspension, a session,
+/// families (one with a full ring), replies, a lock with a waiter and a result, and all indexes.
 fn history() -> (Machine, MemTables) {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
@@ -527,7 +529,7 @@ fn history() -> (Machine, MemTables) {
         let index = LogIndex(at as u64 + 1);
         machine.apply(&mut tables, index, &entry(at, what), &mut replies).unwrap();
     }
-    // A lock that is held, waited for, and has a result; an access token that is denied.
+    // Add a held lock with a waiter and a result, and a revoked access token.
     let at = order.len() as u64 + 1;
     let rest = [
         Operation::Acquire(acquire("a", 0)),
@@ -541,7 +543,7 @@ fn history() -> (Machine, MemTables) {
         machine.apply(&mut tables, index, &entry, &mut replies).unwrap();
     }
     assert!(replies.0.iter().all(|reply| reply.outcome.is_ok()), "{:?}", replies.0);
-    // A kind, a record, a miss, a proof, a cut.
+    // Add a record kind, a record, a failed lookup, a one-time proof and a bulk deletion.
     let records = record_operations();
     let records = [0, 1, 2, 7, 4].map(|at| records[at].1.clone());
     for (more, what) in (0..).zip(records) {
@@ -575,7 +577,7 @@ fn rows_keep_their_bytes_and_still_decode() {
     let (_, meta) = kept.pop().unwrap();
     let meta: Meta = codec::decode(&hex::decode(&meta).unwrap(), 1_024).unwrap();
 
-    // The rows that were kept are a state that accepts further commands.
+    // The golden rows form a state that accepts further commands.
     let mut tables = MemTables::new();
     kept.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
@@ -592,7 +594,8 @@ fn rows_keep_their_bytes_and_still_decode() {
     assert!(matches!(&replies.0[0].outcome, Ok(Done::Rotated(_))));
 }
 
-/// By these two a release finds out that it knows too little: they never change.
+/// An older release detects an unsupported level from this entry and this row, so their encodings
+/// must never change.
 #[test]
 fn the_level_keeps_its_bytes() {
     let command =
@@ -812,7 +815,8 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
     }
 }
 
-/// Rows of kinds that no file above has. To add a kind, add operations that write it.
+/// Covers the kinds of rows that no golden file above contains. To add a kind, add operations that
+/// write it.
 #[test]
 fn other_kinds_of_rows_keep_their_bytes() {
     let mut machine = Machine::new();
@@ -934,7 +938,7 @@ fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
     }
     let kept = golden("trails-1.txt", &rows(&tables));
     assert_eq!(kept.len(), 2);
-    // In steps, since a jump of the clock makes the sweep wait.
+    // Advance in small steps, because a clock jump delays the sweep.
     for minutes in 1..=25 * 60 {
         apply(&mut tables, minutes * 60, Operation::Sweep(Sweep { rows_max: 100 }));
     }
@@ -1049,7 +1053,7 @@ fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
     golden("unknown-tokens-1.txt", &lines);
 }
 
-/// Tokens contain the indices. So the same tokens must always be shown at the same ones.
+/// Issued tokens contain their indices, so the assignment of indices must never change.
 #[test]
 fn indices_in_status_lists_are_spread_and_stay() {
     let mut machine = Machine::new();
@@ -1260,12 +1264,12 @@ fn bytes_that_are_no_value_are_refused_with_the_reason() {
     assert!(matches!(codec::decode_entry(shorter), Err(DecodeError::Malformed(_))));
     let max = good.len() - 1;
     assert!(matches!(codec::decode::<Entry>(&good, max), Err(DecodeError::TooLarge { .. })));
-    // A length that claims everything there is must not be trusted.
+    // The decoder must not trust a huge length prefix.
     let claims = [&[1][..], &[253], &[0xff; 8]].concat();
     assert!(codec::decode::<Bytes>(&claims, 100).is_err());
     assert!(codec::decode::<String>(&claims, 100).is_err());
     assert!(codec::decode::<Vec<u64>>(&claims, 100).is_err());
-    // Identifiers are checked on every way in.
+    // Decoding validates identifiers, too.
     for bad in ["", "a\nb", &"x".repeat(257)] {
         assert!(codec::decode::<TenantId>(&codec::encode(&bad), 1_000).is_err());
     }

@@ -1,4 +1,4 @@
-//! Whose a key of the Redis protocol is, and that it stays ended with its user.
+//! Tests which user owns a Redis key, and that a revoked user's keys can't be written back.
 
 use jeton_core::backup::{self, Header, Plan, Survey};
 use jeton_core::command::*;
@@ -30,7 +30,7 @@ fn of_alice() -> Criteria {
     Criteria { subject: Some(alice()), ..Criteria::default() }
 }
 
-/// An app whose nodes have these entries in `redis_subjects`.
+/// A web application whose nodes have `rules` in their `redis_subjects` setting.
 struct App {
     state: State,
     rules: Vec<OwnerRule>,
@@ -48,7 +48,7 @@ impl App {
         self.rules = entries.iter().map(|entry| OwnerRule::parse(entry).unwrap().1).collect();
     }
 
-    /// `@alice` and `@bob` stand for their sessions.
+    /// Parses `lines` into a command. `@alice` and `@bob` expand to those users' session values.
     fn command(&self, lines: &str, whole: bool) -> RunKeys {
         let lines = lines.replace("@alice", r#"{"id":"alice"}"#).replace("@bob", r#"{"id":"bob"}"#);
         let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
@@ -70,7 +70,7 @@ impl App {
         self.run(lines).answers.unwrap().iter().map(show).collect()
     }
 
-    /// The user of a key, `nobody`, or `gone`.
+    /// Returns the key's owner, `nobody` if the key has no owner, or `gone` if it doesn't exist.
     fn owner(&self, name: &str) -> String {
         let found = redis::find(&self.state.tables, self.state.now, &acme(), 0, name.as_bytes());
         match found.unwrap().as_ref().and_then(|found| found.key()) {
@@ -129,10 +129,10 @@ impl App {
         self.state.now = now.plus(DurationMs(100));
     }
 
-    /// Lets time pass, and the sweep finish.
+    /// Advances the clock and runs the sweep to completion.
     fn wait(&mut self, time: DurationMs) {
         self.state.now = self.state.now.plus(time);
-        // After a jump of the clock, the sweep waits until the new time has proven itself.
+        // After a clock jump, the sweep waits until the new time is accepted.
         for _ in 0..if time > DurationMs::from_secs(60) { 30 } else { 1 } {
             let sweep = || Operation::Sweep(Sweep { rows_max: 100 });
             while matches!(self.state.ask(sweep()), Ok(Done::Swept { more: true, .. })) {}
@@ -330,7 +330,7 @@ fn every_kind_of_logout_closes_a_unique_name_for_an_hour() {
         // Passport saves the session without its user first.
         "SET s {} ; DEL s",
     ] {
-        // The session may be older than the option.
+        // The session may have been created before `names=unique` was configured.
         for entries in [UNIQUE, PREFIXED] {
             let mut app = App::new(entries);
             app.run("SET s @alice");

@@ -1,4 +1,5 @@
-//! The level in force: raised by an entry, never lowered, and a wall for releases that know less.
+//! Tests the cluster's level: a log entry raises it, it is never lowered, and a release that
+//! doesn't support it stops.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use jeton_core::{codec, inspect};
 
 use crate::fixture::State;
 
-/// A level of a release to come.
+/// A level that only a future release supports.
 const NEXT: Level = Level(Level::KNOWN.0 + 1);
 
 struct Nobody;
@@ -69,7 +70,7 @@ fn a_release_that_knows_less_stops_at_the_entry_and_at_the_state() {
     assert!(matches!(refused, ApplyError::Beyond(words) if words == beyond), "{refused}");
     assert_eq!(tables, MemTables::new(), "nothing was written");
     apply(&mut machine, &mut tables, 1, Operation::RaiseLevel(NEXT)).unwrap();
-    // An older release is started over what a newer one has left.
+    // Start an older release on the state that the newer release wrote.
     let mut older = Machine::restore(machine.meta());
     let refused = apply(&mut older, &mut tables, 2, Operation::DigestAt).unwrap_err();
     assert!(matches!(refused, ApplyError::Beyond(words) if words == beyond), "{refused}");
@@ -114,7 +115,7 @@ fn a_row_of_an_unknown_kind_names_a_newer_release() {
 #[test]
 fn an_entry_of_a_newer_release_is_refused_as_such() {
     let mut bytes = codec::encode_entry(&entry(Operation::RaiseLevel(Level(1)))).to_vec();
-    // The number of the operation stands before its level.
+    // The operation's tag is the byte before the level.
     let at = bytes.len() - 2;
     assert_eq!(codec::decode_entry(&bytes).unwrap(), entry(Operation::RaiseLevel(Level(1))));
     bytes[at] = 250;

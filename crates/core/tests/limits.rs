@@ -1,7 +1,8 @@
-//! Every limit: what is at it is taken, one more is refused with words that name it.
+//! Tests every limit: a value at the limit is accepted, and a value over it is refused with an
+//! error that names the limit.
 //!
-//! The last test reads the constants from the source: a new one is in a table here, or among those
-//! that only bound work inside.
+//! The last test reads the constants from the source. Each new limit needs a test here, or an entry
+//! in one of the lists at the end of this file.
 
 use std::sync::Arc;
 
@@ -143,10 +144,10 @@ fn publish(len: usize, ttl: DurationMs) -> Operation {
     Operation::Publish(Publish { lease: lease(), sealed: bytes(len), ttl, release: false })
 }
 
-/// A limit, what is at it, and what is one beyond.
+/// A field name, an operation at the field's limit, and an operation just beyond the limit.
 type Case = (&'static str, Operation, Operation);
 
-/// Limits on what a request carries. The refusal names the field.
+/// Returns the cases for limits on request fields. The refusal names the field.
 fn cases() -> Vec<Case> {
     let minute = DurationMs(60_000);
     let none = SettingsChange::default();
@@ -226,7 +227,7 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// What a refusal blames, if it blames the request.
+/// Returns the limit or field that the request violated, if any.
 fn blamed(outcome: &Result<Done, Refusal>) -> Option<&str> {
     match outcome {
         Err(Refusal::LimitReached { limit, .. }) => Some(limit),
@@ -277,7 +278,7 @@ fn a_tenant_has_64_keys() {
     assert_eq!(blamed(&state.ask(key())), Some("TENANT_KEYS_MAX"));
 }
 
-/// The `n`th family, on a grant and with a parent.
+/// Returns an operation that creates family `n` with an optional grant and parent.
 fn linked(n: usize, grant: Option<&str>, parent: Option<usize>) -> Operation {
     let id = |n: usize| FamilyId(fixture::number(n as u64));
     family(|f| {
@@ -497,7 +498,7 @@ fn issuers_and_streams_have_limits() {
         Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents { tenant, id, acknowledged }))
     };
     assert_eq!(state.ask(acknowledge(ACKNOWLEDGED_AHEAD_MAX)), Ok(Done::Acknowledged));
-    // Events that there is no room for are sent again.
+    // Acknowledgements over the limit are dropped, so those events are resent.
     assert_eq!(state.ask(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Done::Acknowledged));
     let kept =
         jeton_core::stream::of(&state.tables, &acme(), &StreamId::new("1").unwrap()).unwrap();
@@ -615,8 +616,8 @@ fn a_command_whose_answer_does_not_fit_changes_nothing() {
     assert_eq!(found, format!("[Int({}), Text(b\"1\")]", KEY_ANSWER_BYTES_MAX / 2));
 }
 
-/// Tested where their stories are: `budgets.rs`, `predicates.rs`, `properties.rs`,
-/// `roster_limits.rs`, `session_pages.rs`, the transcripts, and the tests of the public API.
+/// Limits that are tested in `budgets.rs`, `predicates.rs`, `properties.rs`, `roster_limits.rs`,
+/// `session_pages.rs`, the transcripts, or the tests of the public API.
 const ELSEWHERE: &[&str] = &[
     "KEY_ENDED_REUSED",
     "KEY_ENDED_UNIQUE",
@@ -645,7 +646,7 @@ const ELSEWHERE: &[&str] = &[
     "TRANSACTION_REPLY_BYTES_MAX",
 ];
 
-/// They bound work, time or space inside, and nobody is refused for them.
+/// Limits on internal work, time or space, which never cause a refusal.
 const INSIDE: &[&str] = &[
     "RING_LEN",
     "SWEEP_ROWS_MAX",
@@ -674,7 +675,7 @@ const INSIDE: &[&str] = &[
 #[test]
 fn no_limit_is_forgotten() {
     let here = include_str!("limits.rs");
-    let tested = here.split("const ELSEWHERE").next().unwrap();
+    let tested = here.split("const TESTED_ELSEWHERE").next().unwrap();
     let source = include_str!("../../types/src/limits.rs");
     let constants = source.lines().filter_map(|line| line.strip_prefix("pub const "));
     let names: Vec<&str> = constants.filter_map(|line| line.split(':').next()).collect();
@@ -685,6 +686,6 @@ fn no_limit_is_forgotten() {
         assert!(count > 0, "{name} is a limit without a test: put it into a table here");
     }
     for listed in ELSEWHERE.iter().chain(INSIDE) {
-        assert!(names.contains(listed), "{listed} is no limit any more");
+        assert!(names.contains(listed), "{listed} is no longer a limit");
     }
 }

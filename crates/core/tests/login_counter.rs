@@ -1,4 +1,4 @@
-//! The counts of active logins, which follow the writes, against a look at every row.
+//! Compares the incremental counts of active logins with a full table scan.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::fixture::{State, acme, family, number};
 
-/// A counter, and the rows that it has seen.
+/// Checks a `LoginCounter`. Holds the counter and a copy of the rows that it last saw.
 #[derive(Default)]
 pub struct Counting {
     counter: LoginCounter,
@@ -21,12 +21,12 @@ pub struct Counting {
     checks: usize,
 }
 
-/// Families of each client, and sessions under no name.
+/// Family counts by tenant and client. Sessions are counted under an empty client name.
 type Counts = BTreeMap<(String, String), u64>;
 
 impl Counting {
-    /// Reports the rows that were written since, and compares the counts, unless some rows are
-    /// still due.
+    /// Notifies the counter of rows written since the last call. If the counter has caught up,
+    /// compares its counts with a full scan.
     pub fn follow(&mut self, tables: &MemTables, now: UnixMs) {
         for (one, other) in [(tables, &self.seen), (&self.seen, tables)] {
             for (key, value) in one.rows() {
@@ -40,14 +40,14 @@ impl Counting {
         }
         self.seen = tables.clone();
         self.checks += 1;
-        // Every third time, rows stay due, so that later writes meet them.
+        // On every third call, leave rows pending, so that later writes overlap with them.
         let rows_max = if self.checks.is_multiple_of(3) { 1 } else { 10_000 };
         if self.counter.catch_up(tables, now, rows_max).unwrap() {
             assert_eq!(counted(&mut self.counter, now), all(tables, now));
         }
     }
 
-    /// Compares the counts with those of a counter that begins now.
+    /// Compares the counts with those of a counter rebuilt from scratch.
     pub fn check_anew(&mut self, tables: &MemTables, now: UnixMs) {
         while !self.counter.catch_up(tables, now, 3).unwrap() {}
         let mut anew = LoginCounter::default();
@@ -73,7 +73,7 @@ fn counted(counter: &mut LoginCounter, now: UnixMs) -> Counts {
     counts
 }
 
-/// What is active, as reads answer for each family and session that has a row.
+/// Counts the active logins by reading every family and session.
 fn all(tables: &MemTables, now: UnixMs) -> Counts {
     let mut counts = Counts::new();
     let now = UnixMs(now.0 / 1_000 * 1_000);
@@ -113,7 +113,7 @@ fn login(state: &mut State, id: u64, change: impl FnOnce(&mut CreateFamily)) {
     assert!(made.is_ok(), "{made:?}");
 }
 
-/// What random histories don't have: exchanged tokens, grants, and suspended clients.
+/// Covers cases that the random histories lack: exchanged tokens, grants and suspended clients.
 #[test]
 fn what_depends_on_another_login_is_counted_with_it() {
     let mut state = State::new();

@@ -1,6 +1,7 @@
-//! The rules, tried from outside: one program, since each would compile the state machine anew.
+//! Integration tests of the state machine. They share one binary, because each binary would compile
+//! the state machine again.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests have no seams
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests may do I/O directly
 
 mod budgets;
 mod clock;

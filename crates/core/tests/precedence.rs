@@ -1,9 +1,10 @@
-//! Which refusal comes first, where several apply: `ladders/*.txt`, in the words of `story`.
+//! Tests which refusal takes precedence when several apply. The scripts are `ladders/*.txt`, in the
+//! language of the `story` module.
 //!
-//! A paragraph begins with a command that is wrong in all ways at once, and puts one after the
-//! other right. So each answer shows that its cause comes before those that are still there. What
-//! is answered is kept in `order.txt`, which a test of the server holds against the order of the
-//! operations' pages. To write both anew:
+//! Each paragraph starts with a command that has every error at once, and fixes one error after
+//! another. Each reply thus proves that its cause takes precedence over the remaining ones. The
+//! order is stored in `order.txt`, which a server test compares with the operations' reference
+//! pages. To regenerate the scripts and the order:
 //!
 //! ```text
 //! JETON_TRANSCRIPTS=write cargo test --test rules precedence
@@ -19,7 +20,8 @@ const HEAD: &str = "\
 # JETON_TRANSCRIPTS=write cargo test --test rules precedence
 ";
 
-/// The answers of the operation that a paragraph is about, its last one's, in order.
+/// Formats the sequence of replies to the operation under test, which is the paragraph's last
+/// operation.
 fn order(replies: &[(String, String)]) -> Option<String> {
     let (operation, _) = replies.last()?;
     let own = replies.iter().filter(|(name, _)| name == operation);
@@ -28,7 +30,7 @@ fn order(replies: &[(String, String)]) -> Option<String> {
     (answers.len() > 1).then(|| format!("{operation}: {}\n", answers.join(", ")))
 }
 
-/// Climbs the ladders of a file, and returns them as they were answered, and the orders shown.
+/// Runs the paragraphs of a file. Returns the transcript and the observed precedence orders.
 fn climb(text: &str) -> (String, String) {
     let mut story = Story::over(Memory::default());
     let mut output = Vec::new();
@@ -60,11 +62,11 @@ fn of_several_refusals_the_first_of_the_page_is_answered() {
         for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {
             assert_eq!(want, got, "{}, line {}", path.display(), line + 1);
         }
-        assert_eq!(text, output, "{} ends elsewhere", path.display());
+        assert_eq!(text, output, "{} differs in length", path.display());
     }
     let path = tests.join("order.txt");
     if writes {
         std::fs::write(&path, &orders).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(path).unwrap(), orders, "write order.txt anew");
+    assert_eq!(std::fs::read_to_string(path).unwrap(), orders, "regenerate order.txt");
 }

@@ -1,5 +1,5 @@
-//! Revocations by more than exact keys, against a model that lists what matches where each was
-//! made; and that a sweep changes no answer.
+//! Tests predicate revocations against a model that revokes all matches immediately. Also tests
+//! that a sweep changes no reply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,12 +36,12 @@ impl Replies for Answers {
     }
 }
 
-/// What is compared of a family or session, as the model keeps it.
+/// The model of a family or session: the fields that predicates match on.
 #[derive(Debug, Clone, PartialEq)]
 struct ModelObject {
     subject: u8,
     device: u8,
-    /// The session that a family is bound to; a session's own.
+    /// For a family, the session that it is bound to. For a session, its own id.
     session: Option<u8>,
     ip: Option<u8>,
     region: u8,
@@ -64,7 +64,7 @@ enum Step {
     Pause { ms: u64 },
 }
 
-/// A revocation, in small numbers: 0 names nothing.
+/// The criteria of a revocation, encoded as small numbers. 0 leaves a criterion unset.
 #[derive(Debug, Clone)]
 struct Cut {
     subject: u8,
@@ -137,7 +137,7 @@ struct World {
     tables: MemTables,
     index: u64,
     now: UnixMs,
-    /// Whether sweeps are done at all.
+    /// Whether sweep steps are executed.
     swept: bool,
     families: BTreeMap<u8, ModelObject>,
     sessions: BTreeMap<u8, ModelObject>,
@@ -208,7 +208,7 @@ impl World {
         Presented::Native(PresentedToken { kid, family, generation, digest })
     }
 
-    /// Does a step, and says what was answered.
+    /// Executes a step and returns its reply. Clock and sweep steps return `None`.
     fn step(&mut self, step: &Step) -> Option<Reply> {
         let subject = |of: u8| SubjectId::new(&format!("u{of}")).unwrap();
         let digest = self.digest();
@@ -237,7 +237,7 @@ impl World {
                     lifetime: None,
                     idle: None,
                     authenticated_at: None,
-                    // Such a row has another format.
+                    // A session with a proof uses a different row format.
                     proof: (*at > 1)
                         .then(|| Proof { context: Some("gold".into()), ..Proof::default() }),
                 }
@@ -308,7 +308,7 @@ impl World {
             }
             Step::Suspend { name, on } => {
                 let what = Suspendable::Family(self.family_id(*name));
-                let operation = if on {
+                let operation = if *on {
                     Operation::Suspend(Suspend { what, reason: None })
                 } else {
                     Operation::Resume(Resume { what })
@@ -349,7 +349,7 @@ impl World {
         }
     }
 
-    /// What the step means, as the contract says it.
+    /// Applies the documented effect of a successful step to the model.
     fn learn(&mut self, step: &Step, operation: &Operation, reply: &Reply) {
         let created = reply.position;
         let created_at = reply.at;
@@ -416,7 +416,7 @@ impl World {
         }
     }
 
-    /// Lists what matches here, and kills it.
+    /// Marks every currently matching family and session as revoked in the model.
     fn revoke(&mut self, cut: &Cut, made: &RevokeWhere, reply: &Reply) {
         let position = reply.position;
         let hits = |known: &ModelObject, is_session: bool| {
@@ -452,7 +452,7 @@ impl World {
         }
     }
 
-    /// What reads say is what the model says.
+    /// Asserts that reads agree with the model.
     fn check(&self) {
         let id = tenant();
         for (name, known) in &self.families {
@@ -482,7 +482,7 @@ impl World {
         }
     }
 
-    /// All that can be read.
+    /// Returns the formatted results of all reads, for comparing two states.
     fn seen(&self) -> Vec<String> {
         let tables = &self.tables;
         let id = tenant();
@@ -521,8 +521,8 @@ fn config() -> ProptestConfig {
 proptest! {
     #![proptest_config(config())]
 
-    /// What matched where a revocation was made is dead from then on, and nothing else is: with
-    /// sweeps, updates and rotations between.
+    /// A revocation ends exactly the logins that matched at its position, regardless of later
+    /// sweeps, updates and rotations.
     #[test]
     fn a_revocation_hits_what_matches_where_it_is_made(
         steps in prop::collection::vec(step(), 1..90),
@@ -537,7 +537,7 @@ proptest! {
         counting.check_anew(&world.tables, world.now);
     }
 
-    /// The sweep marks rows, and no caller notices.
+    /// The sweep marks rows without any effect that callers can observe.
     #[test]
     fn a_sweep_of_revocations_changes_no_answer(steps in prop::collection::vec(step(), 1..90)) {
         let mut swept = World::new(true);
@@ -549,8 +549,8 @@ proptest! {
     }
 }
 
-/// With as many active as may be, one more comes again under its name until the oldest is swept.
-/// None of its tries sweeps anything, or changes anything at all.
+/// At the limit of active predicates, a further revocation is refused until the oldest predicate is
+/// swept. Its retries use the same request id, and neither sweep nor change anything.
 #[test]
 fn one_more_revocation_than_may_be_waits_for_the_oldest_sweep() {
     let mut world = World::new(true);
@@ -572,7 +572,7 @@ fn one_more_revocation_than_may_be_waits_for_the_oldest_sweep() {
     for at in 0..limits::PREDICATES_MAX {
         let due = read::next_revocation_sweep(&world.tables, None).unwrap();
         assert_eq!(due.is_some_and(|due| due.crowded), at >= limits::PREDICATES_CROWD);
-        // The first hits something, the others don't.
+        // Only the first predicate matches any family.
         let cut = if at == 0 { cut(0, 1) } else { cut(200, 3) };
         let reply = world.step(&Step::Revoke { cut, again: false }).unwrap();
         assert!(reply.outcome.is_ok(), "{reply:?}");

@@ -1,6 +1,6 @@
-//! What holds of every history: random commands, on machines that must agree.
+//! Property tests that apply random command sequences to state machines that must agree.
 //!
-//! `PROPTEST_CASES=20000 cargo test --test rules properties` looks longer.
+//! For a longer run, use `PROPTEST_CASES=20000 cargo test --test rules properties`.
 
 use std::sync::Arc;
 
@@ -59,12 +59,12 @@ pub fn restored_goes_on(world: &World, keep: bool) {
     }
 }
 
-/// Few cases by default: `PROPTEST_CASES` asks for more.
+/// Returns the proptest configuration: 64 cases, unless `PROPTEST_CASES` is set.
 pub fn config() -> ProptestConfig {
     let asked = std::env::var("PROPTEST_CASES").is_ok();
     let default = ProptestConfig::default();
     let cases = if asked { default.cases } else { 64 };
-    // With PROPTEST_CASES, each run tries other histories.
+    // With PROPTEST_CASES, each run uses a new seed.
     let rng_seed = if asked { default.rng_seed } else { proptest::test_runner::RngSeed::Fixed(1) };
     ProptestConfig { cases, rng_seed, failure_persistence: None, ..default }
 }
@@ -72,7 +72,7 @@ pub fn config() -> ProptestConfig {
 proptest! {
     #![proptest_config(config())]
 
-    /// A status list says of each token what `CheckAccess` says, whatever it has looked at before.
+    /// A status list agrees with `CheckAccess` on every token, regardless of its cached state.
     #[test]
     fn a_status_list_agrees_with_every_check(steps in steps(60), raised in 0_usize..60) {
         let mut world = World::default();
@@ -81,15 +81,16 @@ proptest! {
             if number == raised {
                 world.maintain(Operation::RaiseLevel(Level::KNOWN));
             }
-            // From some level on a clock that jumps is noted, whatever else an entry does.
+            // Avoid clock jumps: at higher levels, any entry records a jump in a row.
             world.step(&Step { again: None, pause: step.pause.min(30_000), ..step.clone() });
             lists.track(&mut world);
             lists.check(&world);
         }
     }
 
-    /// One successor a generation, nothing after a revocation, retries that change nothing, reads
-    /// that agree with apply, and a digest that follows: see `World::check_entry`.
+    /// Each generation has one successor, nothing succeeds after a revocation, retries are
+    /// idempotent, reads agree with writes, and the digest matches the rows. See
+    /// `World::check_entry`.
     #[test]
     fn every_history_keeps_its_promises(steps in steps(80)) {
         let mut world = World::default();
@@ -99,7 +100,7 @@ proptest! {
         }
     }
 
-    /// Counts of active logins follow each write, and agree with a look at every row.
+    /// The incremental counts of active logins agree with a full scan after each write.
     #[test]
     fn active_logins_are_counted_beside_every_history(steps in steps(80)) {
         let mut world = World::default();
@@ -111,7 +112,7 @@ proptest! {
         counting.check_anew(&world.tables, world.now);
     }
 
-    /// Fences only grow, a hold ends before the next begins, nobody is overtaken: see
+    /// Fences increase, leases never overlap, and waiters are served in order. See
     /// `Locks::check_entry`.
     #[test]
     fn every_history_of_locks_keeps_its_promises(steps in lock_steps(120)) {
@@ -121,8 +122,8 @@ proptest! {
         }
     }
 
-    /// A value is handed out once, versions count changes, what was deleted is gone: see
-    /// `World::check_record`.
+    /// A value is consumed only once, each change increments the version, and deleted records stay
+    /// deleted. See `World::check_record`.
     #[test]
     fn every_history_of_records_keeps_its_promises(steps in record_steps(120)) {
         let mut world = World::default();
@@ -131,8 +132,8 @@ proptest! {
         }
     }
 
-    /// Every row can be backed up and read back, nothing of it could be handed out again, and the
-    /// restored state works until its last sweep.
+    /// Every row can be backed up and read back, the backup contains no value that could be issued
+    /// again, and the restored state can be swept to completion.
     #[test]
     fn every_history_can_be_backed_up_and_restored(
         steps in steps(60),
@@ -147,7 +148,7 @@ proptest! {
         restored_goes_on(&world, keep);
     }
 
-    /// The sweep reclaims records, and no caller notices.
+    /// The sweep reclaims records without any effect that callers can observe.
     #[test]
     fn a_sweep_of_records_changes_no_answer(
         steps in record_steps(80),
@@ -166,7 +167,7 @@ proptest! {
         }
     }
 
-    /// The sweep reclaims space, and no caller notices.
+    /// The sweep reclaims space without any effect that callers can observe.
     #[test]
     fn a_sweep_changes_no_answer(steps in steps(60), often in 1_usize..6, rows in 1_u32..40) {
         let mut swept = World::default();
@@ -186,7 +187,7 @@ proptest! {
         }
     }
 
-    /// Native and opaque tokens obey one table: the same script is answered alike.
+    /// Native and opaque tokens follow the same rules, so a script gets the same replies with both.
     #[test]
     fn native_and_opaque_families_agree(steps in steps(80)) {
         let mut native = World::of_kind(false);
@@ -195,7 +196,8 @@ proptest! {
             let one = native.step(step);
             let other = opaque.step(step);
             let plain = |replies: Vec<Reply>| replies.into_iter().map(world::kindless).collect();
-            let (one, other): (Vec<_>, Vec<_>) = (plain(one), plain(other));
+            let one: Vec<_> = plain(one);
+            let other: Vec<_> = plain(other);
             prop_assert_eq!(one, other, "step {:?}", step);
             prop_assert_eq!(native.listings(), opaque.listings());
         }
@@ -204,12 +206,13 @@ proptest! {
             let views = world.views().into_iter();
             views.map(|view| view.map(|view| FamilyView { opaque: false, ..view })).collect()
         };
-        let (one, other): (Vec<_>, Vec<_>) = (views(&native), views(&opaque));
+        let one: Vec<_> = views(&native);
+        let other: Vec<_> = views(&opaque);
         prop_assert_eq!(one, other);
     }
 
-    /// The same entries give the same rows and the same digest: at once, from their bytes, and
-    /// from any point at which the machine was put away.
+    /// Replaying the encoded log gives the same rows and digest, even if the state machine restarts
+    /// at an arbitrary entry.
     #[test]
     fn replay_is_replay(steps in steps(60), away in 0_usize..60) {
         let mut world = World::default();
@@ -234,14 +237,14 @@ proptest! {
         prop_assert_eq!(tables, world.tables);
     }
 
-    /// Commands in one entry are judged as if each came alone.
+    /// Commands in one entry are evaluated as if each had its own entry.
     #[test]
     fn an_entry_is_its_commands_in_order(steps in steps(40), size in 2_usize..9) {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
         let commands: Vec<_> = world.log.iter()
             .flat_map(|(_, bytes)| codec::decode_entry(bytes).unwrap().commands)
-            // A fence is a position, and those are others in other entries.
+            // Fences are log positions, which depend on the batching.
             .filter(|command| !names_a_fence(&command.operation)).collect();
         let run = |size: usize| {
             let mut machine = Machine::new();
@@ -258,7 +261,7 @@ proptest! {
         prop_assert_eq!(run(1), run(size));
     }
 
-    /// Bytes from outside are an entry or an error; an entry is applied or refused.
+    /// Corrupted bytes either fail to decode, or give an entry that is applied or refused.
     #[test]
     fn hostile_bytes_never_panic(
         steps in steps(30),
@@ -298,7 +301,7 @@ proptest! {
         prop_assert_eq!(machine.meta().rows, world::digest(&tables));
     }
 
-    /// Numbers at the ends of their ranges.
+    /// Uses extreme timestamps, request ages and generations.
     #[test]
     fn hostile_numbers_never_panic(
         stamps in prop::collection::vec(prop_oneof![Just(u64::MAX), Just(0), any::<u64>()], 1..12),
@@ -320,7 +323,8 @@ proptest! {
                     request.age = DurationMs(ages[at]);
                 }
             }
-            let (stamp, lease_advance) = (UnixMs(*stamp), DurationMs(*stamp));
+            let lease_advance = DurationMs(*stamp);
+            let stamp = UnixMs(*stamp);
             let entry = Entry { stamp, lease_advance, commands };
             let entry = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
             let index = LogIndex(first + 1 + at as u64);
@@ -335,7 +339,7 @@ fn names_a_fence(operation: &Operation) -> bool {
     matches!(operation, Operation::Renew(_) | Operation::Release(_) | Operation::Publish(_))
 }
 
-/// Random histories that never get anywhere would prove nothing.
+/// Guards against generators whose histories are too trivial to test anything.
 #[test]
 fn random_histories_reach_every_answer() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -415,8 +419,8 @@ fn random_histories_reach_every_answer() {
     assert!(missing.is_empty(), "never answered: {missing:?} of {seen:?}");
 }
 
-/// Ten rotations or 165,000 (a grant of that length has brought another server down): the same
-/// row, and the same number of rows.
+/// The state has the same size after 10 and after 165,000 rotations. A grant with that many
+/// rotations once caused an outage of another server.
 #[test]
 fn a_family_does_not_grow() {
     let mut world = World::default();
@@ -433,7 +437,7 @@ fn a_family_does_not_grow() {
     assert_eq!(ten, many);
 }
 
-/// An entry may hold no more commands than it has places; the rest is refused, none is lost.
+/// Each command beyond an entry's capacity gets a refusal, and none is silently dropped.
 #[test]
 fn an_entry_that_is_too_long_is_refused() {
     let command =
@@ -449,8 +453,8 @@ fn an_entry_that_is_too_long_is_refused() {
     assert_eq!(answers.replies.len(), 3_000);
 }
 
-/// The queue before a lock is as long as its limit, and one more is refused. Nobody is forgotten,
-/// nobody is overtaken, and nothing is left of it in the end.
+/// A lock's queue accepts waiters up to its limit and refuses the next. All waiters are served in
+/// order, and no rows remain afterwards.
 #[test]
 fn ten_thousand_wait_for_a_lock_and_no_more() {
     let mut world = World::default();

@@ -1,4 +1,4 @@
-//! Keys of the Redis protocol: their bytes, and what holds of every history.
+//! Tests the encodings of Redis commands and keys, and their invariants under random histories.
 
 use std::sync::Arc;
 
@@ -212,7 +212,7 @@ fn commands_and_keys_keep_their_bytes() {
     }
 }
 
-/// What one key has lost must be in the other one.
+/// A failed move must not remove data from the source key.
 #[test]
 fn a_refused_command_changes_nothing() {
     let mut state = State::new();
@@ -233,7 +233,7 @@ fn a_refused_command_changes_nothing() {
     assert_eq!(ask("LLEN l"), RedisAnswer::Int(1));
 }
 
-/// What may happen: one of the commands, or time passes.
+/// Generates steps, each with a command index, a delay in milliseconds and a random seed.
 fn steps() -> impl Strategy<Value = Vec<(usize, u64, u64)>> {
     let pause = prop_oneof![6 => Just(0_u64), 3 => 0_u64..20_000, 1 => 20_000_u64..59_000];
     prop::collection::vec((0..LINES.len(), pause, any::<u64>()), 1..80)
@@ -257,15 +257,16 @@ fn of_keys(state: &State) -> usize {
 proptest! {
     #![proptest_config(crate::properties::config())]
 
-    /// The sweep changes no answer, reads agree with entries, and nothing is left in the end: also
-    /// no entry of the expiry index.
+    /// The sweep changes no reply, local reads agree with reads through the log, and a final flush
+    /// leaves no rows, not even in the expiry index.
     #[test]
     fn every_history_of_keys_keeps_its_promises(steps in steps(), rows_max in 1_u32..9) {
         let mut swept = State::new();
         let mut unswept = State::new();
         for state in [&mut swept, &mut unswept] {
             state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
-            // Until then a sweep removes nothing: the first clock might be wrong.
+            // Run past the initial period in which the sweep distrusts the clock and removes
+            // nothing.
             for _ in 0..11 {
                 state.now = state.now.plus(DurationMs(59_000));
                 state.ask(Operation::DigestAt).unwrap();
@@ -308,7 +309,7 @@ proptest! {
     }
 }
 
-/// A key whose subject is erased leaves nothing.
+/// Erasing a subject removes its keys and their expiry entries.
 #[test]
 fn the_keys_of_an_erased_subject_are_removed() {
     let mut state = State::new();
@@ -319,7 +320,7 @@ fn the_keys_of_an_erased_subject_are_removed() {
         let run = RunKeys { steps, owners, ..RunKeys::default() };
         state.ask(Operation::RunKeys(Box::new(run))).unwrap();
     }
-    assert_eq!(of_keys(&state), 4, "two keys, and when they end");
+    assert_eq!(of_keys(&state), 4, "two keys and their expiry entries");
     let mut place = None;
     let subject = SubjectId::new("alice").unwrap();
     loop {
@@ -331,5 +332,5 @@ fn the_keys_of_an_erased_subject_are_removed() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(of_keys(&state), 2, "those of the other one");
+    assert_eq!(of_keys(&state), 2, "only bob's rows remain");
 }

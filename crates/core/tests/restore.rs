@@ -1,5 +1,5 @@
-//! A state goes into a backup without what could be handed out again, and comes out of it with
-//! nothing alive that may have ended behind it.
+//! Tests backup and restore. A backup omits values that could be issued twice, and a restore
+//! revokes everything that may have ended after the backup was taken.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -192,7 +192,7 @@ fn a_proof_that_may_have_been_seen_is_a_replay() {
     let late = ends(&restored, 600_001);
     assert_eq!(restored.seen(3, 0, early), Err(Refusal::Replay));
     assert_eq!(restored.seen(4, 0, late), Ok(Done::Fresh));
-    // Waived: only what the backup knows.
+    // If the restore keeps logins, only proofs recorded in the backup count as replays.
     let mut kept = world.restore(true);
     assert_eq!(kept.seen(3, 0, early), Ok(Done::Fresh));
     assert_eq!(kept.seen(2, 0, known), Err(Refusal::Replay));
@@ -307,7 +307,7 @@ fn records_with_an_end_are_gone_also_from_a_backup_of_an_older_level() {
     });
     assert!(matches!(late, Err(Refusal::Revoked(_))), "{late:?}");
     assert!(!restored.restore(true).has("session"), "a later restore doesn't bring it back");
-    // The key is free, and a lasting record may get an end.
+    // The revoked record's key can be reused, and a permanent record can be given a lifetime.
     for kind in ["session", "client"] {
         restored.put(kind, for_a_day).unwrap();
         assert!(restored.has(kind), "{kind}");
@@ -470,12 +470,12 @@ fn places_in_a_list_are_not_given_twice_over_a_restore() {
         let mut early = world.restore(keep);
         let (list, known) = track(&mut world, 4);
         assert_eq!(list, 0);
-        // The first of all was given behind that backup, if there was one.
+        // This backup predates all tracked tokens, so list 0 may have been used after it.
         let places = tracked::places(&early.tables, &tenant()).unwrap();
         assert!(places.has_list(0) && places.has_lost(0));
         assert_eq!(track(&mut early, 5).0, 64);
         let mut restored = world.restore(keep);
-        // Given behind the backup, and lost.
+        // This index is assigned after the backup, so the restored state doesn't know it.
         assert_eq!(track(&mut world, 5).0, 0);
         let (list, _) = track(&mut restored, 6);
         // No list fills in a second, and the backup is a minute old.
@@ -485,8 +485,8 @@ fn places_in_a_list_are_not_given_twice_over_a_restore() {
         assert_eq!(places.lost, lost);
         assert!(!places.has_lost(0) && places.has_lost(1) && !places.has_lost(list));
         assert!(places.has_list(list) && !places.has_list(list + 1));
-        // All are denied that may have been issued after the backup. A restore has revoked the
-        // known one, too, unless it keeps the tenant.
+        // Every token that may have been issued after the backup is denied. The restore also
+        // revokes the known token, unless it keeps the tenant's logins.
         let mut first = StatusList::new(0);
         while !first.part(&restored.tables, restored.machine.meta(), &tenant(), 100).unwrap() {}
         let denied: u32 = first.bits().iter().map(|byte| byte.count_ones()).sum();

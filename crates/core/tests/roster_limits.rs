@@ -1,4 +1,4 @@
-//! What the first cap of a subject may cost: each limit of a roster, and one above it.
+//! Tests the limits on building a subject's roster, which happens at its first login with a cap.
 
 use jeton_core::command::*;
 use jeton_core::ids::*;
@@ -64,7 +64,7 @@ fn the_first_cap_evicts_as_many_as_a_roster_names_and_no_more() {
     logins.come(limits::ROSTER_MEMBERS_MAX + 1);
     assert_eq!(limit(logins.capped(CapPolicy::EvictOldest)), "ROSTER_MEMBERS_MAX");
     assert_eq!(limit(logins.capped(CapPolicy::Deny)), "ROSTER_MEMBERS_MAX");
-    // What is dead is not named: now there is room for a roster.
+    // A roster doesn't list revoked families, so it fits after the revocation.
     logins.cut();
     logins.come(limits::ROSTER_MEMBERS_MAX);
     assert_eq!(evicted(logins.capped(CapPolicy::EvictOldest)), limits::ROSTER_MEMBERS_MAX - 2);
@@ -90,11 +90,11 @@ fn a_roster_that_outgrows_itself_is_given_up_and_made_anew() {
     assert_eq!(evicted(logins.capped(CapPolicy::Deny)), 0);
     logins.come(limits::ROSTER_MEMBERS_MAX - 1);
     let full = Err(Refusal::CapReached { max: 3 });
-    assert_eq!(logins.capped(CapPolicy::Deny), full, "as many as it names");
+    assert_eq!(logins.capped(CapPolicy::Deny), full, "the roster is at its limit");
     logins.come(1);
     assert_eq!(limit(logins.capped(CapPolicy::Deny)), "ROSTER_MEMBERS_MAX");
     logins.cut();
-    assert_eq!(evicted(logins.capped(CapPolicy::Deny)), 0, "it was made anew");
+    assert_eq!(evicted(logins.capped(CapPolicy::Deny)), 0, "the roster was rebuilt");
     logins.come(2);
     assert_eq!(logins.capped(CapPolicy::Deny), full);
 }

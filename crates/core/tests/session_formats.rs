@@ -1,5 +1,5 @@
-//! The readers that find the user in a serialized session. The libraries themselves have written
-//! `sessions/values.txt`, through the two programs beside it.
+//! Tests the parsers that extract the user from a serialized session. `sessions/values.txt` was
+//! written by the real libraries, through the two programs in that directory.
 
 use jeton_core::command::{OwnerRule, OwnerRuleError};
 use jeton_core::ids::SubjectId;
@@ -16,7 +16,7 @@ fn read(value: impl AsRef<[u8]>, place: &str) -> PlaceContent {
     read_place(value.as_ref(), &place.split('.').collect::<Vec<_>>())
 }
 
-/// Name, place, content and bytes.
+/// Returns each sample's name, field path, expected content and serialized bytes.
 fn real_sessions() -> impl Iterator<Item = (&'static str, &'static str, PlaceContent, Vec<u8>)> {
     include_str!("sessions/values.txt").lines().map(|line| {
         let [name, place, subject, bytes] = line.split(' ').collect::<Vec<_>>()[..] else {
@@ -27,7 +27,8 @@ fn real_sessions() -> impl Iterator<Item = (&'static str, &'static str, PlaceCon
     })
 }
 
-/// Most of them also name mallory: in nested fields of the same name, and in typed text.
+/// Most samples also contain the decoy `mallory`, in nested fields of the same name and in user
+/// input.
 #[test]
 fn sessions_of_real_libraries_name_their_user_and_no_other() {
     for (name, place, content, bytes) in real_sessions() {
@@ -45,7 +46,7 @@ fn a_session_that_is_cut_off_names_no_other_user_and_does_not_pass_for_a_logout(
         for end in 2..bytes.len() {
             let found = read(&bytes[..end], place);
             let is_doubt = matches!(found, PlaceContent::Malformed | PlaceContent::OtherFormat);
-            // PHP's session has no mark at its end.
+            // PHP's session format has no terminator.
             let is_whole = ["php", "symfony"].contains(&name)
                 && (found == content || found == PlaceContent::Nothing);
             assert!(is_doubt || is_whole, "{name}, {end} bytes: {found:?}");

@@ -1,4 +1,4 @@
-//! How much one answer about a session contains: at each bound, and one above.
+//! Tests the size limits of replies about sessions, at and above each limit.
 
 use bytes::Bytes;
 use jeton_core::command::*;
@@ -41,7 +41,7 @@ impl Store {
         })))
     }
 
-    /// A family for client number `client`, bound to `s`.
+    /// Creates a family for client number `client`, bound to the session `s`.
     fn bind(&mut self, client: usize) -> Result<Done, Refusal> {
         let id = FamilyId(number(self.0.index));
         self.0.ask(family(|new| {
@@ -68,7 +68,7 @@ fn the_end_of_a_session_names_as_many_clients_as_it_may() {
         }
         let ended = store.end();
         assert_eq!((ended.clients.len(), ended.more), (limits::NOTIFIED_CLIENTS_MAX, more));
-        // The rest is listed behind the last one, also when it is dead.
+        // The remaining clients can be listed even after the session has ended.
         let last = ended.clients.last();
         let rest = read::session_clients(&store.0.tables, T0, &acme(), &sid("s"), last, 10);
         let rest = rest.unwrap();
@@ -87,7 +87,7 @@ fn a_session_has_no_more_clients_than_can_be_listed() {
     let rows = store.0.tables.rows().count();
     let refusal = store.bind(limits::SESSION_CLIENTS_MAX).unwrap_err();
     assert!(matches!(refusal, Refusal::LimitReached { max: 1_024, .. }), "{refusal:?}");
-    // Nothing but the memory of the refusal was added: its reply, and when that is forgotten.
+    // Only two rows were added: the cached refusal and its expiry entry.
     assert_eq!(store.0.tables.rows().count(), rows + 2);
     assert!(before.rows().all(|(key, value)| store.0.tables.rows().any(|row| row == (key, value))));
     store.bind(7).unwrap();
@@ -130,7 +130,7 @@ fn a_page_of_sessions_looks_at_a_bounded_number() {
     assert_eq!(seen.len(), 301);
     seen.dedup();
     assert_eq!(seen.len(), 301, "each once");
-    // No page is empty for its limit on rows.
+    // A row limit of 0 still returns one row.
     let page = read::sessions(&store.0.tables, T0, &acme(), &alice(), None, 0, true);
     assert_eq!(page.unwrap().rows.len(), 1);
 }

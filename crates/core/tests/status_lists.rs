@@ -1,5 +1,5 @@
-//! A status list that has been read before shows the end of each token, whatever ended it: also
-//! something that the token doesn't name.
+//! Tests that a cached status list reflects every revocation of a token, even through a root that
+//! the token's claims don't mention.
 
 use jeton_core::ids::TenantId;
 use jeton_core::status_list::StatusList;
@@ -8,8 +8,8 @@ use jeton_core::tracked;
 use crate::story::Story;
 use crate::story::store::{Memory, Store as _};
 
-/// What there is before the token, what it says, and what ends it; what brings it back, if
-/// anything.
+/// Each case has setup commands, the token's claims, commands that invalidate the token, and an
+/// optional command that reactivates it.
 const CASES: &[(&str, &str, &str, &str)] = &[
     ("create f", "family=f", "revoke f", ""),
     ("create f", "family=f", "cut subject=alice", ""),
@@ -32,12 +32,12 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("create p client=app ; create f parent=p client=api", "family=f", "revoke p", ""),
     ("create p client=app ; create f parent=p client=api", "family=f", "cut client=app", ""),
     ("create p grant=g ; create f parent=p", "family=f", "end-grant g", ""),
-    // What it names was made behind it, and says more than it does.
+    // The claimed family or session is created after the token, with other roots than the claims.
     ("", "family=f subject=alice client=web", "create f client=app ; cut client=app", ""),
     ("", "session=s subject=alice client=web", "session s subject=bob ; cut subject=bob", ""),
 ];
 
-/// A token that names all that may end it is not judged whenever something else has ended.
+/// A token whose claims list all its roots is not re-evaluated after unrelated revocations.
 #[test]
 fn only_tokens_that_hang_on_more_than_they_name_are_always_judged() {
     for (before, token, hangs_elsewhere) in [

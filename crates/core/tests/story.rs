@@ -1,4 +1,5 @@
-//! A small language that describes what happens to a cluster, and its answers.
+//! An interpreter for stories: test scripts that send commands to the state machine and print its
+//! replies.
 //!
 //! ```text
 //! clock +5s                                  time passes
@@ -7,7 +8,7 @@
 //! create f subject=alice client=web          a family; its first token is f.0; `opaque=yes`
 //! rotate f.0 id=a age=5s client=web          its successor is f.1; `secret=` forges another
 //! rotate f.0 mint=x losers=adopt seal=no     opaque: the successor's text is x; see `secret=`
-//! crowd f.0 16                               sixteen losers who want to be adopted
+//! crowd f.0 16                               sixteen racing rotations that request adoption
 //! spin f.0 16                                sixteen rotations, one after the other
 //! touch f.1 · update f · revoke f · revoke-token f.0 · cut subject=alice · sweep 10
 //! reauthenticate alice                       ends what was authenticated before
@@ -16,28 +17,28 @@
 //! show-session s · sessions alice max=2 after=s ended=yes · clients s
 //! key · compromise 1 · settings … · digest   maintenance
 //! level 1                                    all nodes know this level
-//! acquire l by=a ttl=10s wait=5s id=x        a lock; and what else `locks` knows
-//! put code/c value=v lifetime=1m             a record; and what else `records` knows
-//! times 300 put k/# value=v                  three hundred commands; shows the last answer
-//! failover                                   lease time stood still since the last entry
-//! redis SET a 1 EX 9 ; GET a                 keys of the Redis protocol: see `keys`
+//! acquire l by=a ttl=10s wait=5s id=x        a lock: see `locks`
+//! put code/c value=v lifetime=1m             a record: see `records`
+//! times 300 put k/# value=v                  three hundred commands; prints the last reply
+//! failover                                   discards the lease time since the last entry
+//! redis SET a 1 EX 9 ; GET a                 keys of the Redis protocol: see `redis`
 //! transact if=absent:k/c & put k/c & else …    all or none; see `transact`
 //! deny t client=web expires=5m               an access token
-//! create f grant=g parent=e · end-grant g    roots that few have
+//! create f grant=g parent=e · end-grant g    optional roots
 //! create f opaque=yes issued=5m              imports a token that was issued at +5m
 //! show f · validate f.1 · rows · sealed f    reads
-//! show-tenant · tenants max=2 · kinds        what operators see
-//! feed after=3.0 · snapshot                  what watchers receive
+//! show-tenant · tenants max=2 · kinds        administrative reads
+//! feed after=3.0 · snapshot                  the revocation feed
 //! list subject=alice dead=yes by=2           families, two rows of the index at a time
-//! cut ip=10.0.0.0/8 except=f · count …       and what else `revocations` knows
-//! track t client=web · stream s · streams    what receivers get: see `signals`
+//! cut ip=10.0.0.0/8 except=f · count …       predicates: see `revocations`
+//! track t client=web · stream s · streams    Shared Signals: see `signals`
 //! check jti=t client=web position=3.0 issued=1m · check family=f
 //! one ; two                                  both in one entry
 //! ```
 //!
-//! An answer begins with its position, as index.place; a line with `!` is an event. Behind the
-//! scenes every entry is also replayed from its bytes on a second machine, rotations are judged by
-//! the read side first, and the digest is computed anew.
+//! A reply starts with its position, as `index.offset`. A line with `!` is an event. The
+//! interpreter also replays every encoded entry on a follower, evaluates rotations on the read path
+//! first, and recomputes the digest.
 
 mod ends;
 mod identities;
@@ -70,16 +71,16 @@ use shown::Shown;
 use store::{Memory, Store};
 use words::Words;
 
-/// When every story begins.
+/// The initial time of every story.
 pub const T0: UnixMs = UnixMs(1_800_000_000_000);
 
-/// Bytes that follow from a word.
+/// Derives a 16-byte id from a name.
 fn named(word: &str) -> [u8; 16] {
     let low = row_digest(b"story", word.as_bytes());
     low.to_be_bytes()
 }
 
-/// What an entry answered.
+/// Collects the replies, events and notices of one entry.
 #[derive(Default)]
 pub struct Answers {
     pub replies: Vec<Reply>,
@@ -107,7 +108,7 @@ impl Replies for Answers {
     }
 }
 
-/// A follower: nobody waits for its replies.
+/// The reply sink of a follower, which has no waiting callers.
 struct Silent;
 
 impl Replies for Silent {
@@ -120,33 +121,33 @@ impl Replies for Silent {
     fn event(&mut self, _: Event) {}
 }
 
-/// What happens, and the answers to it.
+/// The interpreter's state while it runs a story against a store.
 pub struct Story<S> {
     store: S,
     follower: Memory,
-    /// Whether it shows what subscribers get.
+    /// Whether the output includes Redis pub/sub messages.
     subscribes: bool,
     index: u64,
     now: UnixMs,
     /// Lease time that has passed since the last entry.
     leased: DurationMs,
     tenant: TenantId,
-    /// Digests of tokens, as they were answered.
+    /// The digests of issued tokens, by family name and generation.
     tokens: BTreeMap<(String, u64), SecretDigest>,
     /// Families whose tokens are opaque.
     opaque: BTreeSet<String>,
     requests: u64,
     /// The listing of records that `more` continues.
     listing: Option<records::Listing>,
-    /// Number of losers that `crowd` has made.
+    /// The number of racing rotations that the `crowd` command has generated.
     crowded: u64,
     /// Which operations have returned which replies.
     shown: Shown,
-    /// Keys as they were when a client began to watch them.
+    /// The versions of the watched Redis keys at the time of the `watch`.
     watched: Vec<RedisKeyGuard>,
 }
 
-/// Runs a transcript, and returns it with the answers that came.
+/// Runs the commands of a transcript, and returns the transcript with the actual replies.
 pub fn run<S: Store>(text: &str, story: &mut Story<S>) -> String {
     let mut out = String::new();
     let mut answering = false;
@@ -167,7 +168,7 @@ pub fn run<S: Store>(text: &str, story: &mut Story<S>) -> String {
 }
 
 impl<S: Store> Story<S> {
-    /// Nothing has happened yet.
+    /// Creates an interpreter for an empty store.
     pub fn over(store: S) -> Self {
         Self {
             store,
@@ -187,17 +188,17 @@ impl<S: Store> Story<S> {
         }
     }
 
-    /// Where the rows are.
+    /// Returns the underlying store.
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// Which replies were returned.
+    /// Returns the distinct pairs of operation and reply that occurred.
     pub fn into_shown(self) -> BTreeSet<(String, String)> {
         self.shown.all
     }
 
-    /// Replies since the last call, in the order in which they were returned.
+    /// Returns the pairs of operation and reply since the last call, in order.
     pub fn take_replies(&mut self) -> Vec<(String, String)> {
         std::mem::take(&mut self.shown.replies)
     }
@@ -237,11 +238,12 @@ impl<S: Store> Story<S> {
         out
     }
 
-    /// `spin f.0 16`: as many rotations, each of the token before. Returns the last answer.
+    /// Executes `spin f.0 16`: 16 consecutive rotations, starting at `f.0`. Returns the last reply.
     fn spin(&mut self, line: &str) -> String {
         let (token, times) = line.split_once(' ').expect("a token, and how many rotations");
         let (family, first) = token.split_once('.').expect("family.generation");
-        let (first, times): (u64, u64) = (first.parse().unwrap(), times.parse().unwrap());
+        let first: u64 = first.parse().unwrap();
+        let times: u64 = times.parse().unwrap();
         let rotations = first..first + times;
         rotations
             .map(|generation| self.execute(&format!("rotate {family}.{generation}")))
@@ -249,8 +251,8 @@ impl<S: Store> Story<S> {
             .unwrap()
     }
 
-    /// `times 2000 put k/#`: as many commands, `#` counts from 1, up to a thousand in an entry.
-    /// Returns the last answer.
+    /// Executes `times 2000 put k/#`: repeats the command with `#` counting from 1, in entries of
+    /// up to 1,000 commands. Returns the last reply.
     fn times(&mut self, line: &str) -> String {
         let (times, line) = line.split_once(' ').expect("how many times, and what");
         let times: u64 = times.parse().unwrap();
@@ -264,7 +266,8 @@ impl<S: Store> Story<S> {
         format!("{answer}\n")
     }
 
-    /// `serve 30`: as many seconds with an entry in each. Unlike `clock +30s`, this is no outage.
+    /// Executes `serve 30`: one entry per second for 30 s. Unlike `clock +30s`, this is not an
+    /// outage.
     fn serve(&mut self, seconds: &str) -> String {
         let mut now = String::new();
         for _ in 0..seconds.parse::<u32>().unwrap() {
@@ -274,7 +277,7 @@ impl<S: Store> Story<S> {
         now
     }
 
-    /// `run 10`: as many minutes of a cluster that does nothing else than to note its digest.
+    /// Executes `run 10`: 10 idle minutes with one digest entry per minute.
     fn run(&mut self, minutes: &str) -> String {
         let minutes = 0..minutes.parse::<u32>().unwrap();
         let mut now = String::new();
@@ -285,8 +288,8 @@ impl<S: Store> Story<S> {
         now
     }
 
-    /// `crowd f.0 16`: as many losers with successors of their own, `crowd-0` and so on. Returns
-    /// the last answer.
+    /// Executes `crowd f.0 16`: 16 racing rotations of `f.0`, with the successors `crowd-0`,
+    /// `crowd-1` and so on. Returns the last reply.
     fn crowd(&mut self, line: &str) -> String {
         let (token, times) = line.split_once(' ').expect("a token, and how many losers");
         let from = self.crowded;
@@ -458,7 +461,7 @@ impl<S: Store> Story<S> {
         }
     }
 
-    /// A token by its name, `family.generation`; with `secret=`, another under the same name.
+    /// Looks up the token named `family.generation`. `secret=` replaces its secret.
     fn token(&self, words: &Words) -> Presented {
         let (family, generation) = words.noun().split_once('.').expect("family.generation");
         let generation: u64 = generation.parse().unwrap();
@@ -478,7 +481,7 @@ impl<S: Store> Story<S> {
         })
     }
 
-    /// Puts commands into one entry, and checks what must hold of every entry.
+    /// Applies the commands as one entry, checks the invariants, and returns the formatted replies.
     fn enter(&mut self, commands: Vec<(Command, Words)>) -> String {
         let (commands, words): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
         let commands: Vec<_> = commands.into_iter().map(Arc::new).collect();
@@ -495,7 +498,7 @@ impl<S: Store> Story<S> {
         self.store.apply(index, &entry, &mut answers);
 
         let decoded = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
-        assert_eq!(decoded, entry, "an entry survives its bytes");
+        assert_eq!(decoded, entry, "the entry round-trips through its encoding");
         self.follower.apply(index, &decoded, &mut Silent);
         let meta = self.store.meta();
         let rows = self.store.rows();
@@ -505,8 +508,8 @@ impl<S: Store> Story<S> {
         assert_eq!(meta.rows, digests.fold(0_u128, u128::wrapping_add), "the digest follows");
         if let Some(RotationRead::Settled(reply)) = &judged {
             assert_eq!(reply.outcome, answers.replies[0].outcome, "reads and apply agree");
-            assert_eq!(before.as_ref(), Some(&rows), "what reads may answer changes nothing");
-            assert!(answers.events.is_empty(), "what reads may answer raises nothing");
+            assert_eq!(before.as_ref(), Some(&rows), "a read-path reply changes no rows");
+            assert!(answers.events.is_empty(), "a read-path reply emits no events");
         }
 
         let mut out = String::new();
@@ -544,7 +547,8 @@ impl<S: Store> Story<S> {
         )
     }
 
-    /// Remembers the tokens that were handed out; a second one of a generation is a failure.
+    /// Records the token that a reply issued. Panics if its generation already has a different
+    /// token.
     fn learn(&mut self, reply: &Reply, words: &Words, command: &Command) {
         let (generation, successor) = match &reply.outcome {
             Ok(Done::Rotated(rotated)) => {

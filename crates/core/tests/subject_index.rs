@@ -1,5 +1,5 @@
-//! An erasure or export reads only the rows of its subject, and finds what a search of all rows
-//! finds.
+//! Tests that an erasure or export reads only the subject's rows, and finds the same rows as a full
+//! scan.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ use crate::world::{self, Answers};
 const UNINDEXED: Level = Level::OF_LASTING_REVOCATIONS;
 const DAY_S: u64 = 86_400;
 
-/// A state at this level in which access tokens can be tracked.
+/// Returns a state at `level` with an issuer, so that access tokens can be tracked.
 fn state_at(level: Level) -> State {
     let mut state = State::new();
     state.ask(Operation::RaiseLevel(level)).unwrap();
@@ -44,7 +44,7 @@ fn state_at(level: Level) -> State {
     state
 }
 
-/// A Redis command, after which the key `name` belongs to `owner`.
+/// Builds a Redis command that assigns the key `name` to `owner`.
 fn redis(line: &str, name: &str, owner: Option<&str>) -> Operation {
     let steps = vec![parse(line, 0).0.unwrap()];
     let owners = owner.map(|owner| (Bytes::from(name.to_owned()), subject(owner)));
@@ -69,7 +69,8 @@ fn revoke_by_address(state: &mut State, name: &str) {
     state.ask(Operation::SweepRevocation(sweep)).unwrap();
 }
 
-/// Rows of every kind that the index lists, except for a family that has left its indexes.
+/// Creates rows of every indexed kind, except for a family that was removed from the family
+/// indexes.
 fn full_life(state: &mut State, name: &str, first: u64) {
     let key = format!("session:{name}");
     state.ask(redis(&format!("SET {key} v EX 1000"), &key, Some(name))).unwrap();
@@ -78,7 +79,7 @@ fn full_life(state: &mut State, name: &str, first: u64) {
     life(state, name, first);
 }
 
-/// What was read and written.
+/// Counts of table reads, writes and bytes.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
 struct Work {
     reads: usize,
@@ -196,7 +197,7 @@ fn is_backfilling(state: &State) -> bool {
     !keys_of(state, "subject_backfill").is_empty()
 }
 
-/// The same state as release 0.2.0 would have it.
+/// Returns a copy of the state without the subject index, as release 0.2.0 would store it.
 fn without_index(state: &State) -> State {
     let mut tables = MemTables::new();
     let backfill = keys_of(state, "expiry").into_iter();
@@ -218,7 +219,7 @@ fn complete_index(state: &mut State) {
     erase_all(state, "zelda", 1_000);
 }
 
-/// Families of other subjects: enough of them need more than one step of the backfill.
+/// Creates families of another subject. With enough of them, the backfill takes several steps.
 fn crowd(state: &mut State, tenant: &str, families: u64) {
     for nth in 0..families {
         let login = family(|new| {
@@ -277,7 +278,8 @@ fn rotations_new_families_and_rewritten_sessions_cost_the_same_as_without_the_in
         [creation, rotation, counted(&mut state, session()).1].map(|it| (it.reads, it.writes))
     };
     let mut expected = work(UNINDEXED);
-    // Not for the index: a creation looks whether a replayed code has denied the family.
+    // One extra read is unrelated to the index: it checks whether a replayed code denied the
+    // family.
     expected[0].0 += 1;
     assert_eq!(work(Level::KNOWN), expected);
 }
@@ -391,10 +393,10 @@ fn restore(state: &mut State, keep: bool) {
     (state.machine, state.tables) = (Machine::restore(&meta), tables);
 }
 
-/// What happens, to which subject, and two numbers that choose ids and variants.
+/// An event type, a subject index, and two random numbers that select ids and variants.
 type Event = (u8, usize, u64, u64);
 
-/// Applies a random event. Many are refused, which is part of a history.
+/// Applies a random event. Refusals are expected and ignored.
 fn happen(state: &mut State, (what, who, one, other): Event) {
     let name = ["alice", "alice", "bobby", "carol"][who];
     let sid = |nth: u64| SessionId::new(&format!("sid-{}", nth % 4)).unwrap();
@@ -477,8 +479,8 @@ fn happen(state: &mut State, (what, who, one, other): Event) {
 proptest! {
     #![proptest_config(crate::properties::config())]
 
-    /// The level rises at any moment of a history. Afterwards, the index is the one that a backfill
-    /// would build, and it leads to the rows that release 0.2.0 finds by reading all of them.
+    /// The level is raised at a random point. Afterwards, the index equals a freshly backfilled
+    /// one, and finds the same rows as the full scan of release 0.2.0.
     #[test]
     fn the_index_finds_what_a_search_of_all_rows_finds(
         events in prop::collection::vec((0_u8..34, 0_usize..4, 0_u64..24, 0_u64..256), 20..120),

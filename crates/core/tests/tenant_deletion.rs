@@ -1,4 +1,4 @@
-//! A deleted tenant leaves only its mark, whatever happens between the steps.
+//! Tests that a deleted tenant leaves only its tombstone, even if the deletion is interrupted.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::world::{self, Answers, World, lock_steps, record_steps, steps};
 
 const DAY: DurationMs = DurationMs(86_400_000);
 
-/// Applies an operation without the world's model. Returns whether it has more to do.
+/// Applies an operation, bypassing the model. Returns whether more steps are needed.
 fn apply(world: &mut World, later: DurationMs, operation: Operation) -> bool {
     let index = world.log.last().unwrap().0 + 1;
     world.log.push((index, Default::default()));
@@ -31,7 +31,7 @@ fn deletion(rows_max: u32) -> Operation {
     Operation::DeleteTenant(DeleteTenant { tenant: TenantId::new("acme").unwrap(), rows_max })
 }
 
-/// The rows whose keys name the tenant, or all others.
+/// Returns the tenant's rows if `in_tenant` is true, and all other rows otherwise.
 fn rows(world: &World, of_tenant: bool) -> Vec<(&'static str, Vec<u8>)> {
     let rows = world.tables.rows();
     let rows = rows.filter(|(key, _)| key.windows(4).any(|it| it == b"acme") == of_tenant);
@@ -67,7 +67,7 @@ proptest! {
             prop_assert_eq!(kinds_left(&world), ["deleted_tenant", "expiry", "expiry", "feed"]);
             prop_assert_eq!(rows(&world, false), others);
         }
-        // The sweep waits until a jump of the clock is no longer in doubt.
+        // The sweep waits until the clock jump is accepted.
         for later in [DurationMs(40 * DAY.0)].into_iter().chain([DurationMs(30_000); 30]) {
             apply(&mut world, later, Operation::DigestAt);
         }

@@ -1,4 +1,5 @@
-//! What holds of every transaction: all of it happens, or nothing but what a refusal does itself.
+//! Tests that transactions are atomic: either all operations take effect, or only the side effects
+//! of the refusal do.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use proptest::strategy::ValueTree as _;
 
 use crate::world::{self, Step, World, part_steps, record_steps, steps};
 
-/// What random transactions came to.
+/// Counts the outcomes of random transactions.
 #[derive(Debug, Default)]
 struct Tally {
     through: usize,
@@ -25,7 +26,8 @@ struct Tally {
     whole: usize,
 }
 
-/// Two worlds with the same history: one for a transaction, one for its operations.
+/// Returns two worlds with the same history: one runs a transaction, and the other runs its
+/// operations individually.
 fn worlds(history: &[Step]) -> (World, World) {
     let mut one = World::default();
     let mut other = World::default();
@@ -37,7 +39,7 @@ fn worlds(history: &[Step]) -> (World, World) {
     (one, other)
 }
 
-/// A transaction, and what its operations do alone.
+/// Compares the effect of a transaction with the effect of its individual operations.
 fn check(history: &[Step], compared: &[Step], parts: &[Step], tally: &mut Tally) {
     let (mut one, mut other) = worlds(history);
     let compare = one.comparisons(compared);
@@ -91,8 +93,8 @@ fn check(history: &[Step], compared: &[Step], parts: &[Step], tally: &mut Tally)
         }
         Ok(other) => panic!("{other:?}"),
     }
-    // Its retry changes nothing, raises nothing, and is answered alike. What came too fast is
-    // judged anew, and comes too fast still.
+    // A retry changes nothing, emits no events and gets the same reply. A rate-limited request is
+    // evaluated again, and is still rate-limited.
     let after = one.tables.clone();
     let (again, events) = one.apply(vec![command]);
     assert_eq!(one.tables, after, "a retry changes nothing");
@@ -117,7 +119,7 @@ proptest! {
     }
 }
 
-/// Random transactions that never get anywhere would prove nothing.
+/// Guards against generators whose transactions are too trivial to test anything.
 #[test]
 fn random_transactions_come_to_every_end() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -199,11 +201,11 @@ fn there_are_as_many_comparisons_as_their_limit_and_not_one_more() {
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "compare"));
 }
 
-/// The answers are remembered in one row: as much as the limit fits, and one byte more is refused
-/// before anything is consumed.
+/// The replies are cached in one row. Replies of exactly the size limit fit, and one more byte
+/// causes a refusal before anything is consumed.
 #[test]
 fn answers_are_as_long_as_their_limit_and_not_one_byte_longer() {
-    // As earlier releases have it, and once all nodes know more.
+    // Test the limit of earlier releases, and the limit after the level is raised.
     answers_are_as_long_as(192 * 1024, None);
     answers_are_as_long_as(limits::TRANSACTION_REPLY_BYTES_MAX, Some(Level::OF_GRANTS));
 }
@@ -243,7 +245,7 @@ fn answers_are_as_long_as(max: usize, level: Option<Level>) {
     assert!(matches!(done.ran, TransactionRun::Through(_)));
 }
 
-/// What is remembered of a transaction is read back from its row, also after a restart.
+/// The cached reply of a transaction is read back from its row after a restart.
 #[test]
 fn the_longest_answer_is_remembered() {
     let mut world = World::default();

@@ -1,7 +1,7 @@
-//! The rules of the state machine, as stories: `transcripts/*.txt`.
+//! Tests the rules of the state machine with the stories in `transcripts/*.txt`.
 //!
-//! A line with `>` is a command, the lines under it are what came of it; all else is prose. See
-//! `story` for the words. After a change of a rule write the answers anew, and read the difference:
+//! A line with `>` is a command, the lines below it are its output, and the rest is commentary. See
+//! `story` for the syntax. After changing a rule, regenerate the output and review the diff:
 //!
 //! ```text
 //! JETON_TRANSCRIPTS=write cargo test --test rules transcripts
@@ -33,10 +33,10 @@ fn check(name: &str) {
     for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {
         assert_eq!(want, got, "{name}, line {}", line + 1);
     }
-    assert_eq!(text.lines().count(), output.lines().count(), "{name} ends elsewhere");
+    assert_eq!(text.lines().count(), output.lines().count(), "{name} differs in length");
 }
 
-/// Every reply of every operation that occurs in these transcripts, and in which of them.
+/// Maps each pair of operation and reply to the transcripts in which it occurs.
 fn shown(names: &[&str]) -> BTreeMap<(String, String), Vec<String>> {
     let mut shown = BTreeMap::<_, Vec<String>>::new();
     for name in names {
@@ -51,7 +51,7 @@ fn shown(names: &[&str]) -> BTreeMap<(String, String), Vec<String>> {
     shown
 }
 
-/// Names of an enum's variants, as its source declares them.
+/// Extracts the names of an enum's variants from its source code.
 fn variants(source: &str, name: &str) -> BTreeSet<String> {
     let body = source.split_once(&format!("pub enum {name} {{\n")).unwrap().1;
     let body = body.split_once("\n}\n").unwrap().0;
@@ -62,8 +62,8 @@ fn variants(source: &str, name: &str) -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
-/// What `shown.txt` says is held against the operations' pages by a test of the server: a reply
-/// of a page that no transcript shows is a gap, one that is shown and on no page is a secret.
+/// Checks that `shown.txt` is up to date and covers every reply. A server test compares that file
+/// with the operations' reference pages, to find untested and undocumented replies.
 fn check_shown(names: &[&str]) {
     let mut text = String::from(
         "# Replies of operations, and the transcripts that show them. Made together with these:\n\
@@ -105,9 +105,9 @@ macro_rules! transcripts {
         $(#[test] fn $test() { check($file); })*
 
         #[test]
-        fn every_reply_is_shown_and_what_is_shown_is_listed() { check_shown(&[$($file),*]); }
+        fn transcripts_cover_every_reply() { check_coverage(&[$($file),*]); }
 
-        /// A story that nobody runs proves nothing.
+        /// Fails if a transcript file is missing from the list of tests.
         #[test]
         fn every_transcript_is_run() {
             let mut found: Vec<String> = std::fs::read_dir(folder()).unwrap()
@@ -122,54 +122,54 @@ macro_rules! transcripts {
 
 transcripts! {
     all_users_are_logged_out: "all users are logged out.txt",
-    a_suspended_record_is_ended: "a suspended record is ended.txt",
-    a_spent_token_comes_back: "a spent token comes back.txt",
-    theft_and_caps_outlast_a_jump: "theft and caps outlast a jump.txt",
-    a_logout_closes_a_unique_name: "a logout closes a unique name.txt",
-    values_name_their_user: "values name their user.txt",
+    suspended_record_can_be_deleted: "a suspended record is ended.txt",
+    spent_token_reuse_is_detected: "a spent token comes back.txt",
+    reuse_and_caps_survive_a_clock_jump: "theft and caps outlast a jump.txt",
+    logout_blocks_a_unique_key_name: "a logout closes a unique name.txt",
+    key_owner_is_read_from_the_value: "values name their user.txt",
     an_outage_interrupts_the_grace: "an outage interrupts the grace.txt",
     a_suspension_interrupts_the_grace: "a suspension interrupts the grace.txt",
-    a_tenant_awaits_the_use_of_tokens: "a tenant awaits the use of tokens.txt",
-    an_address_has_a_port: "an address has a port.txt",
+    tenant_grace_lasts_until_successor_is_used: "a tenant awaits the use of tokens.txt",
+    ip_address_may_include_a_port: "an address has a port.txt",
     a_token_is_rotated: "a token is rotated.txt",
-    what_was_over_is_not_reported_again: "what was over is not reported again.txt",
+    ended_login_is_not_reported_twice: "what was over is not reported again.txt",
     access_tokens_outlive_their_family: "access tokens outlive their family.txt",
-    an_answer_is_lost_overnight: "an answer is lost overnight.txt",
-    a_retry_is_answered_alike: "a retry is answered alike.txt",
-    a_copy_arrives_late: "a copy arrives late.txt",
-    siblings_present_the_same_token: "siblings present the same token.txt",
-    the_wrong_client_or_key: "the wrong client or key.txt",
-    a_family_ends_by_itself: "a family ends by itself.txt",
-    the_store_went_back_in_time: "the store went back in time.txt",
-    a_family_spins: "a family spins.txt",
-    the_feed_reports_what_has_ended: "the feed reports what has ended.txt",
-    a_predicate_reaches_older_codes: "a predicate reaches older codes.txt",
+    lost_reply_is_recovered_the_next_day: "an answer is lost overnight.txt",
+    retry_gets_the_same_reply: "a retry is answered alike.txt",
+    delayed_duplicate_request_is_handled: "a copy arrives late.txt",
+    concurrent_callers_present_the_same_token: "siblings present the same token.txt",
+    wrong_client_or_key_is_refused: "the wrong client or key.txt",
+    family_expires: "a family ends by itself.txt",
+    state_rollback_is_detected: "the store went back in time.txt",
+    rapid_rotations_are_rate_limited: "a family spins.txt",
+    feed_reports_ended_logins: "the feed reports what has ended.txt",
+    predicate_revokes_older_codes: "a predicate reaches older codes.txt",
     a_family_is_revoked: "a family is revoked.txt",
-    a_cutoff_kills_what_is_older: "a cutoff kills what is older.txt",
-    an_office_is_revoked: "an office is revoked.txt",
-    offices_are_revoked_one_after_the_other: "offices are revoked one after the other.txt",
-    a_revocation_by_what_is_known: "a revocation by what is known.txt",
-    some_are_left_alone: "some are left alone.txt",
-    what_was_revoked_stays_revoked: "what was revoked stays revoked.txt",
-    a_user_must_authenticate_anew: "a user must authenticate anew.txt",
+    cutoff_revokes_older_logins: "a cutoff kills what is older.txt",
+    ip_range_is_revoked: "an office is revoked.txt",
+    ip_ranges_are_revoked_in_sequence: "offices are revoked one after the other.txt",
+    revocation_matches_stored_attributes: "a revocation by what is known.txt",
+    revocation_spares_its_exceptions: "some are left alone.txt",
+    revoked_logins_stay_revoked: "what was revoked stays revoked.txt",
+    user_must_reauthenticate: "a user must authenticate anew.txt",
     a_user_signs_in_and_out: "a user signs in and out.txt",
-    a_session_ends_by_itself: "a session ends by itself.txt",
-    families_hang_on_their_session: "families hang on their session.txt",
-    something_is_suspended: "something is suspended.txt",
-    a_request_comes_too_late: "a request comes too late.txt",
-    a_tenant_is_unknown: "a tenant is unknown.txt",
-    a_name_is_taken: "a name is taken.txt",
-    an_answer_is_repeated: "an answer is repeated.txt",
+    session_expires: "a session ends by itself.txt",
+    bound_families_end_with_their_session: "families hang on their session.txt",
+    suspension_blocks_until_resumed: "something is suspended.txt",
+    stale_request_is_refused: "a request comes too late.txt",
+    unknown_tenant_is_refused: "a tenant is unknown.txt",
+    reused_request_id_is_refused: "a name is taken.txt",
+    cached_reply_is_returned_on_retry: "an answer is repeated.txt",
     a_subject_is_erased: "a subject is erased.txt",
     a_tenant_is_deleted: "a tenant is deleted.txt",
-    an_import_undoes_no_logout: "an import undoes no logout.txt",
-    an_oauth_client_is_kept: "an oauth client is kept.txt",
+    import_does_not_undo_a_logout: "an import undoes no logout.txt",
+    oauth_client_is_stored: "an oauth client is kept.txt",
     an_erased_subject_stays_suspended: "an erased subject stays suspended.txt",
-    access_tokens_have_places_in_a_list: "access tokens have places in a list.txt",
+    access_tokens_get_status_list_indices: "access tokens have places in a list.txt",
     receivers_get_events: "receivers get events.txt",
     an_audit_log_is_lost: "an audit log is lost.txt",
-    requests_have_names_and_ages: "requests have names and ages.txt",
-    a_key_leaks: "a key leaks.txt",
+    requests_have_ids_and_ages: "requests have names and ages.txt",
+    tenant_key_is_marked_compromised: "a key leaks.txt",
     tenants_have_limits: "tenants have limits.txt",
     a_family_is_changed: "a family is changed.txt",
     revocations_are_watched: "revocations are watched.txt",
@@ -178,56 +178,56 @@ transcripts! {
     space_is_reclaimed: "space is reclaimed.txt",
     the_last_node_is_upgraded: "the last node is upgraded.txt",
     the_clock_jumps: "the clock jumps.txt",
-    ends_are_corrected_with_the_clock: "ends are corrected with the clock.txt",
-    nothing_returns_with_the_clock: "nothing returns with the clock.txt",
-    snapshots_outlast_a_jump: "snapshots outlast a jump.txt",
-    a_retry_comes_after_a_jump: "a retry comes after a jump.txt",
+    expiry_times_follow_a_clock_correction: "ends are corrected with the clock.txt",
+    clock_correction_revives_nothing: "nothing returns with the clock.txt",
+    snapshots_survive_a_clock_jump: "snapshots outlast a jump.txt",
+    retry_after_a_clock_jump_is_handled: "a retry comes after a jump.txt",
     a_forgotten_login_is_revoked: "a forgotten login is revoked.txt",
     a_late_logout_keeps_the_id: "a late logout keeps the id.txt",
-    what_a_cutoff_hides_stays_hidden: "what a cutoff hides stays hidden.txt",
+    rows_hidden_by_a_cutoff_stay_hidden: "what a cutoff hides stays hidden.txt",
     a_revocation_is_repeated: "a revocation is repeated.txt",
     a_record_about_a_family_is_erased: "a record about a family is erased.txt",
-    callers_are_known: "callers are known.txt",
-    a_record_is_kept: "a record is kept.txt",
-    a_record_is_made_anew: "a record is made anew.txt",
-    a_record_ends: "a record ends.txt",
+    caller_identities_are_stored: "callers are known.txt",
+    record_is_stored: "a record is kept.txt",
+    record_is_recreated: "a record is made anew.txt",
+    record_expires: "a record ends.txt",
     a_code_is_consumed_once: "a code is consumed once.txt",
-    a_code_comes_back: "a code comes back.txt",
+    code_replay_is_detected: "a code comes back.txt",
     guesses_are_counted: "guesses are counted.txt",
     the_clock_is_set_back_late: "the clock is set back late.txt",
-    a_proof_is_seen_once: "a proof is seen once.txt",
+    proof_is_accepted_only_once: "a proof is seen once.txt",
     a_lock_is_held: "a lock is held.txt",
-    a_lock_is_waited_for: "a lock is waited for.txt",
-    a_caller_goes_away: "a caller goes away.txt",
-    lease_time_stands_still: "lease time stands still.txt",
-    a_flight_is_shared: "a flight is shared.txt",
+    callers_queue_for_a_lock: "a lock is waited for.txt",
+    caller_abandons_a_lock_request: "a caller goes away.txt",
+    lease_clock_pauses_during_failover: "lease time stands still.txt",
+    single_flight_result_is_shared: "a flight is shared.txt",
     families_are_listed: "families are listed.txt",
-    a_subject_has_no_more_than_its_cap: "a subject has no more than its cap.txt",
-    opaque_tokens_obey_the_same_table: "opaque tokens obey the same table.txt",
-    a_digest_is_known_once: "a digest is known once.txt",
-    losers_are_adopted: "losers are adopted.txt",
-    ancestors_are_forgotten: "ancestors are forgotten.txt",
+    family_cap_is_enforced: "a subject has no more than its cap.txt",
+    opaque_tokens_follow_the_native_rules: "opaque tokens obey the same table.txt",
+    token_digests_are_unique: "a digest is known once.txt",
+    racing_successors_are_adopted: "losers are adopted.txt",
+    old_ancestor_tokens_are_removed: "ancestors are forgotten.txt",
     a_transaction_is_all_or_nothing: "a transaction is all or nothing.txt",
-    a_transaction_is_stopped: "a transaction is stopped.txt",
-    a_guarded_write_comes_late: "a guarded write comes late.txt",
-    a_transaction_is_repeated: "a transaction is repeated.txt",
+    refusal_aborts_a_transaction: "a transaction is stopped.txt",
+    write_with_a_stale_fence_is_refused: "a guarded write comes late.txt",
+    transaction_retry_is_idempotent: "a transaction is repeated.txt",
     a_transaction_has_limits: "a transaction has limits.txt",
     a_tenant_outgrows_its_quota: "a tenant outgrows its quota.txt",
-    a_grant_ends: "a grant ends.txt",
+    grant_is_revoked: "a grant ends.txt",
     a_token_is_exchanged: "a token is exchanged.txt",
     an_exchanged_token_is_revoked_by_name: "an exchanged token is revoked by name.txt",
     a_session_ends_after_its_device: "a session ends after its device.txt",
     a_record_is_suspended_with_its_session: "a record is suspended with its session.txt",
     a_record_is_changed: "a record is changed.txt",
-    a_consumed_code_is_still_shown: "a consumed code is still shown.txt",
+    consumed_code_is_still_readable: "a consumed code is still shown.txt",
     keys_hold_strings: "keys hold strings.txt",
-    fields_of_a_hash_end: "fields of a hash end.txt",
+    hash_fields_expire: "fields of a hash end.txt",
     subscribers_are_notified: "subscribers are notified.txt",
-    keys_end: "keys end.txt",
+    redis_keys_expire: "keys end.txt",
     keys_have_a_budget: "keys have a budget.txt",
     keys_hold_collections: "keys hold collections.txt",
     keys_are_watched_and_flushed: "keys are watched and flushed.txt",
     keys_belong_to_a_subject: "keys belong to a subject.txt",
-    a_service_asks_for_more: "a service asks for more.txt",
+    session_supports_step_up_authentication: "a service asks for more.txt",
     local_checks_are_turned_on_and_off: "local checks are turned on and off.txt",
 }

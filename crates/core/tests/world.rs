@@ -1,4 +1,4 @@
-//! A small world for properties: two tenants, few families, everything that can be asked of them.
+//! The model for property tests: two tenants, a few families, and all operations on them.
 
 mod access;
 mod listing;
@@ -29,10 +29,10 @@ use sessions::{Ask, Sessions};
 use steps::What;
 pub use steps::{Step, lock_steps, part_steps, record_steps, steps};
 
-/// When every world begins.
+/// The initial time of every `World`.
 pub const T0: UnixMs = UnixMs(1_800_000_000_000);
 
-/// What entries answered.
+/// Collects the replies, events and lease notices of applied entries.
 #[derive(Default)]
 pub struct Answers {
     pub replies: Vec<Reply>,
@@ -55,14 +55,14 @@ impl Replies for Answers {
     }
 }
 
-/// What a reply says, without where and when.
+/// Returns the variant of a reply's outcome, such as `Ok Rotated`.
 pub fn kind(reply: &Reply) -> String {
     let text = format!("{:?}", reply.outcome);
     let mut words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     words.by_ref().take(2).collect::<Vec<_>>().join(" ")
 }
 
-/// A reply without what distinguishes native tokens from opaque ones.
+/// Removes the key id from a reply, because only native tokens have one.
 pub fn kindless(mut reply: Reply) -> Reply {
     match &mut reply.outcome {
         Ok(Done::FamilyCreated(created)) => created.first.kid = None,
@@ -73,27 +73,27 @@ pub fn kindless(mut reply: Reply) -> Reply {
     reply
 }
 
-/// The digest of all rows, computed anew.
+/// Recomputes the digest of all rows.
 pub fn digest(tables: &MemTables) -> u128 {
     tables.rows().map(|(key, value)| row_digest(key, value)).fold(0, u128::wrapping_add)
 }
 
-/// What the world knows of a family that exists or existed.
+/// The model of a current or former family.
 #[derive(Default, Clone)]
 struct ModelFamily {
     origin: Position,
-    /// Roots, as indexes into few names.
+    /// The family's subject, client and device.
     who: (String, String, Option<String>),
-    /// Digest of each generation handed out.
+    /// The token digest of each issued generation.
     tokens: Vec<SecretDigest>,
-    /// Position of the newest of them: what an access token would name.
+    /// The position at which the newest token was issued, as an access token would claim it.
     minted: Position,
     opaque: bool,
     /// Digests that were adopted, with their generation, newest last.
     aliases: Vec<(u64, SecretDigest)>,
-    /// Position of whatever killed it first.
+    /// The position of the family's first revocation.
     dead: Option<Position>,
-    /// The session that it is bound to.
+    /// The session that the family is bound to.
     session: Option<SessionId>,
     authenticated_at: Option<Position>,
 }
@@ -101,22 +101,22 @@ struct ModelFamily {
 pub struct World {
     pub machine: Machine,
     pub tables: MemTables,
-    /// Every entry, as bytes.
+    /// The index and encoded bytes of every applied entry.
     pub log: Vec<(u64, Bytes)>,
-    /// All that was ever answered.
+    /// All replies, events and notices so far.
     pub said: Answers,
     pub now: UnixMs,
     known: BTreeMap<(u8, FamilyId), ModelFamily>,
-    /// Whether all families are of one kind, and only tokens that were handed out are shown.
+    /// If set, all families are opaque (`true`) or native (`false`), and no tokens are forged.
     all_opaque: Option<bool>,
     requests: u64,
-    /// When each request's name was first used.
+    /// When each request id was first used.
     named: BTreeMap<[u8; 16], UnixMs>,
     /// Lease time that has passed since the last entry.
     leased: DurationMs,
     locks: locks::Locks,
     records: records::Records,
-    /// How often a family was made anew.
+    /// How often each family was recreated.
     lives: BTreeMap<(u8, u8), u8>,
     sessions: Sessions,
 }
@@ -151,7 +151,7 @@ impl Default for World {
     }
 }
 
-/// Few ancestors, so that chains of opaque tokens come to their end.
+/// Returns settings with a low ancestor limit, so that chains of opaque tokens reach it.
 fn settings() -> TenantSettings {
     TenantSettings { ancestors_max: limits::ANCESTORS_MIN, ..TenantSettings::default() }
 }
@@ -169,13 +169,13 @@ fn ahead(token: &mut Presented, generation: u64) {
     token.generation = Generation(generation);
 }
 
-/// What a read was refused with. These rows can always be read.
+/// Returns the refusal of a failed read. Panics on a storage error, which can't occur in memory.
 fn refused(error: Error) -> Refusal {
     error.refusal().unwrap()
 }
 
 impl World {
-    /// A world whose families all have tokens of one kind, and where nobody forges any.
+    /// Creates a world with only opaque or only native tokens, and without forged tokens.
     pub fn of_kind(opaque: bool) -> Self {
         Self { all_opaque: Some(opaque), ..Self::default() }
     }
@@ -191,15 +191,15 @@ impl World {
         Command { tenant: Some(tenant_id(step.tenant)), request, operation }
     }
 
-    /// An id out of few.
+    /// Returns the current id of the step's family.
     fn family_id(&self, step: &Step) -> FamilyId {
         let mut id = [step.family; 16];
         id[0] = self.lives.get(&(step.tenant, step.family)).copied().unwrap_or_default();
         FamilyId(id)
     }
 
-    /// Mostly something that lives is asked for: what is dead or was never made is made anew,
-    /// sometimes under its old id.
+    /// Adjusts the step's action so that it usually targets an active family. An ended or missing
+    /// family is recreated, sometimes under its old id.
     fn revive(&mut self, step: &Step) -> What {
         let family = self.family_id(step);
         let view = read::family(&self.tables, self.now, &tenant_id(step.tenant), family);
@@ -216,7 +216,7 @@ impl World {
         }
     }
 
-    /// The session that a new family is bound to: one that lives, mostly.
+    /// Chooses the session to bind a new family to, which is usually an active one.
     fn bound(&self, step: &Step) -> Option<SessionId> {
         let session = sessions::session_id(step);
         let view = read::session(&self.tables, self.now, &tenant_id(step.tenant), &session);
@@ -228,7 +228,7 @@ impl World {
         let family = self.family_id(step);
         let known = self.known.get(&(step.tenant, family));
         let tokens = known.map_or(&[][..], |known| &known.tokens);
-        // 0 back is the head; as many as there are is one beyond it.
+        // The selector counts back from the head, and wraps around to an unissued generation.
         let len = tokens.len() as u64;
         let mut generation = (2 * len - u64::from(step.back) % (len + 1)) % (len + 1);
         if self.all_opaque.is_some() {
@@ -252,7 +252,7 @@ impl World {
 
     fn operation(&mut self, step: &Step) -> Operation {
         let what = match self.revive(step) {
-            // Some revoke an access token instead of the family.
+            // Some steps revoke an access token instead of the family.
             What::Revoke if step.back & 1 == 1 => What::Deny,
             what => what,
         };
@@ -364,12 +364,12 @@ impl World {
         }
     }
 
-    /// Does a step, and what may follow it.
+    /// Executes a step and its optional retry, and returns their replies.
     pub fn step(&mut self, step: &Step) -> Vec<Reply> {
         self.pass(step.pause);
         let operation = self.operation(step);
         let command = Arc::new(self.command(step, operation));
-        // The answer to a name is forgotten after this time, also if a later step uses it, too.
+        // A cached reply expires after this time, even if a later step reuses the request id.
         let remembered = DurationMs(2 * limits::REQUEST_TTL.0);
         let name = command.request.as_ref().unwrap().id;
         let named = self.named.entry(name.0).or_insert(self.now);
@@ -401,7 +401,7 @@ impl World {
         self.leased.0 += ms;
     }
 
-    /// An entry of maintenance.
+    /// Applies a maintenance operation in its own entry.
     pub fn maintain(&mut self, operation: Operation) {
         self.enter(vec![Arc::new(Command { tenant: None, request: None, operation })]);
     }
@@ -414,7 +414,7 @@ impl World {
     }
 
     fn judge_and_enter(&mut self, step: &Step, command: &Arc<Command>) -> Reply {
-        // A pause counts as an outage, which the next entry records, whatever else it does.
+        // A gap between entries counts as an outage, which the next entry always records.
         if matches!(command.operation, Operation::Rotate(_))
             && level::in_force(&self.tables).unwrap() >= Level::OF_INTERRUPTED_GRACE
         {
@@ -468,7 +468,7 @@ impl World {
         self.locks.check_entry(&entry, said, meta);
     }
 
-    /// All that reads show.
+    /// Reads every family of the model.
     pub fn views(&self) -> Vec<Result<FamilyView, Refusal>> {
         let known = self.known.keys();
         let view = |(tenant, family): &(u8, FamilyId)| {
@@ -477,7 +477,7 @@ impl World {
         known.map(view).collect()
     }
 
-    /// One of each command, with a generation of one's own.
+    /// Returns one command of each type, with `generation` as the value of its numeric fields.
     pub fn everything(&mut self, generation: u64) -> Vec<Arc<Command>> {
         let all = [
             What::Tenant,

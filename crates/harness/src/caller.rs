@@ -1,26 +1,26 @@
-//! Receives the HTTP calls that nodes make, one on each connection.
+//! Receives the HTTP requests that nodes send, one per connection.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// An HTTP call that waits for its answer.
+/// A received HTTP request that awaits its response.
 #[derive(Debug)]
 pub struct Call<S = TcpStream> {
     stream: S,
-    /// Its headers, in lower case.
+    /// The request line and headers, in lower case.
     pub head: String,
-    /// Its body.
+    /// The request body.
     pub body: String,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
-    /// Reads the call on a connection. Returns `None` if the connection ends before the call is
-    /// complete.
+    /// Reads a request from the connection. Returns `None` if the connection closes before the
+    /// request is complete.
     ///
     /// # Errors
-    /// If it is not an HTTP/1.1 call with text of a known length.
+    /// Fails if reading fails, or if the request is not UTF-8 text with a `Content-Length`.
     pub async fn take(mut stream: S) -> io::Result<Option<Self>> {
         let mut bytes = Vec::new();
         loop {
@@ -40,10 +40,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
         }
     }
 
-    /// Sends the answer.
+    /// Sends the response.
     ///
     /// # Errors
-    /// If the caller has disconnected.
+    /// Fails if the peer has disconnected.
     pub async fn answer(mut self, status: u16, body: &str) -> io::Result<()> {
         let length = body.len();
         let answer = format!("HTTP/1.1 {status} so\r\nContent-Length: {length}\r\n\r\n{body}");

@@ -1,14 +1,14 @@
-//! Chaos: all workloads at once on a cluster of real processes, while one fault follows another.
-//! Then every node is asked for everything, and the verdict covers all that callers saw.
+//! Runs all workloads concurrently on a cluster of real processes while injecting one fault after
+//! another. Afterwards, it queries every node and checks the complete history of the callers.
 //!
 //! ```text
 //!  drill (families, codes, locks, revocations) ─┐
-//!  objects, each judged by itself               ├─▶ cluster ◀── faults, one after the other
+//!  objects, checked independently               ├─▶ cluster ◀── faults, one after the other
 //!  web apps, and apps of the Redis protocol     ─┘
 //! ```
 //!
-//! Some faults need networks and disks of the nodes' own ([`Plan::isolated`]). The result names
-//! those that are left out, and why.
+//! Some faults need a separate network and disk for each node ([`Plan::isolated`]). The report
+//! lists the skipped faults with their reasons.
 
 mod disk;
 mod evidence;
@@ -51,13 +51,13 @@ use inject::{HEALED_WITHIN, Injector};
 use network::Network;
 use tool::ToolFailed;
 
-/// Time limit for all calls to one object, over several faults.
+/// Timeout for all calls to one object, which may span several faults.
 const OBJECT_WITHIN: Duration = Duration::from_secs(180);
-/// A check waits so long that a paused node answers it when it goes on.
+/// Timeout for a login check. It is long enough for a paused node to resume and respond.
 const CHECKED_WITHIN: Duration = Duration::from_secs(10);
-/// Time between checks whether all nodes are upgraded.
+/// Polling interval while waiting for all nodes to be upgraded.
 const POLL: Duration = Duration::from_millis(100);
-/// Small logs and many base files, so that nodes restart from all of them.
+/// Node flags for small logs and frequent base files, so that restarts exercise every kind of file.
 const FLAGS: [&str; 5] = [
     "--checkpoint-bytes=1048576",
     "--base-bytes-min=1048576",
@@ -65,9 +65,9 @@ const FLAGS: [&str; 5] = [
     "--log-segment-bytes=1048576",
     "--log-filter=warn",
 ];
-/// The flag that gives Redis sessions their users.
+/// The flag that tells nodes how to find the user in a Redis session.
 const REDIS_SUBJECTS: &str = "--redis-subjects";
-/// The kinds of objects after those of plays.
+/// Object kinds that are numbered after those of the `plays` module.
 const REDIS_APPS: usize = KINDS;
 const WEB_APPS: usize = KINDS + 1;
 
@@ -80,22 +80,22 @@ pub struct Plan {
     pub from: Option<PathBuf>,
     /// Number of nodes.
     pub nodes: usize,
-    /// The distances between them.
+    /// Simulated round-trip times between the nodes.
     pub round_trips: Option<RoundTrips>,
-    /// Whether the cluster checks locally.
+    /// Whether local checks are enabled.
     pub local_checks: bool,
     /// Seed of all random choices.
     pub seed: u64,
-    /// How long faults go on. It takes longer if a kind has not happened by then.
+    /// How long faults are injected. The run continues until each kind has occurred at least once.
     pub duration: Duration,
     /// Number of concurrent callers, besides those of objects and of the Redis protocol.
     pub callers: usize,
-    /// The kinds of faults.
+    /// The kinds of faults to inject.
     pub faults: BTreeSet<Fault>,
-    /// Whether this process has a network and mounts of its own, which end with it. Otherwise
-    /// nothing of the system is changed, and faults that need it are left out.
+    /// Whether this process has private network and mount namespaces. Without them, the run doesn't
+    /// modify the system, and skips the faults that would.
     pub isolated: bool,
-    /// Whether data and logs of the nodes are kept.
+    /// Whether to keep the nodes' data and logs after the run.
     pub keep: bool,
     /// Settings of the nodes: see [`ClusterSpec::settings`].
     pub settings: Vec<(String, String)>,
@@ -104,33 +104,34 @@ pub struct Plan {
 /// The result of a run.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Calls of all callers.
+    /// The total number of calls.
     pub operations: u64,
-    /// Objects whose whole history was judged for linearizability.
+    /// The number of objects whose history was checked for linearizability.
     pub objects: u64,
-    /// What happened, by kind.
+    /// The number of injected faults, by kind.
     pub faults: BTreeMap<Fault, Count>,
-    /// Kinds that this machine doesn't allow, and why.
+    /// The faults that can't run on this machine, with the reasons.
     pub left_out: BTreeMap<Fault, String>,
     /// Longest time without a write after a fault had ended, and which fault that was.
     pub longest_gap: Option<(Duration, Fault)>,
-    /// Each broken promise.
+    /// A description of each violated guarantee.
     pub violations: Vec<String>,
-    /// Where history and logs are, after a violation or with [`Plan::keep`].
+    /// The directory with the history and logs, after a violation or with [`Plan::keep`].
     pub kept: Option<PathBuf>,
 }
 
 /// How often a fault took effect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Times in all.
+    /// The total number of injections.
     pub times: u64,
-    /// Of these, on all nodes at once.
+    /// The number of injections that affected all nodes at once.
     pub on_all_nodes: u64,
 }
 
 impl Report {
-    /// Whether all promises were kept. A run without faults or operations proves nothing.
+    /// Returns whether the run passed. A run without faults or operations proves nothing, so it
+    /// fails.
     pub fn ok(&self) -> bool {
         self.violations.is_empty()
             && self.operations > 0
@@ -139,7 +140,7 @@ impl Report {
     }
 }
 
-/// What the nodes have of their own.
+/// The nodes' isolated networks and disks.
 struct Machines {
     network: Option<Network>,
     disks: Vec<Disk>,
@@ -147,7 +148,7 @@ struct Machines {
 }
 
 impl Machines {
-    /// Creates what the planned faults need.
+    /// Creates the networks and disks that the planned faults need.
     fn new(plan: &Plan, dir: &Path) -> Self {
         let mut machines = Self { network: None, disks: Vec::new(), left_out: BTreeMap::new() };
         let mut why_not = BTreeMap::new();
@@ -201,11 +202,11 @@ impl Machines {
     }
 }
 
-/// Runs a plan. Calls `log` with each step, in words. Everything that it makes is removed when it
-/// returns, or when it is dropped. Only the evidence of a broken promise or a failed run stays.
+/// Runs a plan, and calls `log` with a message for each step. Removes all temporary resources when
+/// it returns or is dropped, except for the evidence of a violation or a failed run.
 ///
 /// # Errors
-/// If the run itself failed. Broken promises are in the report.
+/// Fails if the run itself fails. Violations are returned in the report.
 pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let scratch = Scratch::new()?;
     let dir = scratch.path().to_owned();
@@ -213,7 +214,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     if plan.isolated {
         network::enable_loopback()?;
     }
-    // Dropped in reverse order: nodes, then what they run on, then all files.
+    // Dropped in reverse order: the nodes, then their networks and disks, then all files.
     let machines = Machines::new(plan, &dir);
     for (fault, why) in &machines.left_out {
         log(&format!("{fault} is left out: {why}"));
@@ -274,7 +275,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
             report.violations.extend(drill.verdict.violations.iter().map(ToString::to_string));
             None
         }
-        // The cluster did not heal, so nobody can ask it.
+        // The cluster did not recover, so it can't be queried.
         Err(_) if !report.violations.is_empty() => None,
         Err(error) => Some(error),
     };
@@ -286,7 +287,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         report.kept = Some(dir);
     } else if failure.is_some() || !report.violations.is_empty() {
         let nodes: Vec<&str> = (0..cluster.len()).map(|node| cluster.name(node)).collect();
-        // The verdict matters more than its evidence.
+        // A failure to save the evidence must not hide the result.
         let kept = Scratch::new().and_then(|kept| evidence.keep_in(kept, &dir, &nodes));
         report.kept =
             kept.inspect_err(|error| log(&format!("no evidence is kept: {error:#}"))).ok();
@@ -301,14 +302,14 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     }
 }
 
-/// Whether the nodes of this binary accept a flag.
+/// Returns whether this binary's `server` command accepts a flag.
 async fn knows_flag(binary: &Path, flag: &str) -> Result<bool> {
     let help = tokio::process::Command::new(binary).args(["server", "--help"]).output().await;
     let help = help.with_context(|| format!("can't start {}", binary.display()))?;
     Ok(String::from_utf8_lossy(&help.stdout).contains(flag))
 }
 
-/// A run that has begun.
+/// The state of a run in progress.
 struct Run<'p> {
     plan: &'p Plan,
     machines: &'p Machines,
@@ -320,21 +321,21 @@ struct Run<'p> {
     is_new: AtomicBool,
     over: AtomicBool,
     has_redis_subjects: bool,
-    /// When each fault began and had ended.
+    /// Log lines with the start and end time of each fault.
     timeline: Mutex<Vec<String>>,
 }
 
 impl Run<'_> {
-    /// Callers play with objects, while faults happen.
+    /// Runs the object workloads while injecting faults.
     async fn all_at_once(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
         let tenant = TENANTS[0].name;
-        // Through each node alone, and through one that the client chooses.
+        // Use one client pinned to each node, and one client that chooses its node.
         let mut clients = cluster.pinned()?;
         clients.extend(cluster.callers().await?.pop());
         let tenants: Vec<Tenant> =
             clients.iter().map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
         let nodes = cluster.endpoints();
-        // Only ends in the first second of a fault can meet a stale node, so many are under way.
+        // Only a logout in a fault's first second can meet a stale node, so run many concurrently.
         let more = Way::ALL.iter().filter(|_| self.plan.local_checks).map(|_| SESSIONS);
         let players =
             (0..=WEB_APPS).chain(more).map(|kind| self.play(kind, &clients, &tenants, &nodes));
@@ -345,19 +346,19 @@ impl Run<'_> {
         };
         match select(pin!(faults), pin!(join_all(players))).await {
             Either::Left((Ok(()), players)) => drop(players.await),
-            // They may wait for nodes that don't come back.
+            // Don't await the workloads, which may be waiting for nodes that never recover.
             Either::Left((Err(error), _)) => return Err(error),
             Either::Right((_, faults)) => faults.await?,
         }
         Ok(())
     }
 
-    /// One object after the other.
+    /// Runs the workload of `kind` on one object after another, until the run ends.
     async fn play(&self, kind: usize, clients: &[Client], tenants: &[Tenant], nodes: &[String]) {
         let tenant = TENANTS[0].name;
         let redis_nodes = self.has_redis_subjects.then_some(nodes);
         while !self.over.load(Relaxed) {
-            // Older releases don't know all kinds.
+            // Older releases don't support all kinds of objects.
             if !self.is_new.load(Relaxed) {
                 sleep(POLL).await;
                 continue;
@@ -382,15 +383,15 @@ impl Run<'_> {
                     report.operations += calls as u64;
                     report.objects += 1;
                 }
-                // It could not be created during a fault.
+                // A fault prevented the creation of the object.
                 Err(error) if error.is::<jeton_client::Error>() => {}
                 Err(error) => report.violations.push(format!("at {}: {error:#}", Tick::now())),
             }
         }
     }
 
-    /// One fault after the other, until the time is over and each kind has happened. Each comes
-    /// once in every round.
+    /// Injects faults in sequence until the duration has elapsed and each kind has occurred. Each
+    /// round contains each kind once.
     async fn faults(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
         let mut kinds = self.machines.possible(self.plan);
         let mut injector = Injector {
@@ -467,7 +468,7 @@ impl Run<'_> {
     }
 }
 
-/// Logs a user in, ends that login through two nodes, and checks it at all of them.
+/// Logs a user in, ends the login through two nodes, and checks it on every node.
 async fn end_a_login(clients: &[Client], object: u64) -> Result<usize> {
     let mut rng = StdRng::seed_from_u64(object);
     let way = Way::ALL[object as usize % Way::ALL.len()];
@@ -477,7 +478,7 @@ async fn end_a_login(clients: &[Client], object: u64) -> Result<usize> {
     login.end_and_check(&enders, clients, CHECKED_WITHIN).await
 }
 
-/// Waits until everything that all members know is in use.
+/// Waits until the cluster's level has risen to the level that all members support.
 async fn wait_for_level(cluster: &Cluster) -> Result<()> {
     let deadline = Instant::now() + HEALED_WITHIN;
     loop {

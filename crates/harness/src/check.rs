@@ -1,9 +1,10 @@
-//! Checks whether the answers that callers saw, and the state that every node reports afterwards,
-//! keep the contract.
+//! Checks the responses that callers received, and the final state of every node, against the
+//! contract.
 //!
-//! Each file checks one invariant. Each check gets the whole `Case` and adds the violations that it
-//! finds. An unknown outcome counts as neither success nor failure: it may explain other answers,
-//! but proves nothing. A question that can't be decided is a violation too ([`Rule::Undecided`]).
+//! Each file checks one invariant, and adds the violations that it finds in the history to the
+//! report. An unknown outcome counts as neither success nor failure: it may explain other
+//! responses, but proves nothing. A check that can't be decided is a violation too
+//! ([`Rule::Undecided`]).
 //!
 //! The rules are written from the contract, not from the state machine.
 
@@ -32,17 +33,17 @@ use crate::history::{
     Revocation, Target,
 };
 
-/// Generations before the one of a violation whose rotations are printed with it.
+/// The number of preceding generations whose rotations are printed with a violation.
 const GENERATIONS_PRINTED: u64 = 8;
-/// Most rotations that are printed with a violation.
+/// The maximum number of rotations printed with a violation.
 const ROTATIONS_PRINTED: usize = 24;
 
-/// The promise that was broken.
+/// The kind of guarantee that was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// Something acknowledged is missing or has no effect.
+    /// An acknowledged write is missing or has no effect.
     Lost,
-    /// A token got two successors, or two callers received the answer that they rotated it.
+    /// A token got two successors, or two callers both won its rotation.
     DoubleSuccessor,
     /// A login was ended without a cause.
     FalseRevocation,
@@ -59,22 +60,22 @@ pub enum Rule {
     /// A local view allowed access to a revoked user, although it claimed to include the
     /// revocation.
     StaleView,
-    /// An answer that a healthy cluster never gives.
+    /// A response that a healthy cluster never returns.
     WrongAnswer,
     /// Replicas differ at one position.
     DigestsDiffer,
-    /// The run did not show whether a promise was kept.
+    /// The run did not show whether a guarantee held.
     Undecided,
 }
 
-/// One broken promise.
+/// One violation of a guarantee.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Violation {
-    /// The promise that was broken.
+    /// The violated guarantee.
     pub rule: Rule,
     /// The family concerned, if there is one.
     pub family: Option<FamilyKey>,
-    /// What was seen.
+    /// A description of the observed behaviour.
     pub detail: String,
     /// The operations involved, each with its times.
     pub operations: Vec<String>,
@@ -95,34 +96,34 @@ impl fmt::Display for Violation {
 /// The result of the check.
 #[derive(Debug, Clone, Default)]
 pub struct CheckReport {
-    /// Empty if all promises were kept.
+    /// The violations found. Empty if all guarantees held.
     pub violations: Vec<Violation>,
 }
 
 impl CheckReport {
-    /// Whether every promise was kept.
+    /// Returns whether no violation was found.
     pub fn ok(&self) -> bool {
         self.violations.is_empty()
     }
 
-    /// Number of violations of one rule.
+    /// Returns the number of violations of one rule.
     pub fn count(&self, rule: Rule) -> usize {
         self.violations.iter().filter(|v| v.rule == rule).count()
     }
 
-    /// Adds a violation that concerns no family.
+    /// Adds a violation that is not tied to a family.
     fn add(&mut self, rule: Rule, detail: String, involved: &[&dyn fmt::Display]) {
         let operations = involved.iter().map(ToString::to_string).collect();
         self.violations.push(Violation { rule, family: None, detail, operations });
     }
 
-    /// Whether all replicas reported the same digest at a common position.
+    /// Returns whether all replicas reported the same digest at a common position.
     pub fn digests_equal(&self, nodes: &[NodeView]) -> bool {
         digests::common_position(nodes).is_some() && self.count(Rule::DigestsDiffer) == 0
     }
 }
 
-/// Checks a run.
+/// Checks the history of a run and the nodes' final states against all invariants.
 pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
     let case = Case::new(history, nodes);
     let mut report = CheckReport::default();
@@ -140,7 +141,7 @@ pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
     report
 }
 
-/// The records of a run, indexed.
+/// The history of a run, indexed by subject and family.
 struct Case<'a> {
     history: &'a History,
     nodes: &'a [NodeView],
@@ -154,16 +155,17 @@ struct Case<'a> {
     codes: HashMap<&'a FamilyKey, &'a CodeHistory>,
 }
 
-/// One family with everything that concerns it.
+/// One family with all operations and observations that concern it.
 struct Story<'a> {
     key: &'a FamilyKey,
     creation: &'a Creation,
     family: &'a FamilyHistory,
-    /// The code that it was created from.
+    /// The authorization code that the family was created from.
     code: Option<&'a CodeHistory>,
-    /// Revocations that apply to it, acknowledged or with an unknown outcome, at any position.
+    /// The revocations that cover the family, acknowledged or with an unknown outcome, at any
+    /// position.
     aimed: Vec<&'a Revocation>,
-    /// The answer of each node; `None`: the node was not queried.
+    /// The family's final state on each node, or `None` if the node was not queried.
     seen: Vec<(&'a str, Option<&'a FamilySeen>)>,
 }
 
@@ -194,7 +196,7 @@ impl<'a> Case<'a> {
         case
     }
 
-    /// Families whose creation was acknowledged. Nothing is promised about others.
+    /// Returns the families whose creation was acknowledged. No guarantee applies to the others.
     fn stories(&self) -> impl Iterator<Item = Story<'_>> {
         self.history.families.iter().filter_map(|(key, family)| {
             let creation = family.creation.as_ref()?;
@@ -215,20 +217,20 @@ impl<'a> Case<'a> {
 }
 
 impl Story<'_> {
-    /// Acknowledged revocations after its creation, which must be effective.
+    /// Returns the acknowledged revocations after the family's creation, which must be in effect.
     fn in_force(&self) -> impl Iterator<Item = &Revocation> {
         let born = self.creation.position;
         self.aimed.iter().copied().filter(move |r| r.acknowledged.is_some_and(|at| at > born))
     }
 
-    /// A violation that concerns the end of its chain.
+    /// Builds a violation at the family's last presented generation.
     fn violation(&self, rule: Rule, detail: String) -> Violation {
         let last = self.family.rotations.iter().map(|it| it.presented).max();
         self.violation_at(last.unwrap_or(Generation(0)), rule, detail)
     }
 
-    /// A violation with the rotations up to this generation, and with all that may have ended the
-    /// family.
+    /// Builds a violation that lists the rotations up to `generation`, and every operation that may
+    /// have ended the family.
     fn violation_at(&self, at: Generation, rule: Rule, detail: String) -> Violation {
         let near = at.0.saturating_sub(GENERATIONS_PRINTED)..=at.0;
         let rotations = self.family.rotations.iter().rev();

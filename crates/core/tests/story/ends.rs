@@ -1,12 +1,12 @@
-//! Compares the list of ends with what the rules do, in every story.
+//! Checks in every story that `end_of` reports each command that revokes something.
 
 use jeton_core::command::Command;
 use jeton_core::local_checks::{LocalCheckSetting, end_of};
 use jeton_core::reply::{Done, Event, EventKind, Reply};
 use jeton_core::{codec, inspect};
 
-/// A reply must wait if its command has raised a revocation. While local checks are on, this
-/// returns a line for each reply that waits.
+/// Asserts that a reply waits for all nodes if its command emitted a revocation. If local checks
+/// are on and the reply waits, returns a transcript line that says so.
 pub fn judge(
     rows: &[(impl AsRef<[u8]>, bytes::Bytes)],
     command: &Command,

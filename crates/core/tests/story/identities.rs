@@ -1,4 +1,4 @@
-//! Words about who may call, what members are called, and their audit logs.
+//! Story commands for identities, OAuth clients, member names, audit logs and other administration.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ fn chain_key(number: u64) -> KeyMaterial {
     KeyMaterial(key)
 }
 
-/// `roles=auth-server:acme,operator certificates=web.example keys=one,two`
+/// Parses `roles=auth-server:acme,operator certificates=web.example keys=one,two`.
 fn identity(words: &Words) -> Identity {
     let list = |name: &str| words.get(name).into_iter().flat_map(|text| text.split(','));
     let grant = |text: &str| {
@@ -81,8 +81,8 @@ fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
     (1..).zip(texts).map(key).collect()
 }
 
-/// `kind=public`, or a resource server's audience; and `revoke=own introspect=any access=at
-/// secrets=one`
+/// Parses `kind=public revoke=own introspect=any access=at secrets=one`. Any other `kind` is the
+/// audience of a resource server.
 fn oauth_client(words: &Words) -> OauthClient {
     let reach = |name: &str| words.get(name).and_then(Reach::named).unwrap_or_default();
     let secrets = words.get("secrets").into_iter().flat_map(|text| text.split(','));
@@ -99,7 +99,7 @@ fn oauth_client(words: &Words) -> OauthClient {
     }
 }
 
-/// `off`, `add kinds=a`, `on kinds=a,b`, or `on count=65`.
+/// Parses `off`, `add kinds=a`, `on kinds=a,b` or `on count=65`.
 fn local_checks(words: &Words) -> SetLocalChecks {
     let named = words.get("kinds").into_iter().flat_map(|all| all.split(',')).map(str::to_owned);
     let counted = (0..words.number("count").unwrap_or(0)).map(|number| number.to_string());

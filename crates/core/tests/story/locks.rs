@@ -1,4 +1,4 @@
-//! Words about locks.
+//! Story commands for locks.
 //!
 //! ```text
 //! acquire l by=a ttl=10s wait=5s id=x · withdraw l acquire=x asked=3.0
@@ -35,7 +35,7 @@ fn leases(words: &Words) -> Vec<LeaseName> {
         .collect()
 }
 
-/// The operation that these words ask for, if it is about locks.
+/// Parses a lock operation. Returns `None` for other commands.
 pub fn operation(words: &Words) -> Option<Operation> {
     let ttl = words.get("ttl").map_or(DurationMs::from_secs(10), span);
     Some(match words.verb() {
@@ -112,7 +112,7 @@ fn held_words(held: &HeldView) -> String {
     format!("{}, fence {fence}, {} left", held.holder, short_span(held.remaining))
 }
 
-/// Writes what was done, if it is about locks.
+/// Writes the result of a lock operation. Returns `false` for other results.
 pub fn done(out: &mut String, done: &Done) -> bool {
     match done {
         Done::Granted(granted) => {

@@ -1,4 +1,4 @@
-//! Words that look, and change nothing.
+//! Story commands that need no log entry.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +13,8 @@ use super::words::{self, Words};
 use super::{Store, Story, binding, named, records, signals};
 
 impl<S: Store> Story<S> {
-    /// What changes nothing.
+    /// Executes a command that needs no log entry, and returns its output. Returns `None` for
+    /// writes.
     pub(super) fn answer_read(&mut self, words: &Words) -> Option<String> {
         let mut out = String::new();
         match words.verb() {
@@ -158,7 +159,7 @@ impl<S: Store> Story<S> {
         }
     }
 
-    /// All pages of a listing. Families are shown by the names of their first tokens.
+    /// Writes all pages of a family listing, using the families' names in the story.
     fn list(&mut self, out: &mut String, words: &Words) {
         let query = FamilyQuery {
             subject: words.get("subject").map(|name| SubjectId::new(name).unwrap()),
@@ -178,7 +179,7 @@ impl<S: Store> Story<S> {
             let slice =
                 read::families(store, self.now, tenant, &query, after, rows_max).map_err(refused);
             self.shown.read("ListFamilies", "FamilySlice", &slice);
-            // Families are counted by the same walk as they are listed.
+            // Counting families uses the same scan as listing them.
             self.shown.read("CountFamilies", "Count", &slice);
             let slice = match slice {
                 Ok(slice) => slice,
@@ -202,7 +203,7 @@ impl<S: Store> Story<S> {
     fn rows(&self, out: &mut String) {
         let mut counts = BTreeMap::new();
         for (key, _) in self.store.rows() {
-            // Behind the tenant's name stands what a row of the family index is.
+            // In the family index, the byte after the tenant's name is the row's subtype.
             let what = if key[0] == 0x44 { key[3 + usize::from(key[2])] } else { 0 };
             *counts.entry((key[0], what >= 0x10)).or_insert(0) += 1;
         }

@@ -1,7 +1,7 @@
-//! Words about records. A record is named `kind/key`.
+//! Story commands for records. A record is named `kind/key`.
 //!
 //! ```text
-//! kind code keep=yes misses=3 tenant=10 window=1m        what holds for a kind
+//! kind code keep=yes misses=3 tenant=10 window=1m        the settings of a kind
 //! put code/c value=v when=new|any|1 lifetime=1m index=a,b subject=alice for=f if=client:web
 //! put code/c created=3.0 · change code/c created=3.0 · delete code/c created=3.0
 //! delete code/c version=1 · cut-records code index=a · collect code before=+1m max=10
@@ -133,7 +133,7 @@ fn consume_of(words: &Words) -> Consume {
     }
 }
 
-/// `code=code/c` of a new family; the rest as of `consume`.
+/// Parses the `code=code/c` option of a new family. The other options are those of `consume`.
 pub fn code(words: &Words) -> Option<Box<Consume>> {
     let (code_kind, name) = words.get("code")?.split_once('/').expect("kind/key");
     Some(Box::new(Consume {
@@ -147,7 +147,7 @@ pub fn code(words: &Words) -> Option<Box<Consume>> {
     }))
 }
 
-/// The operation that these words ask for, if it is about records.
+/// Parses a record operation. Returns `None` for other commands.
 pub fn operation(words: &Words) -> Option<Operation> {
     let index = || digest(words.get("index").expect("an index key"));
     Some(match words.verb() {
@@ -192,7 +192,7 @@ pub fn operation(words: &Words) -> Option<Operation> {
     })
 }
 
-/// Where a listing continues: its words, and the key after which it continues.
+/// The state of a paged listing: kind, index key, page size and cursor.
 pub type Listing = (RecordKind, KeyDigest, u32, Option<KeyDigest>);
 
 impl<S: Store> Story<S> {
@@ -245,7 +245,7 @@ impl<S: Store> Story<S> {
     }
 }
 
-/// A kind, as `kinds` lists it.
+/// Writes the settings of a record kind for the `kinds` command.
 pub fn kind_settings(out: &mut String, kind: &RecordKind, settings: &RecordKindSettings) {
     write!(out, "{kind}: {:?}", settings.on_expiry).unwrap();
     if let Some(it) = settings.attempts {
@@ -257,7 +257,7 @@ pub fn kind_settings(out: &mut String, kind: &RecordKind, settings: &RecordKindS
     writeln!(out).unwrap();
 }
 
-/// A value, if it is short enough to be read.
+/// Formats a short value as text, and a long value as its length.
 fn text(value: &[u8]) -> String {
     match value.len() {
         0..100 => String::from_utf8_lossy(value).into_owned(),
@@ -285,7 +285,7 @@ fn view(out: &mut String, view: &RecordView) {
     writeln!(out, "{}", if view.family.is_some() { ", has a family" } else { "" }).unwrap();
 }
 
-/// Writes what was done, if it is about records.
+/// Writes the result of a record operation. Returns `false` for other results.
 pub fn done(out: &mut String, done: &Done) -> bool {
     match done {
         Done::RecordPut { version } => writeln!(out, "put, version {version}"),
@@ -309,7 +309,7 @@ pub fn done(out: &mut String, done: &Done) -> bool {
     true
 }
 
-/// Writes why not, if it is about records.
+/// Writes the refusal of a record operation. Returns `false` for other refusals.
 pub fn refusal(out: &mut String, refusal: &Refusal) -> bool {
     let made = |family: &Option<FamilyId>| if family.is_some() { ", made a family" } else { "" };
     match refusal {

@@ -1,4 +1,4 @@
-//! Keys of the Redis protocol, in its own words.
+//! Story commands for the Redis protocol, in Redis syntax.
 //!
 //! ```text
 //! redis SET a 1 EX 10                    one command
@@ -12,7 +12,7 @@
 //! redis scan=2                           all names, two rows at a time
 //! ```
 //!
-//! `""` is an empty text, `x*300` as many letters. Commands that only read need no entry.
+//! `""` is an empty string, and `x*300` is 300 times `x`. Read-only commands need no log entry.
 
 use std::fmt::Write as _;
 
@@ -38,7 +38,7 @@ fn rule(entry: &str) -> OwnerRule {
     OwnerRule::parse(&entry.replace(',', " ")).unwrap().1
 }
 
-/// A command, and whether it may change something.
+/// Parses a Redis command. Also returns whether it is a write command.
 pub fn parse(line: &str, seed: u64) -> (Result<RedisCommand, String>, bool) {
     let words: Vec<_> = line.split_whitespace().map(text).collect();
     let name = String::from_utf8(words[0].to_ascii_lowercase()).unwrap();
@@ -127,7 +127,7 @@ impl<S: Store> Story<S> {
     }
 }
 
-/// What came of an entry.
+/// Writes the result of a batch of Redis commands.
 pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
     if let Some(error) = &ran.refused {
         return writeln!(out, "refused whole: {error}");
@@ -144,7 +144,7 @@ pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
     Ok(())
 }
 
-/// What subscribers get.
+/// Formats a pub/sub message or key event.
 pub fn notice(notice: &KeyNotice) -> String {
     let (channel, text) = match notice {
         KeyNotice::Published(message) => (&message.channel[..], &message.text),
@@ -160,7 +160,7 @@ fn show_all(out: &mut String, answers: &[RedisAnswer]) {
     writeln!(out, "{all}").unwrap();
 }
 
-/// An answer in its shortest form.
+/// Formats a Redis reply compactly.
 pub fn show(answer: &RedisAnswer) -> String {
     let all = |answers: &[RedisAnswer]| answers.iter().map(show).collect::<Vec<_>>().join(" ");
     let pairs = |pairs: &[(RedisAnswer, RedisAnswer)]| {

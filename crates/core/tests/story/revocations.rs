@@ -1,12 +1,12 @@
-//! Revocations of all that matches, in stories.
+//! Story commands for revocations by criteria.
 //!
 //! ```text
 //! cut subject=alice ip=10.0.0.0/8 region=eu attributes=ua:curl before=1m except=f,g spare=s
-//! count …                                    what that would hit
-//! hits 3.0 …                                 what that has hit
-//! revocation 3.0                             how far its sweep is
+//! count …                                    counts the matches in a dry run
+//! hits 3.0 …                                 counts the matches of a past revocation
+//! revocation 3.0                             the progress of its sweep
 //! mark 3.0 rows=2                            a step of that sweep
-//! next-sweep                                 the one that a leader would go on with
+//! next-sweep                                 the sweep that the leader would run next
 //! ```
 
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! Words about sessions and suspensions, and how they are answered.
+//! Story commands and reply formatting for sessions and suspensions.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ pub fn session(name: &str) -> SessionId {
     SessionId::new(name).unwrap()
 }
 
-/// `session s subject=alice …`
+/// Parses `session s subject=alice …`.
 pub fn create(words: &Words) -> CreateSession {
     CreateSession {
         session: session(words.noun()),
@@ -31,14 +31,14 @@ pub fn create(words: &Words) -> CreateSession {
     }
 }
 
-/// `proof=pwd,otp acr=gold at=+1m`
+/// Parses `proof=pwd,otp acr=gold at=+1m`.
 fn proof(words: &Words) -> Option<Proof> {
     let methods = words.get("proof")?.split(',').map(Into::into).collect();
     let at = words.get("at").map(|at| T0.plus(words::span(at)));
     Some(Proof { methods, context: words.get("acr").map(Into::into), at })
 }
 
-/// `touch-session s version=1 payload=…`
+/// Parses `touch-session s version=1 payload=…`.
 pub fn touch(words: &Words) -> TouchSession {
     TouchSession {
         session: session(words.noun()),
@@ -50,7 +50,8 @@ pub fn touch(words: &Words) -> TouchSession {
     }
 }
 
-/// `suspend subject=alice`, `resume client=web`, `suspend family=f`, `suspend tenant`
+/// Parses the target of `suspend` or `resume`: `subject=alice`, `client=web`, `family=f` or
+/// `tenant`.
 pub fn suspendable(words: &Words) -> Suspendable {
     if let Some(subject) = words.get("subject") {
         return Suspendable::Subject(SubjectId::new(subject).unwrap());
@@ -153,7 +154,7 @@ fn show(out: &mut String, view: &SessionView) {
     }
 }
 
-/// The answer to a word about sessions or suspensions; `None` if it is to another one.
+/// Formats the result of a session or suspension command. Returns `None` for other results.
 pub fn done(done: &Done) -> Option<String> {
     Some(match done {
         Done::SessionCreated(created) => {
@@ -180,7 +181,7 @@ pub fn done(done: &Done) -> Option<String> {
     })
 }
 
-/// How an event about sessions or suspensions reads; `None` if it is about something else.
+/// Formats a session or suspension event. Returns `None` for other events.
 pub fn event(kind: &EventKind) -> Option<String> {
     let named = |what: &Suspendable| match what {
         Suspendable::Subject(subject) => format!("subject {subject}"),

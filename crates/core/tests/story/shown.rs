@@ -1,8 +1,8 @@
-//! Which replies of which operations a story has shown.
+//! Records which replies of which operations a story covers.
 //!
-//! Replies are called as they are in code, `FamilyCreated`, and refusals as in the API,
-//! `ALREADY_EXISTS`. A word in parentheses distinguishes two answers of one name. `again` is the
-//! first answer to a request that is resent.
+//! Replies have their Rust names, such as `FamilyCreated`, and refusals their API codes, such as
+//! `ALREADY_EXISTS`. A word in parentheses distinguishes two replies with the same name. `again`
+//! means that a retry received the original reply.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -12,17 +12,17 @@ use jeton_core::command::{Command, Operation};
 use jeton_core::ids::Position;
 use jeton_core::reply::*;
 
-/// Operations and their replies.
+/// The pairs of operation and reply that occurred in a story.
 #[derive(Default)]
 pub struct Shown {
-    /// Each reply of each operation, once.
+    /// All distinct pairs.
     pub all: BTreeSet<(String, String)>,
-    /// In the order in which they were returned, since they were last taken.
+    /// The pairs since the last `Story::take_replies`, in order.
     pub replies: Vec<(String, String)>,
 }
 
 impl Shown {
-    /// A read was answered: `what` names its answer.
+    /// Records the result of a read. `label` names the successful reply.
     pub fn read<T>(&mut self, operation: &str, what: &str, answer: &Result<T, Refusal>) {
         match answer {
             Ok(_) => self.insert(operation, what.to_owned()),
@@ -30,19 +30,19 @@ impl Shown {
         }
     }
 
-    /// A read was refused.
+    /// Records a refusal.
     pub fn refused(&mut self, operation: &str, why: &Refusal) {
         self.insert(operation, refusal(why));
     }
 
-    /// A read that is never refused was answered, with an empty list unless `found`.
+    /// Records the reply of a listing that can't be refused, unless the listing was empty.
     pub fn listed(&mut self, operation: &str, what: &str, found: bool) {
         if found {
             self.insert(operation, what.to_owned());
         }
     }
 
-    /// Whether an access token may be used.
+    /// Records the result of an access token check.
     pub fn access(&mut self, answer: &Access) {
         let label = match answer {
             Access::Active => "Active".to_owned(),
@@ -51,29 +51,29 @@ impl Shown {
         self.insert("CheckAccess", label);
     }
 
-    /// A command of the entry that begins at `entry` was answered.
+    /// Records the reply to a command. `entry` is the first position of the command's log entry.
     pub fn reply(&mut self, command: &Command, entry: Position, reply: &Reply) {
         let operation = match &command.operation {
-            // The API has a call for this.
+            // The API has separate calls for removals.
             Operation::SetIdentity(set) if set.identity.is_none() => "RemoveIdentity".to_owned(),
             Operation::SetOauthClient(set) if set.client.is_none() => {
                 "RemoveOauthClient".to_owned()
             }
             Operation::SetIssuer(set) if set.issuer.is_none() => "RemoveIssuer".to_owned(),
             Operation::SetStream(set) if set.stream.is_none() => "RemoveStream".to_owned(),
-            // Two commands of one call.
+            // One API call maps to both `RevokeGrant` and `RevokeWhere`.
             Operation::RevokeGrant(_) => "RevokeWhere".to_owned(),
-            // Fields that came later make a variant, and no call.
+            // All other operations have the name of their variant.
             operation => ident(operation).to_owned(),
         };
-        // A rotation is answered from the family's row, with replies of their own.
+        // A retried rotation is served from the family's row, and has its own reply variants.
         if reply.position < entry && operation != "Rotate" {
             self.insert(&operation, "again".to_owned());
         }
         self.outcome(&operation, &reply.outcome);
     }
 
-    /// Someone who waited was answered.
+    /// Records the final reply to a lock waiter.
     pub fn settled(&mut self, reply: &Reply) {
         self.outcome("Acquire", &reply.outcome);
     }
@@ -92,7 +92,7 @@ impl Shown {
     }
 }
 
-/// The variant's name.
+/// Returns the name of an enum value's variant.
 fn ident(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     text.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_owned()
@@ -114,7 +114,7 @@ fn done(done: &Done) -> String {
     format!("{}({which})", ident(done))
 }
 
-/// The refusal's code, as the API calls it.
+/// Returns the API code of a refusal.
 fn refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::Code(why) => loud(&format!("Code{}", ident(why))),
@@ -122,7 +122,8 @@ fn refusal(refusal: &Refusal) -> String {
     }
 }
 
-/// `NAME_REUSED` of `NameReused`. What is invalid is called as in failures.
+/// Converts a variant name to its API code, such as `NameReused` to `NAME_REUSED`. `Invalid`
+/// becomes the failure code `INVALID_REQUEST`.
 pub fn loud(name: &str) -> String {
     if name == "Invalid" {
         return "INVALID_REQUEST".to_owned();

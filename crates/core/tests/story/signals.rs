@@ -1,4 +1,4 @@
-//! Who signs, who receives events, and which access tokens have a place in a list.
+//! Story commands for issuers, event streams and the access tokens in status lists.
 //!
 //! ```text
 //! issuer https://id.example keys=k1,k2 ahead=1h version=1 · issuer gone=yes version=2
@@ -99,7 +99,7 @@ fn stream(words: &Words) -> Stream {
     }
 }
 
-/// What is kept of these, in words.
+/// Formats the stored streams, issuers or tracked tokens. Returns `None` for other commands.
 pub fn answer_read(words: &Words, store: &impl ReadTables, tenant: &TenantId) -> Option<String> {
     let mut out = String::new();
     match words.verb() {

@@ -1,4 +1,5 @@
-//! Where a story keeps its rows: in memory here, on disk where storage runs the same stories.
+//! The storage behind a story. This crate uses memory, and the storage crate runs the same stories
+//! on disk.
 
 use bytes::Bytes;
 use jeton_core::command::Entry;
@@ -8,24 +9,24 @@ use jeton_core::machine::{Machine, Meta};
 use jeton_core::reply::{Refusal, Replies};
 use jeton_core::tables::{MemTables, ReadTables, TablesError};
 
-/// A machine and its rows.
+/// A state machine and its tables.
 pub trait Store: ReadTables {
-    /// The machine's counters.
+    /// Returns the state machine's metadata.
     fn meta(&self) -> &Meta;
 
-    /// Applies the next entry, and keeps what it changed.
+    /// Applies the next entry and stores its changes.
     fn apply<R: Replies>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R);
 
-    /// Between two lines of the story: time to forget whatever is not kept.
+    /// Runs after each command of a story, so that a store can discard its volatile state.
     fn turn_the_page(&mut self) {}
 
-    /// All rows, in ascending order of key.
+    /// Returns all rows in ascending key order.
     fn rows(&self) -> Vec<(Bytes, Bytes)> {
         self.scan(b"", &[0xff; 600], usize::MAX).unwrap()
     }
 }
 
-/// Everything in memory.
+/// An in-memory store.
 #[derive(Default)]
 pub struct Memory {
     machine: Machine,
@@ -57,7 +58,7 @@ impl Store for Memory {
     }
 }
 
-/// What a read was refused with. Every row of a story can be read.
+/// Returns the refusal of a failed read. Panics on a storage error, which no story should cause.
 pub fn refused(error: Error) -> Refusal {
     error.refusal().unwrap()
 }

@@ -1,4 +1,5 @@
-//! Words about transactions. Operations follow behind ` & `, those for otherwise behind `else`.
+//! Story commands for transactions. ` & ` separates operations, and `else` starts the second
+//! branch.
 //!
 //! ```text
 //! transact if=absent:consent/c,alive:f & put consent/c value=yes & rotate f.0 & else & touch f.0
@@ -64,7 +65,7 @@ impl<S: Store> Story<S> {
         Operation::Transact(Box::new(Transact { compare, then, otherwise }))
     }
 
-    /// Remembers the tokens that a transaction handed out.
+    /// Records the tokens that a transaction issued.
     pub(super) fn learn_all(&mut self, it: &Transacted, words: &Words, command: &Command) {
         let (TransactionRun::Through(answers), Operation::Transact(operation)) =
             (&it.ran, &command.operation)

@@ -1,4 +1,4 @@
-//! Words of a story, and how answers are written.
+//! Parses story commands and formats their replies.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use jeton_core::reply::*;
 
 use super::T0;
 
-/// `verb noun name=value …`
+/// A parsed story command of the form `verb noun name=value …`.
 pub struct Words {
     verb: String,
     noun: String,
@@ -32,7 +32,7 @@ impl Words {
         Self { verb, noun, named, parts: parts.map(Self::new).collect() }
     }
 
-    /// What follows behind ` & `.
+    /// Returns the subcommands, each of which follows a ` & `.
     pub fn parts(&self) -> &[Self] {
         &self.parts
     }
@@ -53,13 +53,13 @@ impl Words {
         self.get(name).map(|text| text.parse().expect("a number"))
     }
 
-    /// `attributes=a:1,b:2`
+    /// Parses `attributes=a:1,b:2`.
     pub fn attributes(&self) -> Option<Vec<(Arc<str>, Arc<str>)>> {
         let pairs = self.get("attributes")?.split(',').map(|pair| pair.split_once(':').unwrap());
         Some(pairs.map(|(name, value)| (Arc::from(name), Arc::from(value))).collect())
     }
 
-    /// `cap=3:subject:evict`, `cap=1:client:deny`
+    /// Parses a cap such as `cap=3:subject:evict` or `cap=1:client:deny`.
     pub fn cap(&self) -> Option<FamilyCap> {
         let mut parts = self.get("cap")?.split(':');
         let max = parts.next()?.parse().expect("a number");
@@ -76,7 +76,7 @@ impl Words {
         Some(FamilyCap { max, scope, policy })
     }
 
-    /// What an access token says of itself; `issued=1m` is a minute after the beginning.
+    /// Parses the claims of an access token. `issued=1m` means one minute after `T0`.
     pub fn claims(&self, family: fn(&str) -> [u8; 16]) -> AccessClaims {
         AccessClaims {
             jti: self.get("jti").map(|name| Jti::new(name).unwrap()),
@@ -110,7 +110,7 @@ impl Words {
 const UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// `+5s`, `10m`, `250ms`
+/// Parses a duration such as `+5s`, `10m` or `250ms`.
 pub fn span(text: &str) -> DurationMs {
     let text = text.trim_start_matches('+');
     let digits = text.trim_end_matches(char::is_alphabetic);
@@ -119,12 +119,12 @@ pub fn span(text: &str) -> DurationMs {
     DurationMs(digits.parse::<u64>().expect("a number") * ms)
 }
 
-/// `grace=30s`, `until=used`, both or neither.
+/// Parses the optional `grace=30s` and `until=used`.
 pub fn grace(words: &Words) -> Option<Grace> {
     Grace::of(words.get("grace").map(span), words.get("until").is_some())
 }
 
-/// `3.1`: entry and place.
+/// Parses a position such as `3.1`: the log index and the offset within the entry.
 pub fn position(text: &str) -> Position {
     let (index, place) = text.split_once('.').expect("index.place");
     Position::new(0, LogIndex(index.parse().unwrap()), place.parse().unwrap())

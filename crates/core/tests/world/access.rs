@@ -1,4 +1,4 @@
-//! What the world asks of access tokens.
+//! Access token checks and status lists in the model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use jeton_core::{read, tracked};
 use super::{ModelFamily, Step, World, name, tenant_id};
 
 impl ModelFamily {
-    /// What an access token of this family says of itself.
+    /// Returns the claims of this family's newest access token.
     pub(super) fn claims(&self, family: Option<FamilyId>) -> AccessClaims {
         let (subject, client, device) = &self.who;
         AccessClaims {
@@ -30,14 +30,14 @@ impl ModelFamily {
 }
 
 impl World {
-    /// Whether an access token may be used.
+    /// Checks whether an access token is active.
     pub(super) fn access(&self, tenant: u8, claims: AccessClaims) -> Access {
         let tenant = tenant_id(tenant);
         let answers = read::check_access(&self.tables, self.now, &tenant, &[claims]);
         answers.unwrap()[0]
     }
 
-    /// What is answered of all access tokens: with and without their family.
+    /// Checks all access tokens, both with and without their family claim.
     pub fn accesses(&self) -> Vec<Access> {
         let claims = self.known.iter().flat_map(|((tenant, family), known)| {
             [(*tenant, known.claims(Some(*family))), (*tenant, known.claims(None))]
@@ -51,16 +51,16 @@ impl World {
     }
 }
 
-/// Access tokens with places in the lists of both tenants, and those lists: the first of older
-/// releases, and the first with a secret order.
+/// The status lists of both tenants. Each tenant has two: the first sequential list of older
+/// releases, and the first shuffled list.
 pub struct Lists {
     lists: [[StatusList; 2]; 2],
-    /// When each token was made, by its family: one that was rotated has another.
+    /// The issue position of each family's last tracked token. A rotation changes it.
     made: BTreeMap<(u8, FamilyId), Position>,
 }
 
 impl Lists {
-    /// Both tenants have an issuer that signs.
+    /// Configures an issuer for both tenants and creates their empty lists.
     pub fn new(world: &mut World) -> Self {
         world.maintain(Operation::RaiseLevel(Level::OF_KEYS));
         for tenant in 0..2 {
@@ -80,7 +80,8 @@ impl Lists {
         Self { lists, made: BTreeMap::new() }
     }
 
-    /// Gives new tokens their places: of each family, and of what it hangs on without it.
+    /// Tracks new access tokens for each created or rotated family, with and without the family
+    /// claim.
     pub fn track(&mut self, world: &mut World) {
         let known = world.known.iter();
         let new: Vec<_> = known
@@ -103,7 +104,7 @@ impl Lists {
         }
     }
 
-    /// Each bit is what a caller that checks the token gets as answer.
+    /// Asserts that each token's status bit agrees with `CheckAccess`.
     pub fn check(&mut self, world: &World) {
         for (tenant, lists) in (0..).zip(&mut self.lists) {
             let id = tenant_id(tenant);

@@ -1,4 +1,4 @@
-//! Families as listings show them: what a cap promises, and what no sweep may change.
+//! Checks family listings in the model: caps are enforced, and sweeps change no listing.
 
 use jeton_core::command::*;
 use jeton_core::ids::*;
@@ -7,7 +7,7 @@ use jeton_core::reply::*;
 
 use super::{Step, World, name, tenant_id};
 
-/// Sometimes one family a subject, or a subject and client.
+/// For some steps, returns a cap of one family per subject, or per subject and client.
 pub(super) fn cap(step: &Step) -> Option<FamilyCap> {
     let scope = if step.back & 1 == 0 { CapScope::Subject } else { CapScope::SubjectClient };
     let policy = if step.back & 2 == 0 { CapPolicy::EvictOldest } else { CapPolicy::Deny };
@@ -15,7 +15,7 @@ pub(super) fn cap(step: &Step) -> Option<FamilyCap> {
 }
 
 impl World {
-    /// All that matches, walked in steps of `rows_max`.
+    /// Lists all matching families in pages of `rows_max`.
     pub fn listed(&self, tenant: u8, query: &FamilyQuery, rows_max: usize) -> Vec<FamilyId> {
         let mut after = None;
         let mut all = Vec::new();
@@ -31,7 +31,8 @@ impl World {
         }
     }
 
-    /// Listings by every root, with and without the dead, in steps of three sizes.
+    /// Lists families by every combination of roots, with and without ended families. Asserts that
+    /// three page sizes give the same result.
     pub fn listings(&self) -> Vec<Vec<FamilyId>> {
         let mut listings = Vec::new();
         for (tenant, who) in [(0, 0), (0, 3), (1, 0)] {
@@ -58,14 +59,15 @@ impl World {
         listings
     }
 
-    /// A listing is what was known to be made and reads as alive, by every root.
+    /// Asserts that each listing by subject and client contains exactly the model's active
+    /// families.
     pub fn check_listings(&self) {
         for tenant in [0, 1] {
             for who in 0..4 {
                 let subject = SubjectId::new(&name("subject", who, 1)).unwrap();
                 let client = ClientId::new(&name("client", who, 0)).unwrap();
-                let of = |(of, _): &(u8, FamilyId)| *of == tenant;
-                let known = self.known.keys().filter(|key| of(key)).map(|(_, family)| *family);
+                let keys = self.known.keys().filter(|key| key.0 == tenant);
+                let known = keys.map(|(_, family)| *family);
                 let mut alive: Vec<_> = known
                     .filter_map(|family| {
                         let view = read::family(&self.tables, self.now, &tenant_id(tenant), family);
@@ -83,12 +85,12 @@ impl World {
         }
     }
 
-    /// Never one more than the cap, and the evicted are dead.
+    /// Asserts that the cap is not exceeded, and marks evicted families as revoked in the model.
     pub(super) fn check_cap(&mut self, tenant: u8, command: &CreateFamily, reply: &Reply) {
         let Ok(Done::FamilyCreated(created)) = &reply.outcome else { return };
         for family in &created.evicted {
             let evicted = self.known.get_mut(&(tenant, *family)).unwrap();
-            assert_eq!(evicted.dead, None, "only what lives is evicted");
+            assert_eq!(evicted.dead, None, "only active families are evicted");
             evicted.dead = Some(reply.position);
         }
         let Some(cap) = command.cap else { return };

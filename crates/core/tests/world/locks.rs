@@ -1,5 +1,5 @@
-//! Locks in the small world, and what must hold of them: fences only grow, a hold ends before the
-//! next begins, and nobody is overtaken.
+//! The model of locks and its invariants: fences increase, leases never overlap, and waiters are
+//! served in order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,30 +15,31 @@ use super::{Step, What, World, name};
 
 const LOCKS: u8 = 2;
 
-/// A lock of a tenant.
+/// Identifies a lock by tenant and name.
 type Which = (TenantId, LockName);
 
-/// What replies and notices reported of a lock, and nothing else.
+/// The state of a lock, derived only from replies and notices.
 #[derive(Default)]
 struct ModelLock {
-    /// The newest grant that was reported.
+    /// The fence of the newest grant.
     last: Fence,
-    /// Who was granted it, while nothing says that it has ended.
+    /// The current lease with its expiry and TTL, unless it was reported as ended.
     held: Option<(LeaseName, LeaseMs, DurationMs)>,
-    /// Places that wait, and until when.
+    /// The deadline of each waiter, by queue position.
     waiting: BTreeMap<Position, LeaseMs>,
 }
 
 #[derive(Default)]
 pub struct Locks {
     known: BTreeMap<Which, ModelLock>,
-    /// What waits where.
+    /// The lock and holder of each waiter, by queue position.
     places: BTreeMap<Position, (Which, HolderId)>,
-    /// Requests that may be asked again or taken back.
+    /// Past acquire requests, which a step may retry or withdraw.
     requests: Vec<(LockName, RequestId)>,
 }
 
-/// A retry of these may change something: it counts from its own entry.
+/// Returns whether a retry of this lock operation may change the state, because it is evaluated at
+/// the time of its own entry.
 pub fn goes_on(operation: &Operation) -> bool {
     matches!(
         operation,
@@ -63,14 +64,14 @@ impl Locks {
         known.held = Some((lease, now.plus(granted.ttl), granted.ttl));
     }
 
-    /// Judges an entry's answers by what was answered before, and by nothing else.
+    /// Checks an entry's replies and notices against the earlier ones.
     pub fn check_entry(&mut self, entry: &Entry, said: (&[Reply], &[LeaseNotice]), meta: &Meta) {
         let now = meta.lease_clock;
         let [command] = &entry.commands[..] else { return };
         let reply = &said.0[0];
         let new = reply.position == meta.position;
         let tenant = command.tenant.clone();
-        // The reply reports what ends a hold; the notices report whom that lets in.
+        // The reply reports the end of a lease, and the notices report the next holder.
         match (&command.operation, &reply.outcome) {
             (Operation::Renew(operation), Ok(Done::Renewed { lost })) => {
                 for (place, lease) in (0..).zip(&operation.leases) {
@@ -93,7 +94,7 @@ impl Locks {
                 if let Some(known) =
                     self.known.get_mut(&(tenant.clone().unwrap(), operation.lock.clone()))
                 {
-                    // It may have been this one's: then it is over, and no promise is left.
+                    // The withdrawn request may have held the lease, which then has ended.
                     known.held = known.held.take().filter(|_| said.1.is_empty());
                 }
             }
@@ -179,7 +180,7 @@ impl World {
         }
     }
 
-    /// One holder gets a lock, and the others wait for it.
+    /// Acquires a lock and queues `others` waiters for it.
     pub fn queue_up(&mut self, others: usize) {
         let step = Step { what: What::Acquire, ..Step::calm() };
         for nth in 0..=others {
@@ -194,8 +195,7 @@ impl World {
         }
     }
 
-    /// The lock goes from hand to hand until nobody wants it any more: in the order in which they
-    /// came.
+    /// Releases the lock `times` times, and asserts that the waiters get it in arrival order.
     pub fn work_off(&mut self, times: usize) {
         let step = Step { what: What::Release, ..Step::calm() };
         let lock = LockName::new("long").unwrap();
@@ -218,7 +218,7 @@ impl World {
         }
     }
 
-    /// An entry without a look at every row: for many.
+    /// Applies a command without the full-table checks, which are too slow for long queues.
     fn enter_unchecked(&mut self, command: Command) {
         let index = LogIndex(self.log.last().map_or(1, |(index, _)| index + 1));
         let commands = vec![Arc::new(command)];

@@ -1,4 +1,4 @@
-//! What semantics §1 promises of every reply, checked from the replies and nothing else.
+//! Checks every reply against the guarantees of semantics §1, with a model built only from replies.
 
 use jeton_core::access::*;
 use jeton_core::command::*;
@@ -9,7 +9,7 @@ use jeton_core::reply::*;
 use super::{ModelFamily, Step, World, tenant_id};
 
 impl World {
-    /// The promises of semantics §1, from the replies and nothing else.
+    /// Checks a reply against the guarantees of semantics §1, and updates the model.
     pub(super) fn check_reply(&mut self, step: &Step, command: &Command, reply: &Reply) {
         let key = (step.tenant, self.family_id(step));
         let position = self.machine.meta().position;
@@ -86,18 +86,18 @@ impl World {
             let dead = family.0 == step.tenant && known.dead.is_some();
             let view = read::family(&self.tables, self.now, &tenant, family.1);
             let alive = view.is_ok_and(|view| view.dead.is_none());
-            assert!(!(dead && alive), "what was revoked stays so");
+            assert!(!(dead && alive), "a revoked family stays revoked");
             if family.0 == step.tenant {
                 let access = self.access(step.tenant, known.claims(Some(family.1)));
                 let seen = read::family(&self.tables, self.now, &tenant, family.1);
-                // What ended by the clock ends no access token before its time.
+                // The expiry of a family doesn't invalidate its access tokens.
                 let revoked = |by: &RevokedBy| by.position != Position(0);
                 let ended = matches!(seen.map(|view| view.dead),
                     Ok(Some(Refusal::Revoked(by) | Refusal::Suspended(by))) if revoked(&by));
                 let anew = |by: Denied| by.cause == RevocationCause::Reauthentication;
                 let older = matches!(access, Access::Denied(by) if anew(by));
                 let spared = access == Access::Active || !alive || older;
-                assert!(spared, "what lives is denied: {access:?}");
+                assert!(spared, "an active family's token is denied: {access:?}");
                 assert!(!ended || access != Access::Active, "access ends with the family");
             }
         }

@@ -1,5 +1,6 @@
-//! Records in the small world, and what must hold of them: each life is consumed at most once, and
-//! its tombstone is never written over; versions count changes; what was deleted or cut stays gone.
+//! The model of records and its invariants: each incarnation is consumed at most once and its
+//! tombstone is never overwritten, each change increments the version, and deleted records stay
+//! deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,19 +17,19 @@ const KEYS: u8 = 3;
 const CONSUME: u8 = 6;
 pub(super) const PUT: u8 = 7;
 
-/// What replies reported of a record, and nothing else.
+/// The state of a record, derived only from replies.
 #[derive(Default)]
 struct ModelRecord {
-    /// The version that was reported last, in this life of the record.
+    /// The last reported version of the record's current incarnation.
     version: u64,
-    /// Values that were handed out.
+    /// The values that were consumed.
     taken: BTreeSet<Bytes>,
 }
 
 #[derive(Default)]
 pub struct Records {
     known: BTreeMap<(TenantId, RecordKind, KeyDigest), ModelRecord>,
-    /// Proofs that were fresh, until their end.
+    /// The expiry time of each accepted proof.
     fresh: BTreeMap<(TenantId, KeyDigest), UnixMs>,
 }
 
@@ -36,7 +37,7 @@ pub(super) fn what() -> impl Strategy<Value = What> {
     prop_oneof![4 => Just(PUT), 3 => Just(CONSUME), 6 => 0..CONSUME].prop_map(What::Record)
 }
 
-/// What was found is looked for anew: it may be gone by then.
+/// Returns whether a retry may change the state. A retried lookup runs again and may now miss.
 pub(super) fn goes_on(operation: &Operation) -> bool {
     matches!(operation, Operation::LookUpRecord(_))
 }
@@ -124,7 +125,7 @@ impl World {
                     1 | 2 => PutWhen::Absent,
                     version => PutWhen::Version(u64::from(version) - 2),
                 },
-                // No two of them are alike, so that it shows who got which.
+                // Every value is unique, so a reply shows which write it returns.
                 value: Bytes::from(self.requests.to_be_bytes().to_vec()),
                 lifetime: Some(DurationMs(1 + 30_000 * u64::from(step.back))),
                 index: (step.who & 64 != 0).then(|| index(step)).into_iter().collect(),
@@ -143,7 +144,7 @@ impl World {
         }
     }
 
-    /// Judges a reply by what was replied before, and by nothing else.
+    /// Checks the reply to a record operation against the earlier replies.
     pub(super) fn check_record(&mut self, command: &Command, reply: &Reply) {
         let new = reply.position == self.machine.meta().position;
         let tenant = command.tenant.clone().unwrap();
@@ -192,7 +193,7 @@ impl World {
         settings.is_ok_and(|settings| settings.attempts.is_some())
     }
 
-    /// All records that reads show, by key and by index key.
+    /// Reads all records by key and by index key.
     pub fn records(&self) -> Vec<Result<RecordView, Refusal>> {
         let tables = &self.tables;
         let now = self.now;

@@ -1,4 +1,4 @@
-//! Sessions and suspensions in the small world: what may be asked, and what must hold then.
+//! The model of sessions and suspensions: their operations and invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,23 +9,23 @@ use jeton_core::reply::*;
 
 use super::{ModelFamily, Step, World, name, tenant_id};
 
-/// What the world knows of a session that exists or existed.
+/// The model of a current or former session.
 pub struct KnownSession {
     subject: String,
     device: Option<String>,
     origin: Position,
-    /// Whatever killed it, the clock left out.
+    /// Whether the session was revoked. Expiry doesn't count.
     dead: bool,
 }
 
-/// All that is known of sessions and suspensions.
+/// The model of all sessions and suspensions.
 #[derive(Default)]
 pub struct Sessions {
     known: BTreeMap<(u8, SessionId), KnownSession>,
     suspended: BTreeSet<(u8, String)>,
 }
 
-/// Two sessions a subject.
+/// Returns the id of the step's session. Each subject has two sessions.
 pub fn session_id(step: &Step) -> SessionId {
     SessionId::new(&format!("s{}-{}", (step.who >> 1) % 2, step.family)).unwrap()
 }
@@ -39,7 +39,7 @@ fn suspendable(step: &Step, family: FamilyId) -> Suspendable {
     }
 }
 
-/// What can be asked about sessions.
+/// An operation on sessions or suspensions.
 #[derive(Debug, Clone, Copy)]
 pub enum Ask {
     Create,
@@ -91,7 +91,7 @@ fn suspension(what: &Suspendable) -> String {
 }
 
 impl World {
-    /// The promises about sessions and suspensions, from the replies and nothing else.
+    /// Checks a reply against the invariants of sessions and suspensions, and updates the model.
     pub(super) fn check_sessions(&mut self, step: &Step, command: &Command, reply: &Reply) {
         let tenant = step.tenant;
         let position = self.machine.meta().position;
@@ -122,7 +122,7 @@ impl World {
             (Operation::Resume(operation), Ok(_)) if fresh => {
                 self.sessions.suspended.remove(&(tenant, suspension(&operation.what)));
             }
-            // Made anew after the first one was forgotten: nobody has suspended this one.
+            // A recreated family doesn't inherit the suspension of the removed one.
             (Operation::CreateFamily(operation), Ok(_)) if fresh => {
                 let what = Suspendable::Family(operation.family);
                 self.sessions.suspended.remove(&(tenant, suspension(&what)));
@@ -140,12 +140,12 @@ impl World {
             let subject = Some(known.subject.as_str());
             let dead = known.dead;
             let suspended = self.is_suspended(tenant, subject, None, None);
-            assert!(!(alive && (dead || suspended)), "what was ended stays so");
+            assert!(!(alive && (dead || suspended)), "an ended or suspended session is active");
         }
         for ((_, family), known) in self.known.iter().filter(|(key, _)| key.0 == tenant) {
             let view = read::family(&self.tables, self.now, &id, *family);
             let alive = view.is_ok_and(|view| view.dead.is_none());
-            assert!(!(alive && self.holds(tenant, *family, known)), "what is suspended is dead");
+            assert!(!(alive && self.holds(tenant, *family, known)), "active though suspended");
             let Some(session) = &known.session else { continue };
             let view = read::session(&self.tables, self.now, &id, session);
             let bound = view.is_ok_and(|view| view.dead.is_none());
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    /// Whether something suspends a family.
+    /// Returns whether the family or one of its roots is suspended.
     fn holds(&self, tenant: u8, family: FamilyId, known: &ModelFamily) -> bool {
         let (subject, client, _) = &known.who;
         self.is_suspended(tenant, Some(subject), Some(client), Some(family))
@@ -176,7 +176,7 @@ impl World {
         roots.any(|what| self.sessions.suspended.contains(&(tenant, suspension(&what))))
     }
 
-    /// The origin that a family bound to `session` has at most.
+    /// Returns the session's origin, which is the upper bound for the origins of its families.
     pub(super) fn origin_of(&self, tenant: u8, session: Option<&SessionId>) -> Option<Position> {
         let known = &self.sessions.known[&(tenant, session?.clone())];
         assert!(!known.dead, "nothing is made from a dead session");
@@ -208,7 +208,7 @@ impl World {
         }
     }
 
-    /// Kills older sessions that match, and what is bound to them.
+    /// Revokes the matching sessions that began before `position`, and their families.
     fn cut_sessions(&mut self, of: u8, position: Position, hit: impl Fn(&KnownSession) -> bool) {
         let mut cut = Vec::new();
         for ((tenant, session), known) in &mut self.sessions.known {
@@ -220,7 +220,7 @@ impl World {
         cut.iter().for_each(|session| self.kill_bound(of, session, position));
     }
 
-    /// What a cutoff kills of sessions.
+    /// Applies a cutoff to the model's sessions.
     pub(super) fn cut_where(&mut self, tenant: u8, operation: &Criteria, position: Position) {
         if operation.client.is_some() || operation.session.is_some() {
             return;
@@ -234,7 +234,7 @@ impl World {
         });
     }
 
-    /// All that reads show of sessions, page by page.
+    /// Returns the formatted results of all session reads and listings.
     pub fn session_views(&self) -> Vec<String> {
         let mut seen = Vec::new();
         for (tenant, session) in self.sessions.known.keys() {

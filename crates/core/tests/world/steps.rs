@@ -1,4 +1,4 @@
-//! What may happen in the small world, and how often.
+//! Proptest strategies that generate weighted random steps for the model.
 
 use proptest::prelude::*;
 
@@ -7,23 +7,24 @@ use super::sessions::Ask;
 
 const FAMILIES: u8 = 2;
 
-/// One thing that happens. Numbers are reduced to what there is.
+/// One random step of a history. Its numbers are reduced modulo the available choices.
 #[derive(Debug, Clone)]
 pub struct Step {
     pub what: What,
     pub tenant: u8,
     pub family: u8,
-    /// Names of subject, client, device, binding, address.
+    /// Bits that select the subject, client, device, binding and address.
     pub who: u8,
-    /// Presented generation, counted back from the head; the last one is beyond it.
+    /// Selects the presented generation, counting back from the head and wrapping to an unissued
+    /// one. Other actions use it to vary their options.
     pub back: u8,
-    /// Time that passes before, in ms.
+    /// The delay before the step, in ms.
     pub pause: u64,
-    /// How long the request was on its way, in ms.
+    /// The request's age on arrival, in ms.
     pub age: u64,
-    /// A name of its own, or one out of few.
+    /// One of a few shared request ids, or `None` for a unique id.
     pub name: Option<u8>,
-    /// The same command once more, after this time.
+    /// If set, the command is retried after this many ms.
     pub again: Option<u64>,
 }
 
@@ -53,12 +54,13 @@ pub enum What {
 }
 
 impl Step {
-    /// Whether it means the same for tokens of both kinds: opaque ones have no key to leak.
+    /// Returns whether the step has the same effect on native and opaque tokens. Opaque tokens have
+    /// no key that could be compromised.
     pub fn is_of_both_kinds(&self) -> bool {
         !matches!(self.what, What::Compromise)
     }
 
-    /// A tenant without a rotation limit and a family in it, when nothing else happens.
+    /// Returns a step that creates the first family of the first tenant, without delays or retries.
     pub fn calm() -> Self {
         let what = What::Create;
         let tenant = 0;
@@ -117,12 +119,12 @@ pub fn steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_of(what(), max)
 }
 
-/// Steps that are all about locks.
+/// Generates steps on locks, mixed with steps on sessions.
 pub fn lock_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_of(lock_what(), max)
 }
 
-/// Steps that are mostly about records.
+/// Generates steps that mostly operate on records.
 pub fn record_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     let what = prop_oneof![
         12 => records::what(),
@@ -135,7 +137,7 @@ pub fn record_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_of(what, max)
 }
 
-/// Steps that can be part of a transaction, mostly.
+/// Generates steps of which most can be part of a transaction.
 pub fn part_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     let what = prop_oneof![
         4 => Just(What::Create),

@@ -1,4 +1,4 @@
-//! Transactions in the small world, and what is left of those that were stopped.
+//! Builds transactions for the model, and inspects the state that aborted transactions leave.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use jeton_core::reply::*;
 
 use super::{Step, World};
 
-/// First byte of the rows that remember replies.
+/// The key prefix of cached replies.
 const REPLY: u8 = 0x41;
-/// First byte of what is due; the row that is meant follows behind its time.
+/// The key prefix of the expiry index. In such a key, the target row's key follows the timestamp.
 const DUE: u8 = 0x42;
 
 impl World {
-    /// The operations of these steps, as far as they can be part of a transaction.
+    /// Returns those operations of the steps that a transaction may contain.
     pub fn parts(&mut self, steps: &[Step]) -> Vec<Part> {
         let operations = steps.iter().map(|step| self.operation(step)).collect::<Vec<_>>();
         let parts = operations.into_iter().zip(0_u64..).filter_map(|(operation, at)| {
             let mut part = Part::try_from(operation).ok()?;
-            // No step was done between them: what is new must be so all the same.
+            // No step runs between the parts, so their new digests would otherwise be equal.
             match &mut part {
                 Part::Rotate(operation) => operation.successor.0[8] ^= at as u8,
                 Part::CreateFamily(operation) => operation.digest.0[8] ^= at as u8,
@@ -31,14 +31,14 @@ impl World {
         parts.collect()
     }
 
-    /// A transaction of these operations, as a command of its own.
+    /// Builds a transaction command. Its `otherwise` branch is the first operation of `then`.
     pub fn transaction(&mut self, compare: Vec<Comparison>, then: Vec<Part>) -> Arc<Command> {
         let otherwise = then.iter().take(1).cloned().collect();
         let operation = Operation::Transact(Box::new(Transact { compare, then, otherwise }));
         Arc::new(self.command(&Step::calm(), operation))
     }
 
-    /// What must hold, in all variations, of what these steps name.
+    /// Derives comparisons of every type from the objects that the steps refer to.
     pub fn comparisons(&mut self, steps: &[Step]) -> Vec<Comparison> {
         let operations = steps.iter().map(|step| self.operation(step)).collect::<Vec<_>>();
         let compared = operations.into_iter().filter_map(|operation| {
@@ -68,7 +68,7 @@ impl World {
         compared.collect()
     }
 
-    /// Applies commands in one entry: their replies, and the events.
+    /// Applies commands in one entry, and returns their replies and events.
     pub fn apply(&mut self, commands: Vec<Arc<Command>>) -> (Vec<Reply>, Vec<Event>) {
         let replies = self.said.replies.len();
         let events = self.said.events.len();
@@ -76,24 +76,25 @@ impl World {
         (self.said.replies[replies..].to_vec(), self.said.events[events..].to_vec())
     }
 
-    /// An operation of a transaction as a command of its own, under the transaction's name.
+    /// Converts a part of a transaction to a standalone command with the transaction's request id.
     pub fn alone(command: &Command, part: &Part) -> Arc<Command> {
         Arc::new(Command { operation: part.clone().into(), ..command.clone() })
     }
 
-    /// The same, under a name of its own.
+    /// Converts a part of a transaction to a standalone command with a new request id.
     pub fn named_alone(&mut self, part: &Part) -> Arc<Command> {
         Arc::new(self.command(&Step::calm(), part.clone().into()))
     }
 
-    /// All rows but those that remember replies.
+    /// Returns all rows except for the reply cache.
     pub fn rows_without_replies(&self) -> BTreeMap<Bytes, Bytes> {
         let remembers = |key: &[u8]| key[0] == REPLY || (key[0] == DUE && key[11] == REPLY);
         let rows = self.tables.rows().filter(|(key, _)| !remembers(key));
         rows.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    /// The versions and values of all records, and the states of all families, without positions.
+    /// Returns the versions and values of all records and the states of all families, without
+    /// positions.
     pub fn shown(&self) -> Vec<String> {
         let records = self.records().into_iter().map(|found| {
             let found = found.map(|it| (it.value, it.version, it.consumed_at, it.family));

@@ -1,8 +1,7 @@
-//! A disk for one node: a file system in a file. Its power can be cut, it can be full, and it can
-//! stand still.
+//! A loop-mounted file system for one node, which can lose power, fill up or stall.
 //!
-//! This process must have mounts of its own ([`Plan::isolated`]), so they disappear with its last
-//! process, even after a crash.
+//! This process must have a private mount namespace ([`Plan::isolated`]), so that the mounts
+//! disappear when the namespace's last process exits, even after a crash.
 //!
 //! [`Plan::isolated`]: super::Plan::isolated
 
@@ -17,18 +16,18 @@ use rustix::io::Errno;
 
 use super::tool::{ToolFailed, run};
 
-/// Size of a disk. Its file has holes, so it takes only what the node writes.
+/// The size of a disk. The image is a sparse file, so it uses only the space that the node writes.
 const BYTES: u64 = 2 << 30;
-/// The smallest piece that file systems allocate.
+/// The allocation unit of the file systems.
 const BLOCK_BYTES: u64 = 4_096;
-/// Bytes that are written and not synced before the power is cut.
+/// The number of bytes written without fsync before a power cut.
 const UNSYNCED_BYTES: u64 = 1 << 20;
-/// How often a disk that is still in use is unmounted again, and the time between.
+/// The number of unmount retries for a busy disk, and the delay between them.
 const BUSY_TRIES: u32 = 200;
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
-/// `FS_IOC_SHUTDOWN` of linux/fs.h, without a flush of the journal. Safe Rust has no such call. The
-/// proof is written right before it, because the kernel may sync a disk at any time.
+/// A Perl script that calls `FS_IOC_SHUTDOWN` (linux/fs.h) without flushing the journal, which safe
+/// Rust can't do. It writes the marker file right before, because the kernel may sync at any time.
 const CUT_POWER: &str = r#"
 my ($root, $bytes) = @ARGV;
 open(my $disk, "<", $root) or die "$!\n";
@@ -38,8 +37,8 @@ syswrite($proof, "1" x $bytes) == $bytes or die "can't write: $!\n";
 ioctl($disk, 0x8004587d, $without_flush) or die "FS_IOC_SHUTDOWN: $!\n";
 "#;
 
-/// Freezes the file system of its standard input 8 times for 0.3 s. Nothing but SIGKILL ends it in
-/// between, because a frozen file system can't be removed.
+/// A shell script that freezes the file system of its standard input 8 times for 0.3 s. It ignores
+/// termination signals other than SIGKILL, because a frozen file system can't be removed.
 const STAND_STILL: &str = r#"
 trap "" HUP INT QUIT TERM
 for _ in 1 2 3 4 5 6 7 8; do
@@ -57,8 +56,8 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Creates a disk and mounts it on `dir/disk-N`. Every second one has xfs where that exists,
-    /// all others ext4.
+    /// Creates a disk and mounts it on `dir/disk-N`. Even-numbered disks use xfs if it is
+    /// available, and all others use ext4.
     pub fn new(dir: &Path, number: usize) -> Result<Self> {
         let mounted = dir.join(format!("disk-{number}"));
         let image = mounted.with_extension("image");
@@ -73,7 +72,7 @@ impl Disk {
         Ok(disk)
     }
 
-    /// The directory for the node's data.
+    /// Returns the node's data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.mounted.join("data")
     }
@@ -102,8 +101,8 @@ impl Disk {
         file.with_context(|| format!("can't open {}", path.display()))
     }
 
-    /// Cuts the power: every later write fails, and what was not synced is lost. The node must be
-    /// stopped, because otherwise it syncs the proof, too.
+    /// Simulates a power cut: later writes fail, and data without fsync is lost. The node must be
+    /// paused, or its next fsync would persist the marker file, too.
     pub fn cut_power(&self) -> Result<()> {
         Ok(run("perl", &[&"-e", &CUT_POWER, &self.mounted, &UNSYNCED_BYTES.to_string()], "")?)
     }
@@ -117,7 +116,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Fills the disk until not one block is left.
+    /// Fills the disk until no block is free.
     pub fn fill(&self) -> Result<()> {
         let file = self.open("ballast")?;
         let mut bytes = 0;
@@ -134,19 +133,20 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes room again. Without the sync, a power cut would bring the ballast back for good.
+    /// Truncates the ballast file. Without the fsync, a power cut would restore the ballast
+    /// permanently.
     pub fn make_room(&self) -> Result<()> {
         self.open("ballast")?.sync_all().context("can't sync an emptied file")
     }
 
-    /// Makes the disk stand still again and again, for 2.4 s in all: syncs wait meanwhile.
+    /// Stalls the disk repeatedly, for 2.4 s in total. Calls to fsync block during a stall.
     pub async fn stand_still(&self) -> Result<()> {
-        // The open directory is of this file system, whatever is unmounted later.
-        #[allow(clippy::disallowed_methods)] // this is no file of a node
+        // The open directory keeps referring to this file system, even after an unmount.
+        #[allow(clippy::disallowed_methods)] // this is not a node's file
         let disk = File::open(&self.mounted).context("can't open a disk")?;
         let mut shell = tokio::process::Command::new("sh");
         shell.args(["-c", STAND_STILL]).stdin(disk).stdout(Stdio::null()).stderr(Stdio::piped());
-        // Signals of the terminal, and SIGKILL to this process's group, don't reach it.
+        // In its own process group, the script gets no signals from the terminal or for our group.
         let ended = shell.process_group(0).output().await.context("can't start sh")?;
         let words = String::from_utf8_lossy(&ended.stderr).into_owned();
         ensure!(ended.status.success(), ToolFailed::new(&format!("fsfreeze: {}", words.trim())));
@@ -155,7 +155,7 @@ impl Disk {
 }
 
 impl Drop for Disk {
-    /// Unmounts it, so that its directory can be removed.
+    /// Unmounts the disk, so that its directory can be removed.
     fn drop(&mut self) {
         let _ = self.unmount();
     }

@@ -1,8 +1,8 @@
-//! What a run leaves behind if a promise was broken, or if it is asked to.
+//! The files that a run saves after a violation, or on request.
 //!
 //! ```text
-//! violations.txt   each broken promise, with its operations
-//! faults.txt       when each fault began and had ended
+//! violations.txt   each violation, with its operations
+//! faults.txt       when each fault started and ended
 //! history.txt      all operations on families, codes and locks
 //! node-1/log, …    the output of each node, over all its restarts
 //! ```
@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use crate::history::History;
 use crate::scratch::Scratch;
 
-/// What happened in a run.
+/// The violations, fault timeline and operation history of a run.
 pub(super) struct Evidence<'e> {
     pub violations: &'e [String],
     pub faults: &'e [String],
@@ -24,7 +24,7 @@ pub(super) struct Evidence<'e> {
 }
 
 impl Evidence<'_> {
-    /// Writes it into the directory of the run, beside the nodes' logs.
+    /// Writes the evidence into the run's directory, next to the nodes' logs.
     pub fn write(&self, dir: &Path) -> Result<()> {
         let write = |name: &str, text: &dyn Fn(&mut BufWriter<File>) -> io::Result<()>| {
             let path = dir.join(name);
@@ -39,8 +39,8 @@ impl Evidence<'_> {
         write("history.txt", &|to| self.history.write(to))
     }
 
-    /// Writes it into `kept`, which then stays, with copies of the logs in the directory of the
-    /// run. The nodes' disks may have gigabytes, so they are not copied.
+    /// Writes the evidence into `destination`, copies the nodes' logs from `run`, and makes
+    /// `destination` permanent. The nodes' disks may hold gigabytes, so they are not copied.
     pub fn keep_in(&self, kept: Scratch, run: &Path, nodes: &[&str]) -> Result<PathBuf> {
         self.write(kept.path())?;
         for node in nodes {

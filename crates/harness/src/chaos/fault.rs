@@ -1,4 +1,4 @@
-//! What can happen to nodes, and what each fault needs.
+//! The kinds of faults and their requirements.
 
 use std::fmt;
 
@@ -7,43 +7,44 @@ use std::fmt;
 pub enum Fault {
     /// SIGKILL to the leader, to any node, or to all at once.
     Kill,
-    /// Nodes stand still, and go on as if no time had passed.
+    /// Nodes are paused with SIGSTOP, and later resumed.
     Pause,
-    /// No majority runs for longer than the grace of logins that are being refreshed.
+    /// The cluster loses its quorum for longer than the grace of the logins that are being
+    /// refreshed.
     Outage,
-    /// A node's clock is up to a day wrong.
+    /// A node's clock is skewed by up to a day.
     Clock,
     /// A node loses its disk, and is replaced by a new member.
     Member,
     /// Bits flip in the files of a stopped node, one after the other.
     Bit,
-    /// A node of an older release becomes one of this build.
+    /// A node is upgraded from an older release to this build.
     Upgrade,
     /// Links between nodes are cut: in both directions or one, for one node, half of them, or some
     /// pairs.
     Partition,
-    /// Disks have no block left.
+    /// Disks run out of space.
     FullDisk,
-    /// A disk stalls again and again.
+    /// A disk stalls repeatedly.
     SlowDisk,
-    /// One node loses power, or all at once: their disks lose what was not synced.
+    /// One node or all nodes lose power, and with it all data that was not fsynced.
     Power,
 }
 
-/// What a fault needs.
+/// A resource that a fault requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Needs {
     Nothing,
     /// The binary of an older release.
     Release,
-    /// Networks of the nodes' own.
+    /// A network namespace for each node.
     Network,
-    /// Disks of the nodes' own.
+    /// A separate disk for each node.
     Disks,
 }
 
 impl Fault {
-    /// All kinds.
+    /// All kinds of faults.
     pub const ALL: [Self; 11] = [
         Self::Kill,
         Self::Pause,
@@ -58,7 +59,7 @@ impl Fault {
         Self::Power,
     ];
 
-    /// Its name on the command line and in results.
+    /// Returns the fault's name on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -75,10 +76,10 @@ impl Fault {
         }
     }
 
-    /// The fault with this name.
+    /// Parses the name of a fault.
     ///
     /// # Errors
-    /// If there is none: a message with all names.
+    /// Fails for an unknown name, with a message that lists the valid names.
     pub fn named(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|fault| fault.name() == name).ok_or_else(|| {
             let names = Self::ALL.map(Self::name).join(", ");

@@ -1,8 +1,8 @@
-//! Makes faults, proves that each took effect, and ends them.
+//! Injects faults, verifies that each took effect, and heals them.
 //!
-//! To add one: a variant of [`Fault`], and a function here that [`Injector::inject`] calls. It
-//! returns when all nodes serve again. Its proof must come from the system, not from the attempt:
-//! a process that has ended, packets that were lost, a disk without a free block.
+//! To add a fault, add a variant to [`Fault`] and a function here that [`Injector::inject`] calls.
+//! The function returns when all nodes are ready again. Its proof must be an observed effect, such
+//! as an exited process, lost packets or a full disk.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -29,10 +29,10 @@ use crate::outage_logins::OutageLogins;
 use crate::recorder::Recorder;
 use crate::workload::TENANTS;
 
-/// Time limit for a cluster to heal.
+/// Timeout for the cluster to recover from a fault.
 pub(super) const HEALED_WITHIN: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(25);
-/// How wrong a clock is set, in milliseconds. Beyond 2 s a node doesn't serve.
+/// The clock offsets to inject, in milliseconds. A node with more than 2 s of skew stops serving.
 const CLOCK_OFFSETS_MS: [i64; 6] = [1_000, -1_500, 60_000, -600_000, 86_400_000, -86_400_000];
 /// Time for all threads of a process to stop after SIGSTOP.
 const STOPPED_AFTER: Duration = Duration::from_millis(50);
@@ -40,18 +40,18 @@ const STOPPED_AFTER: Duration = Duration::from_millis(50);
 const OUTAGE_GRACE: Duration = Duration::from_secs(8);
 /// The unit in which the time with successful writes is counted.
 const SERVING_STEP: Duration = Duration::from_millis(500);
-/// Bits that flip one after the other.
+/// The number of bits that one fault flips in sequence.
 const BITS: u64 = 10;
-/// Lines of the log of a node that has ended.
+/// The number of log lines to report for a node that has exited.
 const LOG_LINES: usize = 12;
 
 /// A fault that took effect.
 pub(super) struct Done {
-    /// How often.
+    /// The number of injections.
     pub times: u64,
-    /// The nodes concerned.
+    /// The affected nodes.
     pub nodes: Vec<usize>,
-    /// What proves it.
+    /// A description of the observed effect.
     pub proof: String,
 }
 
@@ -61,7 +61,7 @@ impl Done {
     }
 }
 
-/// Makes faults in one cluster.
+/// Injects faults into one cluster.
 pub(super) struct Injector<'r> {
     pub binary: &'r Path,
     pub machines: &'r Machines,
@@ -72,7 +72,7 @@ pub(super) struct Injector<'r> {
 }
 
 impl Injector<'_> {
-    /// Makes a fault and ends it. Returns when all nodes serve again.
+    /// Injects a fault and heals it. Returns when all nodes are ready again.
     pub async fn inject(&mut self, fault: Fault, cluster: &mut Cluster) -> Result<Done> {
         match fault {
             Fault::Kill => self.kill(cluster).await,
@@ -176,8 +176,9 @@ impl Injector<'_> {
         Ok(Done::on(vec![node], format!("member {id} is now member {new}")))
     }
 
-    /// Flips one bit after the other, and checks that `jeton inspect` reports each. Then starts the
-    /// node with the last one. It must repair itself, or refuse to start; then it is replaced.
+    /// Flips one bit at a time, and checks that `jeton inspect` reports each. Then starts the node
+    /// with the last bit flipped. The node must repair itself or refuse to start, in which case it
+    /// is replaced.
     async fn flip_bit(&mut self, cluster: &mut Cluster) -> Result<Done> {
         let node = self.one(cluster);
         let id = id_of(cluster, node).await?;
@@ -194,7 +195,7 @@ impl Injector<'_> {
             if bits == BITS || !is_reported {
                 break flipped;
             }
-            // Back to what it was.
+            // Restore the bit.
             flipped.flip()?;
         };
         let place = flipped.to_string();
@@ -249,7 +250,7 @@ impl Injector<'_> {
                     ("in a ring", Box::new(is_far))
                 }
                 _ => {
-                    // Two followers may have nothing to say to each other.
+                    // Include the leader, because two followers may exchange no packets.
                     let next = if one == leader { (one + 1) % count } else { leader };
                     let is_pair = move |a, b| (a == one && b == next) || (a == next && b == one);
                     ("without its neighbour", Box::new(is_pair))
@@ -316,7 +317,7 @@ impl Injector<'_> {
         }
     }
 
-    /// The leader, any node, or all.
+    /// Randomly chooses the leader, any one node, or all nodes.
     async fn some(&mut self, cluster: &Cluster) -> Result<Vec<usize>> {
         match self.rng.random_range(0..3) {
             0 => Ok(vec![cluster.leader(HEALED_WITHIN).await?]),
@@ -324,14 +325,14 @@ impl Injector<'_> {
         }
     }
 
-    /// Lets a fault last for so many milliseconds.
+    /// Sleeps for a random number of milliseconds in the range, and returns that number.
     async fn hold(&mut self, milliseconds: std::ops::Range<u64>) -> u64 {
         let time = self.rng.random_range(milliseconds);
         sleep(Duration::from_millis(time)).await;
         time
     }
 
-    /// Starts killed nodes again.
+    /// Restarts killed nodes and waits until all nodes are ready.
     async fn start(&self, cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
         self.recorder.gap_start();
         for node in nodes {
@@ -340,7 +341,7 @@ impl Injector<'_> {
         self.serve(cluster).await
     }
 
-    /// Waits until all nodes serve.
+    /// Waits until all nodes are ready.
     async fn serve(&self, cluster: &mut Cluster) -> Result<()> {
         let deadline = Instant::now() + HEALED_WITHIN;
         for node in 0..cluster.len() {
@@ -360,8 +361,8 @@ impl Injector<'_> {
         Ok(())
     }
 
-    /// Lets callers work for a moment. Returns the longest time without a write since the last
-    /// fault ended, or longer ones from before.
+    /// Lets the callers run briefly without faults. Returns the longest gap between writes since
+    /// the last fault ended, or an earlier gap if that was longer.
     pub async fn rest(&mut self, cluster: &mut Cluster) -> Result<Duration> {
         self.wait_for_write().await?;
         self.hold(500..1_500).await;
@@ -376,7 +377,7 @@ impl Injector<'_> {
     }
 }
 
-/// Ends nodes by SIGKILL. One that had ended before is a violation.
+/// Kills nodes with SIGKILL. Fails if a node had already exited, which is a violation.
 async fn kill(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
     let ended = cluster.kill_together(nodes).await?;
     let crashed = ended.iter().find(|status| status.signal().is_none());
@@ -389,21 +390,21 @@ async fn id_of(cluster: &Cluster, node: usize) -> Result<u64> {
     loop {
         match cluster.status(node).await {
             Ok(status) => return Ok(status.node_id),
-            // A busy node may not answer in time.
+            // A busy node may not respond in time.
             Err(error) if Instant::now() > deadline => return Err(error),
             Err(_) => sleep(POLL).await,
         }
     }
 }
 
-/// What the next start of a node would find wrong with its directory.
+/// Runs `jeton inspect` and returns the problems that the node would find at its next start.
 async fn inspect(binary: &Path, data: &Path) -> Result<Vec<Value>> {
     let mut command = tokio::process::Command::new(binary);
     let output = command.arg("inspect").arg(data).args(["-o", "json"]).output().await?;
     let Ok(answer) = serde_json::from_slice::<Value>(&output.stdout) else {
         let words = String::from_utf8_lossy(&output.stderr);
         ensure!(matches!(output.status.code(), Some(0..=3)), "jeton inspect crashed: {words}");
-        // It can't be opened at all.
+        // The data directory can't be opened at all.
         return Ok(vec![String::from_utf8_lossy(&output.stderr).into()]);
     };
     Ok(["problems", "notes"].map(|words| answer[words].clone()).into())
@@ -424,15 +425,15 @@ impl std::fmt::Display for Bit {
 }
 
 impl Bit {
-    /// Chooses one. It spares what the next start may not read: zeros, which may be free room,
-    /// unfinished files, and files of the state that the newest base file replaces.
+    /// Chooses a random bit. Skips data that the next start may not read: zero bytes, which may be
+    /// free space, temporary files, and state files that the newest base file supersedes.
     fn choose(data: &Path, rng: &mut StdRng) -> Result<Self> {
         let list = |part: &str| -> Result<Vec<PathBuf>> {
             let entries = std::fs::read_dir(data.join(part)).context("can't list a directory")?;
             let paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
             Ok(paths.into_iter().filter(|path| path.extension() != Some("tmp".as_ref())).collect())
         };
-        // `base-INDEX` or `redo-INDEX`, with equally many digits.
+        // The names are `base-INDEX` or `redo-INDEX`, with a fixed number of digits.
         let name = |path: &PathBuf| Some(path.file_name()?.to_str()?.to_owned());
         let index = |path: &PathBuf| Some(name(path)?.split_once('-')?.1.to_owned());
         let state = list("state")?;
@@ -459,7 +460,7 @@ impl Bit {
         bail!("{} has no data", data.display())
     }
 
-    /// Flips it, or flips it back.
+    /// Flips the bit. A second call restores it.
     fn flip(&self) -> Result<()> {
         let file = OpenOptions::new().read(true).write(true).open(&self.file)?;
         let mut byte = [0];

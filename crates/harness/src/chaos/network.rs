@@ -1,4 +1,4 @@
-//! A network of its own for each node, on one switch. Each link can be cut in each direction.
+//! A network namespace for each node, all on one switch. Each link can be cut in each direction.
 //!
 //! ```text
 //! callers ── switch ─┬─ node-1  10.7.0.1
@@ -9,8 +9,8 @@
 //! A sender behind a cut link gets no error, as with a broken cable: its packets go to the switch
 //! itself, which counts and drops them. Callers always reach all nodes.
 //!
-//! This process must have a network and mounts of its own ([`Plan::isolated`]), so everything here
-//! disappears with its last process, even after a crash.
+//! This process must have private network and mount namespaces ([`Plan::isolated`]), so that
+//! everything here disappears when their last process exits, even after a crash.
 //!
 //! [`Plan::isolated`]: super::Plan::isolated
 
@@ -23,16 +23,16 @@ use anyhow::{Context, Result};
 
 use super::tool::{ToolFailed, run};
 
-/// The switch's number among the nodes.
+/// The node index from which the switch's addresses are derived.
 const SWITCH: usize = 253;
 
-/// The networks of all nodes.
+/// The network namespaces of all nodes.
 pub(super) struct Network {
-    /// The file that each node's network is mounted on.
+    /// The mount point of each node's network namespace.
     spaces: Vec<PathBuf>,
 }
 
-/// The address of a node.
+/// Returns the IP address of a node.
 pub(super) fn address(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 7, 0, u8::try_from(node + 1).unwrap_or(u8::MAX))
 }
@@ -41,7 +41,7 @@ fn hardware(node: usize) -> String {
     format!("02:00:00:00:00:{:02x}", node + 1)
 }
 
-/// Runs commands of `ip`, in this network or another one.
+/// Runs a batch of `ip` commands in the given network namespace, or in the current one.
 fn ip(space: Option<&Path>, commands: &str) -> Result<(), ToolFailed> {
     match space {
         None => run("ip", &[&"-batch", &"-"], commands),
@@ -52,13 +52,13 @@ fn ip(space: Option<&Path>, commands: &str) -> Result<(), ToolFailed> {
     }
 }
 
-/// New networks have a loopback interface that is down.
+/// Brings up the loopback interface, which is down in a new network namespace.
 pub(super) fn enable_loopback() -> Result<(), ToolFailed> {
     ip(None, "link set lo up\n")
 }
 
 impl Network {
-    /// Creates the switch, and a network for each node.
+    /// Creates the switch, and a network namespace for each node.
     pub fn new(dir: &Path, nodes: usize) -> Result<Self> {
         let mac = hardware(SWITCH);
         let own = address(SWITCH);
@@ -67,7 +67,7 @@ impl Network {
              address add {own}/24 dev switch\nlink set switch up\n"
         );
         ip(None, &commands)?;
-        // Hosts with containers forward packets, and their new networks do, too.
+        // Container hosts enable IP forwarding, and new namespaces inherit it.
         let forward = OpenOptions::new().write(true).open("/proc/sys/net/ipv4/ip_forward");
         forward.and_then(|mut file| file.write_all(b"0")).context("can't set ip_forward")?;
         let mut network = Self { spaces: Vec::new() };
@@ -94,7 +94,7 @@ impl Network {
         Ok(network)
     }
 
-    /// The file of a node's network.
+    /// Returns the path of a node's network namespace.
     pub fn space(&self, node: usize) -> PathBuf {
         self.spaces[node].clone()
     }
@@ -112,7 +112,7 @@ impl Network {
         Ok(())
     }
 
-    /// Number of packets that were lost on cut links so far.
+    /// Returns the number of packets lost on cut links so far.
     pub fn lost(&self) -> Result<u64> {
         let text = std::fs::read_to_string("/proc/net/snmp").context("can't read counters")?;
         lost_packets(&text).context("unexpected format of /proc/net/snmp")
@@ -127,7 +127,8 @@ fn lost_packets(snmp: &str) -> Option<u64> {
 }
 
 impl Drop for Network {
-    /// Frees the files, so that they can be removed. An error means that they are free.
+    /// Unmounts the namespace files, so that they can be removed. An error means that a file is not
+    /// mounted.
     fn drop(&mut self) {
         for space in &self.spaces {
             let _ = run("umount", &[space], "");

@@ -1,10 +1,10 @@
-//! Runs tools of the system, such as `ip` and `mount`.
+//! Runs system tools, such as `ip` and `mount`.
 
 use std::ffi::OsStr;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// A tool is missing or has failed. This says nothing about the cluster.
+/// A system tool is missing or has failed. This is an error of the harness, not of the cluster.
 #[derive(Debug)]
 pub(super) struct ToolFailed(String);
 
@@ -22,10 +22,10 @@ impl std::fmt::Display for ToolFailed {
 
 impl std::error::Error for ToolFailed {}
 
-/// An argument: text or a path.
+/// A command-line argument: a string or a path.
 pub(super) type Argument<'a> = &'a dyn AsRef<OsStr>;
 
-/// Runs a tool with this text on its standard input, and waits until it has succeeded.
+/// Runs a tool with `input` on its standard input. Fails unless the tool exits successfully.
 pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result<(), ToolFailed> {
     let failed = |why: String| ToolFailed(format!("{tool}: {why}"));
     let mut command = Command::new(tool);
@@ -33,7 +33,7 @@ pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // If the tool has ended, its own words say why.
+        // If the tool has already exited, its stderr gives the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
     let ended = child.wait_with_output().map_err(|error| failed(error.to_string()))?;

@@ -37,7 +37,7 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     }
     for (Generation(generation), winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
         let detail =
-            format!("{winners} callers got the answer that they rotated generation {generation}");
+            format!("{winners} callers each won the rotation of generation {generation}");
         add(Generation(generation), Rule::DoubleSuccessor, detail);
     }
     let mut before: Position = story.creation.position;

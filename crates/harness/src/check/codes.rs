@@ -10,12 +10,12 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
         check_answers(history, code, report);
         let first = code.families().count();
         if first > 1 {
-            let detail = format!("{first} callers were first with one code");
+            let detail = format!("{first} callers redeemed the same code");
             report.violations.push(violation(Rule::DoubleRedemption, code, detail));
         }
         let open = |seen: &Redeemed| matches!(seen, Redeemed::Unknown | Redeemed::Gone);
         if first == 0 && !code.redemptions.iter().any(|it| open(&it.seen)) {
-            let detail = "nobody got anything for a code".to_owned();
+            let detail = "no caller could redeem a code".to_owned();
             report.violations.push(violation(Rule::Lost, code, detail));
         }
     }
@@ -34,14 +34,14 @@ fn check_answers(history: &History, code: &CodeHistory, report: &mut CheckReport
             (Redeemer::Thief | Redeemer::Stranger, Redeemed::First(_)) => {
                 (Rule::DoubleRedemption, "got a family for another's code")
             }
-            _ => (Rule::WrongAnswer, "was answered wrongly"),
+            _ => (Rule::WrongAnswer, "got a wrong response"),
         };
         let detail = format!("{by:?} {what}: {seen:?}");
         report.violations.push(violation(rule, code, detail));
     }
 }
 
-/// Whether a call to log the user out had started before this tick.
+/// Returns whether a logout of the code's user had started before the tick `before`.
 fn logged_out(history: &History, code: &CodeHistory, before: crate::history::Tick) -> bool {
     history.revocations.iter().any(|revocation| {
         revocation.call.invoked < before
@@ -57,7 +57,7 @@ pub(super) fn check_family(story: &Story<'_>, report: &mut CheckReport) {
     }
     for (node, seen) in &story.seen {
         if let Some(FamilySeen::Present { dead: None, .. }) = seen {
-            let detail = format!("{node} says it lives, although its code came back");
+            let detail = format!("{node} reports it active, although its code was replayed");
             report.violations.push(story.violation(Rule::MissedTheft, detail));
         }
     }
@@ -81,7 +81,7 @@ mod tests {
         Redeemed::First(FamilyKey { tenant, family: FamilyId([n; 16]) })
     }
 
-    /// The rules that such a history breaks.
+    /// Returns the rules that a history with these redemptions violates.
     fn rules(redemptions: Vec<(Redeemer, Redeemed)>, logged_out: bool) -> Vec<Rule> {
         let roots = Roots {
             subject: SubjectId::new("alice").unwrap(),

@@ -30,7 +30,7 @@ pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
     }
 }
 
-/// The newest position at which every node reported a digest.
+/// Returns the newest position at which every node reported a digest.
 pub fn common_position(nodes: &[NodeView]) -> Option<Position> {
     let (first, others) = nodes.split_first()?;
     let shared = |at: &&Position| others.iter().all(|n| n.digests.contains_key(*at));

@@ -6,19 +6,19 @@ use super::{CheckReport, Rule, Story};
 use crate::history::{Caller, FamilySeen, RotationSeen};
 
 /// Checks that every node has the family, and that its newest token is the newest acknowledged
-/// successor. It may be one generation newer if a rotation was never answered. The owner's newest
-/// token must be valid.
+/// successor. The token may be one generation newer if a rotation got no response. The owner's
+/// newest token must be valid.
 pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     let newest = newest_acknowledged(story);
-    // If the first answer to a rotation was lost, its retry may return "revoked": this is so if a
-    // root was revoked after the rotation had succeeded.
+    // If the response to a successful rotation was lost and a root was then revoked, the retry
+    // returns "revoked".
     let open = story.family.rotations.iter().any(|r| {
         r.presented == newest
             && matches!(r.seen, RotationSeen::Unknown | RotationSeen::Revoked { .. })
     });
     for (node, seen) in &story.seen {
         let found = match seen {
-            None => Some((Rule::Undecided, format!("{node} was not asked"))),
+            None => Some((Rule::Undecided, format!("{node} was not queried"))),
             Some(FamilySeen::Missing) => {
                 Some((Rule::Lost, format!("{node} doesn't know it, head {}", newest.0)))
             }
@@ -58,7 +58,7 @@ fn judge_head(
     None
 }
 
-/// Checks for answers that an owner only gets from a cluster that lost data.
+/// Checks for responses that an owner only gets from a cluster that lost data.
 fn check_answers(story: &Story<'_>, newest: Generation, report: &mut CheckReport) {
     for rotation in &story.family.rotations {
         let detail = match &rotation.seen {
