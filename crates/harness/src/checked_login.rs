@@ -11,13 +11,13 @@ use jeton_client::{
     Tenant, digest,
 };
 
-/// How long one call may take, over elections too.
+/// Timeout for one call, long enough to span elections.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Longer than the test, so that nothing ends by itself.
 const LIFETIME: Duration = Duration::from_secs(3_600);
 /// A kind of records that local checks cover.
 const KIND: &str = "web/session";
-/// What is checked of each login.
+/// The credentials that are checked for each login.
 const THINGS: [&str; 3] = ["access token", "session", "web session"];
 
 /// A way to end a login.
@@ -38,7 +38,7 @@ pub enum Way {
 }
 
 impl Way {
-    /// All ways.
+    /// All variants.
     pub const ALL: [Self; 12] = [
         Self::RevokeFamily,
         Self::RevokeToken,
@@ -54,7 +54,7 @@ impl Way {
         Self::DeleteRecord,
     ];
 
-    /// Which of the [`THINGS`] stay active.
+    /// Returns which of the [`CREDENTIALS`] stay active.
     fn spares(self) -> [bool; 3] {
         match self {
             Self::DenyJti => [false, true, true],
@@ -69,7 +69,7 @@ impl Way {
     }
 }
 
-/// A user's access token, session and web session. The user's name is that of everything else, too.
+/// A user's access token, session and web session. The user's name also serves as all their ids.
 pub struct CheckedLogin {
     tenant: &'static str,
     name: String,
@@ -78,7 +78,7 @@ pub struct CheckedLogin {
 }
 
 impl CheckedLogin {
-    /// Logs a new user in, whose login will end in this way.
+    /// Logs in a new user, whose login will later be ended by `method`.
     pub async fn new(at: &Client, tenant: &'static str, number: u64, way: Way) -> Result<Self> {
         let store = at.tenant(tenant)?;
         let name = &*format!("checked-{number}");
@@ -93,11 +93,13 @@ impl CheckedLogin {
         Ok(Self { tenant, name: name.to_owned(), way, first })
     }
 
-    /// Ends the login through all `enders` at once, so that most of them repeat the end. When the
-    /// first has returned, it asks all `nodes`, and returns how many answers came `within` a time.
+    /// Ends the login through all `enders` concurrently, so that most calls are duplicates. As soon
+    /// as the first call returns, checks the login at all `nodes`. Returns the number of responses
+    /// that arrived within `timeout`.
     ///
     /// # Errors
-    /// If an answer is wrong. A [`jeton_client::Error`] means that no end has returned.
+    /// Fails if a response is incorrect, or with a [`jeton_client::Error`] if no call to end the
+    /// login succeeded.
     pub async fn end_and_check(
         &self,
         enders: &[Client],
@@ -131,8 +133,8 @@ impl CheckedLogin {
             Way::Reuse => {
                 let present = || store.rotate(&first.token, RotateContext::new(name), PATIENCE);
                 let mut reuse = present().await?;
-                // After a full stop the cluster may go by a clock that is behind. A request that
-                // has waited through the stop then seems older than the rotation.
+                // After all nodes restart, the cluster may use a clock that is behind. A request
+                // that waited through the outage then seems older than the rotation.
                 for _ in 0..PATIENCE.as_secs() {
                     let Rotation::Replayed(_) = reuse else { break };
                     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -167,7 +169,8 @@ impl CheckedLogin {
         Ok(())
     }
 
-    /// Whether each of the [`THINGS`] is active; `None` if the node doesn't answer.
+    /// Returns whether each of the [`CREDENTIALS`] is active, or `None` if the node doesn't
+    /// respond.
     async fn check(&self, node: &Tenant, within: Duration) -> [Option<bool>; 3] {
         let name = &*self.name;
         let usual = Consistency::default();

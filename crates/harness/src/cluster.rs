@@ -50,8 +50,8 @@ pub struct ClusterSpec {
     pub nodes: usize,
     /// Directory for data and logs; `None`: a temporary directory that is removed with the cluster.
     pub dir: Option<PathBuf>,
-    /// Number of nodes that form the cluster by themselves; `None`: all. 0: none, until one
-    /// receives `cluster init`.
+    /// Number of nodes that bootstrap the cluster; `None` means all. With 0, the nodes wait for
+    /// `cluster init`.
     pub bootstrap_expect: Option<usize>,
     /// Size of a log segment in bytes; `None`: the nodes' default. Each segment is filled with
     /// zeros before it is used.
@@ -71,18 +71,18 @@ pub struct ClusterSpec {
     pub hosts: Vec<Host>,
     /// Where the first node listens for clients; `None`: at a free port, like the others.
     pub first_client_address: Option<SocketAddr>,
-    /// The distances between the nodes, which then get `timing = "regions"`.
+    /// Simulated round-trip times between the nodes. If set, the nodes use `timing = "regions"`.
     pub round_trips: Option<RoundTrips>,
 }
 
 /// Where a node runs.
 #[derive(Debug, Clone)]
 pub struct Host {
-    /// The address that it listens on.
+    /// The IP address that the node listens on.
     pub ip: IpAddr,
-    /// The file of its network namespace; `None`: that of this process.
+    /// Path of the node's network namespace; `None` uses the namespace of this process.
     pub network: Option<PathBuf>,
-    /// The directory for its data; `None`: next to its log.
+    /// The node's data directory; `None` puts it next to the node's log.
     pub data_dir: Option<PathBuf>,
 }
 
@@ -93,7 +93,7 @@ impl Default for Host {
 }
 
 impl ClusterSpec {
-    /// This many nodes of this binary, in a temporary directory.
+    /// Creates a spec for `nodes` nodes that run `binary` in a temporary directory.
     pub fn new(binary: impl Into<PathBuf>, nodes: usize) -> Self {
         Self {
             binary: binary.into(),
@@ -112,7 +112,7 @@ impl ClusterSpec {
         }
     }
 
-    /// Settings for a test: the nodes start quickly and write little.
+    /// Creates a spec with small log segments, so that test nodes start quickly and write little.
     pub fn small(binary: impl Into<PathBuf>, nodes: usize) -> Self {
         Self { log_segment_bytes: Some(4 << 20), ..Self::new(binary, nodes) }
     }
@@ -196,7 +196,8 @@ impl Cluster {
         Ok(self.nodes.len() - 1)
     }
 
-    /// Holds back all messages between one node and the others. Its callers still reach it.
+    /// Partitions `node` from its peers by holding back their messages. Clients can still reach the
+    /// node. `None` heals the partition.
     pub fn cut_off(&self, node: Option<usize>) -> Result<()> {
         self.relays.as_ref().context("the nodes have no distances")?.cut_off.send_replace(node);
         Ok(())
@@ -214,7 +215,7 @@ impl Cluster {
         std::fs::create_dir_all(&home).with_context(|| format!("can't make {}", home.display()))?;
         let host = host_of(&self.spec, self.nodes.len());
         let data_dir = host.data_dir.unwrap_or_else(|| home.join("data"));
-        // The other nodes reach it through its relay.
+        // With relays, the relay owns the peer address, so the node listens on another port.
         let listen = match self.relays {
             Some(_) => address_on(&self.spec, self.nodes.len())?,
             None => peer_address,
@@ -261,7 +262,7 @@ impl Cluster {
         self.nodes.len()
     }
 
-    /// Whether it has no nodes.
+    /// Returns whether the cluster has no nodes.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
@@ -294,18 +295,18 @@ impl Cluster {
         &self.nodes[node].name
     }
 
-    /// A client for one node only. It exists once the node has been ready.
+    /// Returns the client that is pinned to `node`. Fails if the node has never been ready.
     pub fn client(&self, node: usize) -> Result<&Client> {
         let node = &self.nodes[node];
         node.client.as_ref().with_context(|| format!("{} was never ready", node.name))
     }
 
-    /// One client for each node, which uses that node only.
+    /// Returns one client per node, each pinned to its node.
     pub fn pinned(&self) -> Result<Vec<Client>> {
         (0..self.len()).map(|node| self.client(node).cloned()).collect()
     }
 
-    /// As many clients as nodes. Each uses all nodes, as normal programs do.
+    /// Connects as many clients as there are nodes. Each uses all nodes, as applications do.
     pub async fn callers(&self) -> Result<Vec<Client>> {
         let mut clients = Vec::new();
         for _ in 0..self.len() {
@@ -314,7 +315,7 @@ impl Cluster {
         Ok(clients)
     }
 
-    /// The configuration of a client for these nodes.
+    /// Returns a client configuration for `endpoints`.
     pub fn config(&self, endpoints: Vec<String>) -> Config {
         let config = Config::new(endpoints);
         match (&self.how, &self.pki) {
@@ -340,7 +341,7 @@ impl Cluster {
         &mut self.nodes[node].process
     }
 
-    /// The current status of a node, as it reports it.
+    /// Fetches a node's current status.
     pub async fn status(&self, node: usize) -> Result<ClusterStatus> {
         status_of(self.client(node)?).await
     }
@@ -453,7 +454,7 @@ impl Cluster {
             match client.admin().add_member(&address, voter, JOIN_WITHIN).await {
                 Ok(id) => break id,
                 Err(error) if Instant::now() > deadline => return Err(error.into()),
-                // The new node may not listen yet, or the answer was lost.
+                // The new node may not listen yet, or the response was lost.
                 Err(_) => sleep(POLL).await,
             }
             self.connect(node).await;
@@ -481,7 +482,7 @@ impl Cluster {
         let deadline = Instant::now() + JOIN_WITHIN;
         loop {
             let removed = client.admin().remove_member(id, JOIN_WITHIN).await;
-            // After a lost answer, the list of members shows what happened.
+            // After a lost response, the list of members shows what happened.
             let status = client.admin().status(JOIN_WITHIN).await?;
             if status.members.iter().all(|member| member.node_id != id) {
                 break;
@@ -514,7 +515,7 @@ impl Cluster {
     /// applies the offset at its next reading, and keeps it over restarts.
     pub fn set_clock(&self, node: usize, offset_ms: i64) -> Result<()> {
         if !self.spec.wrong_clocks {
-            bail!("this cluster's clocks can't be put wrong: see ClusterSpec::wrong_clocks");
+            bail!("this cluster's clocks can't be changed: see ClusterSpec::adjustable_clocks");
         }
         let home = self.dir.join(&self.nodes[node].name);
         // Replace the file, so that readers see either the old or the new number.
@@ -553,13 +554,13 @@ impl Cluster {
         self.nodes.iter().map(|node| node.process.cpu_time()).sum()
     }
 
-    /// The same for some nodes, each on its own.
+    /// Returns the CPU time of each of `nodes`, including earlier processes.
     pub fn cpu_times(&self, nodes: &[usize]) -> Vec<Duration> {
         nodes.iter().map(|node| self.nodes[*node].process.cpu_time()).collect()
     }
 }
 
-/// The current status of the node that this client uses.
+/// Fetches the status of the node that `client` is connected to.
 pub async fn status_of(client: &Client) -> Result<ClusterStatus> {
     Ok(client.admin().status(LOOK).await?)
 }
@@ -568,7 +569,7 @@ fn host_of(spec: &ClusterSpec, node: usize) -> Host {
     spec.hosts.get(node).cloned().unwrap_or_default()
 }
 
-/// An unused address for a node.
+/// Returns an unused address on the node's host.
 fn address_on(spec: &ClusterSpec, node: usize) -> Result<SocketAddr> {
     Ok(SocketAddr::new(host_of(spec, node).ip, free_address()?.port()))
 }

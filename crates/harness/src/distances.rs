@@ -1,14 +1,14 @@
-//! Puts distances between the nodes of a cluster that runs on one machine.
+//! Simulates network latency between the nodes of a cluster that runs on one machine.
 //!
 //! ```text
 //!   node ──► relay of the other node: waits for half a round trip, each way ──► other node
 //! ```
 //!
-//! Each node advertises a relay as its peer address. The relay runs in that node's network, so cut
-//! links stay cut. Callers reach every node without a delay, as if each had one in its own region.
-//! Unlike a stopped node's own port, its relay still accepts connections.
+//! Each node advertises a relay as its peer address. The relay runs in that node's network
+//! namespace, so partitions still apply. Callers reach every node without delay, as if they were in
+//! the node's region. A relay keeps accepting connections while its node is stopped.
 
-#![allow(clippy::disallowed_methods)] // relays are no part of a node
+#![allow(clippy::disallowed_methods)] // relays are not part of a node
 
 use std::fs::File;
 use std::io;
@@ -29,16 +29,16 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// `timing = "regions"` allows for 200 ms between voters. A learner may be further away.
 const ROUND_TRIP_MAX_MS: u64 = 300;
-/// Bytes that a relay reads at once, and how many such pieces may be on their way.
+/// The size of a relay's reads, and the maximum number of chunks in flight.
 const PIECE_BYTES: usize = 64 * 1024;
 const PIECES_MAX: usize = 1_024;
-/// Timers round up to a millisecond, so they are late by half of one on average.
+/// Timers round up to a millisecond, so on average they fire half a millisecond late.
 const TIMERS_LATE: Duration = Duration::from_micros(500);
 
-/// The round trips between some regions. Nodes take the regions in turn.
+/// Round-trip times between regions. Nodes are assigned to regions round-robin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoundTrips {
-    /// For the regions 1–2, 1–3, 2–3, 1–4 and so on.
+    /// Round-trip times for the region pairs 1–2, 1–3, 2–3, 1–4 and so on.
     pairs: Vec<Duration>,
     regions: usize,
 }
@@ -67,7 +67,7 @@ impl RoundTrips {
         self.regions
     }
 
-    /// The round trip between two nodes, which count from 0.
+    /// Returns the round-trip time between two nodes, given by zero-based index.
     pub fn between(&self, a: usize, b: usize) -> Duration {
         let a = a % self.regions;
         let b = b % self.regions;
@@ -96,7 +96,7 @@ pub(crate) struct Relays {
     /// The process id of each node.
     pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
     running: Vec<oneshot::Sender<()>>,
-    /// The node whose messages wait, in both directions.
+    /// The partitioned node, whose messages are held back in both directions.
     pub cut_off: watch::Sender<Option<usize>>,
 }
 
@@ -110,7 +110,8 @@ impl Relays {
         }
     }
 
-    /// Starts the relay of the next node, which listens at `inner` in this network.
+    /// Starts the next node's relay in `network`. It forwards from `relay_address` to
+    /// `node_address`.
     pub fn add(
         &mut self,
         outer: SocketAddr,
@@ -127,7 +128,7 @@ impl Relays {
         let (running, dropped) = oneshot::channel();
         let (bound, listens) = std::sync::mpsc::channel();
         self.running.push(running);
-        // A thread of its own can enter the network, and busy callers don't delay it.
+        // A dedicated thread can enter the network namespace, and busy callers don't delay it.
         std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
             let listen = || {
                 network.as_ref().map(enter_network).transpose()?;
@@ -148,7 +149,7 @@ impl Relays {
     }
 }
 
-/// The relay before one node.
+/// A TCP proxy that delays the peer traffic to one node.
 #[derive(Clone)]
 struct Relay {
     node: usize,
@@ -173,10 +174,10 @@ impl Relay {
             self.pids.lock().iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
         let find =
             move || pids.into_iter().position(|pid| has_connection(pid, ports) == Some(true));
-        // If no node has it, it is closed already.
+        // If no node owns the connection, it has already been closed.
         let Some(from) = tokio::task::spawn_blocking(find).await? else { return Ok(()) };
         let round_trip = self.round_trips.between(from, self.node);
-        // TCP's handshake.
+        // Simulate the TCP handshake.
         sleep(round_trip).await;
         let node = TcpStream::connect(self.inner).await?;
         caller.set_nodelay(true).and(node.set_nodelay(true))?;
@@ -207,7 +208,7 @@ fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
     Some(targets.any(|target| sockets.iter().any(|socket| target == Path::new(socket))))
 }
 
-/// The way between two nodes.
+/// The simulated network link between two nodes.
 #[derive(Clone)]
 struct Link {
     delay: Duration,
@@ -215,7 +216,7 @@ struct Link {
     cut_off: watch::Receiver<Option<usize>>,
 }
 
-/// Passes bytes on after a delay, until their sender ends.
+/// Forwards bytes with the link's delay until the sender closes the connection.
 async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) -> io::Result<()> {
     let Link { delay, ends, mut cut_off } = link;
     let (sent, mut arriving) = mpsc::channel(PIECES_MAX);

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 /// Unit of `st_blocks`, whatever the file system's own block size is (stat(3type)).
 const BLOCK_BYTES: u64 = 512;
 
-/// Memory of a process that is in RAM.
+/// The resident set size (RSS) of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory {
     /// Current value, in bytes.

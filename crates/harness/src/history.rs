@@ -1,8 +1,7 @@
-//! What callers saw: every operation with the time of its call, the time of its answer, and the
-//! answer.
+//! The history that callers observed: every operation with its start time, end time and response.
 //!
-//! A time is a tick of one clock that all callers share. If one call returned before another one
-//! started, its tick is smaller. Answers contain positions, which show the cluster's order.
+//! Times are ticks of one clock that all callers share. If one call returned before another
+//! started, its tick is smaller. Responses contain positions, which show the cluster's order.
 
 mod codes;
 mod locks;
@@ -25,18 +24,18 @@ pub use views::ViewDelay;
 /// Identifies a family across tenants.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FamilyKey {
-    /// Its tenant.
+    /// The family's tenant.
     pub tenant: TenantId,
-    /// Its id there.
+    /// The family's id within the tenant.
     pub family: FamilyId,
 }
 
 /// The start and end of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call {
-    /// Before the first attempt.
+    /// The time just before the first attempt.
     pub invoked: Tick,
-    /// After the answer, or after giving up.
+    /// The time just after the response arrived or the caller gave up.
     pub returned: Tick,
 }
 
@@ -70,11 +69,11 @@ pub struct Roots {
 /// An acknowledged creation.
 #[derive(Debug, Clone)]
 pub struct Creation {
-    /// The roots through which it may be revoked.
+    /// The roots through which the family may be revoked.
     pub roots: Roots,
     /// Position of the creation.
     pub position: Position,
-    /// When it was called and answered.
+    /// The start and end of the call.
     pub call: Call,
 }
 
@@ -85,18 +84,18 @@ pub struct Rotation {
     pub presented: Generation,
     /// Whether the owner or a thief presented it.
     pub caller: Caller,
-    /// When it was called and answered.
+    /// The start and end of the call.
     pub call: Call,
-    /// The answer.
+    /// The response.
     pub seen: RotationSeen,
 }
 
-/// The answer to a rotation.
+/// The response to a rotation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RotationSeen {
     /// This call's own successor became the newest token.
     Rotated(Successor),
-    /// The answer contained an earlier call's successor.
+    /// The response contained an earlier call's successor.
     Replayed(Successor),
     /// A newer token than the successor exists.
     Superseded {
@@ -105,7 +104,7 @@ pub enum RotationSeen {
     },
     /// The cluster treated the token as stolen.
     Reused {
-        /// Whether it revoked the family because of this.
+        /// Whether the cluster revoked the family as a result.
         revoked: bool,
     },
     /// The family was revoked.
@@ -134,7 +133,7 @@ impl RotationSeen {
 /// The successor that a rotation returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Successor {
-    /// Its generation.
+    /// The successor's generation.
     pub generation: Generation,
     /// Digest of its secret, which distinguishes successors.
     pub digest: SecretDigest,
@@ -142,7 +141,7 @@ pub struct Successor {
     pub position: Position,
 }
 
-/// What a revocation applies to.
+/// The scope of a revocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// One family, by its id.
@@ -163,7 +162,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Whether it applies to a family with these roots, if the family is old enough.
+    /// Returns whether the target covers a family with these roots that predates the revocation.
     pub fn covers(&self, key: &FamilyKey, roots: &Roots) -> bool {
         match self {
             Self::Family(hit) | Self::Token(hit) => hit == key,
@@ -171,7 +170,7 @@ impl Target {
         }
     }
 
-    /// Whether it applies to everything created earlier with these roots.
+    /// Returns whether the target covers everything created earlier with these roots.
     pub fn covers_all_of(&self, within: &TenantId, roots: &Roots) -> bool {
         match self {
             Self::Family(_) | Self::Token(_) => false,
@@ -184,7 +183,7 @@ impl Target {
         }
     }
 
-    /// The cause that a family revoked by it reports.
+    /// Returns the cause that families report when they are revoked through this target.
     pub fn cause(&self) -> RevocationCause {
         match self {
             Self::Family(_) => RevocationCause::Family,
@@ -197,9 +196,9 @@ impl Target {
 /// One revocation, including all retries with the same request id.
 #[derive(Debug, Clone)]
 pub struct Revocation {
-    /// What it applies to.
+    /// The families to revoke.
     pub target: Target,
-    /// When it was called and answered.
+    /// The start and end of the call.
     pub call: Call,
     /// Position at which it took effect; `None` if its outcome is unknown.
     pub acknowledged: Option<Position>,
@@ -210,28 +209,28 @@ pub struct Revocation {
 pub struct FamilyHistory {
     /// `None` if its creation was never acknowledged.
     pub creation: Option<Creation>,
-    /// Rotations, in the order of their answers.
+    /// Rotations, in the order of their responses.
     pub rotations: Vec<Rotation>,
 }
 
 /// Everything that callers saw.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// What they saw of each family.
+    /// The history of each family.
     pub families: BTreeMap<FamilyKey, FamilyHistory>,
-    /// Revocations, in the order of their answers.
+    /// Revocations, in the order of their responses.
     pub revocations: Vec<Revocation>,
     /// Codes, in the order in which they were finished.
     pub codes: Vec<CodeHistory>,
     /// Holds of locks, in the order in which they ended.
     pub holds: Vec<Hold>,
-    /// Writes that locks guard, in the order of their answers.
+    /// Writes that locks guard, in the order of their responses.
     pub guarded: Vec<GuardedWrite>,
-    /// How acknowledged revocations reached local views.
+    /// The propagation delays of acknowledged revocations to local views.
     pub view_delays: Vec<ViewDelay>,
 }
 
-/// What one node reports about one family after the run.
+/// The state of a family, as one node reports it after the run.
 #[derive(Debug, Clone, PartialEq)]
 pub enum FamilySeen {
     /// The node does not have the family.
@@ -262,12 +261,12 @@ pub enum DeadBy {
     Other(String),
 }
 
-/// What one node reports after the run.
+/// The families and digests that one node reports after the run.
 #[derive(Debug, Clone, Default)]
 pub struct NodeView {
-    /// Its name in messages.
+    /// The node's name, for messages.
     pub node: String,
-    /// Its answer for every family of the history.
+    /// The state that the node reports for each family in the history.
     pub families: HashMap<FamilyKey, FamilySeen>,
     /// Digests of its state by position, in hexadecimal.
     pub digests: BTreeMap<Position, String>,

@@ -1,8 +1,9 @@
 //! Black-box tests for Jeton: real node processes, workloads that record what callers saw, and a
 //! check of these records.
 //!
-//! It uses nodes as any program would, through `jeton-client` and signals. It never links the
-//! server, so its results apply to the real binary. [`chaos`] uses all of it at once, under attack.
+//! The harness drives nodes as any program would, through `jeton-client` and signals. It never
+//! links the server, so its results apply to the real binary. [`chaos`] combines all parts with
+//! fault injection.
 //!
 //! ```text
 //!   process ── cluster ──┐
@@ -13,7 +14,7 @@
 
 #![forbid(unsafe_code)]
 
-// What the machine provides.
+// Processes, networking and other infrastructure.
 pub mod caller;
 pub mod distances;
 pub mod footprint;
@@ -23,7 +24,7 @@ pub mod process;
 pub mod scratch;
 pub mod tick;
 
-// What callers saw and whether it was correct.
+// Recording and checking histories.
 pub mod check;
 pub mod history;
 pub mod linear;
@@ -32,7 +33,7 @@ pub mod recorder;
 pub mod cluster;
 pub mod survey;
 
-// What callers do.
+// Workloads.
 pub mod checked_login;
 pub mod outage_logins;
 pub mod plays;

@@ -1,10 +1,11 @@
-//! Checks linearizability: whether one order of operations explains all answers that callers saw of
-//! an object.
+//! Checks linearizability: whether a sequential order of the operations on an object explains all
+//! responses.
 //!
-//! An operation takes effect at one moment between its call and its answer. [`check`] searches for
-//! such moments with the algorithm of Wing and Gong. With Lowe's optimisation, it remembers each
-//! object state together with the operations behind it, so it never searches the same branch twice.
-//! An operation with an unknown outcome may take effect at any moment after its call, or never.
+//! An operation takes effect at one moment between its invocation and its response. [`check`]
+//! searches for such moments with the algorithm of Wing and Gong. With Lowe's optimisation, it
+//! caches each object state together with the operations that led to it, so it never searches the
+//! same branch twice. An operation with an unknown outcome may take effect at any moment after its
+//! invocation, or never.
 //!
 //! Each kind of object has its own model, written from the manual and not from the code:
 //! [`family`], [`lock`], [`record`], [`session`], [`subject`], [`watch`].
@@ -31,19 +32,20 @@ use crate::tick::Tick;
 
 /// Highest number of operations on one object.
 pub const OPERATIONS_MAX: usize = 512;
-/// Number of remembered states after which the search gives up.
+/// Number of visited states after which the search gives up.
 const REMEMBERED_MAX: usize = 4_000_000;
 
-/// An operation on one kind of object, with its answer if there was one.
+/// An operation on one kind of object, with its response if there was one.
 pub trait Operation: Clone + fmt::Display + Serialize {
     /// State of the object between two operations. The default is its initial state.
     type Object: Clone + Default + Eq + Hash;
 
-    /// All states that the operation may lead to. Empty if the answer is impossible in this state.
+    /// Returns all states that the operation may lead to, or none if its response is impossible in
+    /// this state.
     fn apply(&self, object: &Self::Object) -> Vec<Self::Object>;
 
-    /// The same operation without its answer. `None` if it changes nothing, because then its
-    /// outcome doesn't matter.
+    /// Returns this operation without its response, or `None` if it is read-only and its outcome
+    /// therefore doesn't matter.
     fn unanswered(&self) -> Option<Self>;
 }
 
@@ -54,7 +56,7 @@ pub struct Call<O> {
     pub caller: usize,
     /// Tick of the call.
     pub invoked: u64,
-    /// Tick of the answer; `None`: the outcome is unknown.
+    /// Tick of the response, or `None` if the outcome is unknown.
     pub returned: Option<u64>,
     /// The operation.
     pub operation: O,
@@ -63,7 +65,7 @@ pub struct Call<O> {
 /// Result of the search.
 #[derive(Debug, Clone)]
 pub enum Linearizability<O> {
-    /// An order exists that explains all answers.
+    /// An order exists that explains all responses.
     Linearizable,
     /// No such order exists. Contains the shortest part of the history that shows it.
     Contradiction(History<O>),
@@ -99,12 +101,12 @@ impl<O> Default for Recording<O> {
 }
 
 impl<O: Operation> Recording<O> {
-    /// Must be called before a call is made.
+    /// Returns the invocation tick. Call this just before sending the request.
     pub fn invoke(&self) -> u64 {
         Tick::now().0
     }
 
-    /// Records an operation that was answered.
+    /// Records an operation that received a response.
     pub fn answered(&self, caller: usize, invoked: u64, operation: O) {
         let returned = Some(self.invoke());
         self.calls.lock().push(Call { caller, invoked, returned, operation });
@@ -117,10 +119,10 @@ impl<O: Operation> Recording<O> {
         }
     }
 
-    /// All calls so far.
+    /// Returns all calls so far, ordered by invocation.
     pub fn history(&self) -> History<O> {
         let calls = self.calls.lock();
-        // The sort is for numbers, so the binary has it once, and not for each kind of object.
+        // Sort plain numbers, so that the sort isn't monomorphized for each operation type.
         let mut order: Vec<(u64, usize)> =
             calls.iter().enumerate().map(|(place, call)| (call.invoked, place)).collect();
         order.sort_unstable();
@@ -141,13 +143,14 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
         None => return Linearizability::Undecided,
         Some(false) => {}
     }
-    // If a part can't be explained, no longer one can. So binary search finds the shortest part.
+    // If a prefix is not linearizable, neither is any longer prefix. So binary search finds the
+    // shortest.
     let mut ends: Vec<u64> = history.0.iter().filter_map(|call| call.returned).collect();
     ends.sort_unstable();
     let fine = ends.partition_point(|end| explains(&until(&history.0, *end)) != Some(false));
     let mut shortest =
         ends.get(fine).map_or_else(|| history.0.clone(), |end| until(&history.0, *end));
-    // Also drop each operation that changes nothing, if the rest still can't be explained.
+    // Also drop each read-only operation that the counterexample doesn't need.
     for place in (0..shortest.len()).rev() {
         let mut without = shortest.clone();
         let left_out = without.remove(place);
@@ -158,7 +161,7 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     Linearizability::Contradiction(History(shortest))
 }
 
-/// The history as known at tick `end`.
+/// Returns the history as it was known at tick `end`.
 fn until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
     let seen =
         calls.iter().take_while(|call| call.invoked < end).filter_map(|call| match call.returned {
@@ -172,7 +175,7 @@ fn until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
     seen.collect()
 }
 
-/// Whether an order exists; `None` if the search gave up.
+/// Returns whether the calls are linearizable, or `None` if the search gave up.
 fn explains<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
     if calls.len() > OPERATIONS_MAX {
         return None;
@@ -183,7 +186,7 @@ fn explains<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
     (found || search.met.len() < REMEMBERED_MAX).then_some(found)
 }
 
-/// The operations that have taken effect, by their index.
+/// A bit set of the operations that have taken effect.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Done([u64; OPERATIONS_MAX / 64]);
 
@@ -205,7 +208,8 @@ struct Search<'h, O: Operation> {
 }
 
 impl<O: Operation> Search<'_, O> {
-    /// Whether all remaining answered operations can follow; `left` is their number.
+    /// Returns whether the `remaining` completed operations can be linearized after those in
+    /// `done`.
     fn order(&mut self, done: Done, object: &O::Object, left: usize) -> bool {
         if left == 0 {
             return true;

@@ -1,8 +1,8 @@
-//! Logins that are being refreshed when an outage begins that outlasts their grace. Their apps keep
-//! the old token, and retry as a new request. None of them may be logged out, and every thief must
-//! still be caught.
+//! Tests logins that are mid-refresh when an outage begins, where the outage is longer than their
+//! grace. Their apps keep the old token and retry with a new request id. No app may be logged out,
+//! and every thief must still be caught.
 //!
-//! The caller makes the outage, and calls the steps in the order in which they stand here.
+//! The caller causes the outage, and calls the methods in the order of their declaration.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use futures::future::{join, join_all, try_join_all};
 use jeton_client::{NewFamily, RefreshToken, Refusal, RotateContext, Rotation, Tenant};
 use tokio::time::sleep;
 
-/// By how much the outage outlasts the grace, at least.
+/// Minimum time by which the outage exceeds the grace.
 const BEYOND_GRACE: Duration = Duration::from_secs(3);
 /// Number of logins in each group of honest apps.
 const APPS: usize = 6;
-/// When an app gives up during the outage.
+/// Timeout for an app's refresh during the outage.
 const APP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time limit of all other calls.
+/// Timeout for all other calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT: &str = "outage-app";
 
@@ -25,13 +25,14 @@ const CLIENT: &str = "outage-app";
 pub struct OutageLogins {
     tenant: Tenant,
     grace: Duration,
-    /// Of apps whose response was lost just before the outage.
+    /// Tokens of apps whose response was lost just before the outage.
     unanswered: Vec<RefreshToken>,
-    /// Of apps that refresh as the outage begins. The leader may commit that afterwards.
+    /// Tokens of apps that refresh as the outage begins. The leader may commit these rotations
+    /// after the outage.
     under_way: Vec<RefreshToken>,
-    /// Spent tokens that gain nothing from an outage, each with the reason.
+    /// Spent tokens that must be refused despite the outage, each with the reason.
     stolen: [(RefreshToken, &'static str); 2],
-    /// A spent token whose thief comes after the new grace.
+    /// A spent token that a thief presents after the restarted grace has ended.
     stolen_late: RefreshToken,
 }
 
@@ -50,7 +51,7 @@ impl OutageLogins {
         Ok(Self { tenant, grace, unanswered, under_way, stolen, stolen_late })
     }
 
-    /// Lets refreshes fail, and returns when the outage has lasted long enough.
+    /// Sends refreshes that must fail, and returns when the outage has lasted long enough.
     pub async fn fail(&self) -> Result<()> {
         let attempts = self
             .under_way
@@ -61,7 +62,7 @@ impl OutageLogins {
         Ok(())
     }
 
-    /// Lets the apps retry: one group while the cluster returns, and the other one afterwards.
+    /// Retries the refreshes: one group while the cluster recovers, and the other afterwards.
     pub async fn retry(&mut self) -> Result<()> {
         let tenant = &self.tenant;
         for tokens in [&mut self.under_way, &mut self.unanswered] {
@@ -74,12 +75,12 @@ impl OutageLogins {
         Ok(())
     }
 
-    /// After serving for this long, the cluster accepts no token that was spent before.
+    /// Returns how long the cluster must serve before it refuses all previously spent tokens.
     pub fn graces_end(&self) -> Duration {
         self.grace * 2 + Duration::from_secs(1)
     }
 
-    /// Checks all logins, once the cluster has served for [`Self::graces_end`]. Returns how many
+    /// Checks all logins, once the cluster has served for [`Self::max_grace`]. Returns how many
     /// honest apps are still logged in.
     pub async fn check(&self) -> Result<usize> {
         catch_thief(&self.tenant, &self.stolen_late, "after two graces").await?;

@@ -1,5 +1,5 @@
-//! Callers play with one object, and their answers are judged: one order of operations must explain
-//! them, whatever happens to the nodes meanwhile.
+//! Runs random concurrent operations on one object, and checks that their history is linearizable
+//! despite any faults in the nodes.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -31,28 +31,29 @@ use crate::linear::{Linearizability, Operation, Recording, check};
 pub const KINDS: usize = 6;
 /// The kind whose reads are not linearizable with local checks.
 pub const SESSIONS: usize = 3;
-/// How long one call may take, over elections too.
+/// Timeout for one call, long enough to span elections.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Callers of one object.
+/// Number of concurrent callers per object.
 const CALLERS: usize = 6;
-/// What each of them does with it.
+/// Number of calls that each caller makes.
 const CALLS: usize = 12;
 /// Longer than the test, so that nothing ends by itself.
 const LONG: Duration = Duration::from_secs(3_600);
 
-/// Where callers play, and how.
+/// The clients and pacing of a run.
 #[derive(Clone, Copy)]
 pub struct Setup<'w> {
-    /// The tenant, by way of each node.
+    /// One handle to the tenant per node.
     pub tenants: &'w [Tenant],
-    /// Callers rest between two calls for up to this time, so that more happens meanwhile.
+    /// Maximum delay between a caller's calls. Delays make a run span more faults.
     pub rest: Duration,
 }
 
-/// Plays with a new object of one kind. Returns how many calls that were.
+/// Runs concurrent calls on a new object of the given kind. Returns the number of calls.
 ///
 /// # Errors
-/// If no order explains the answers, or a healthy cluster doesn't give such answers.
+/// Fails if the history is not linearizable, or contains a response that a healthy cluster never
+/// sends.
 pub async fn play_with(kind: usize, setup: Setup<'_>, object: u64) -> Result<usize> {
     match kind % KINDS {
         0 => family(setup, object).await,
@@ -67,7 +68,7 @@ pub async fn play_with(kind: usize, setup: Setup<'_>, object: u64) -> Result<usi
 /// One caller of an object.
 struct Caller<'p, O> {
     setup: Setup<'p>,
-    /// What is recorded of the object.
+    /// The recorded history of the object.
     recording: &'p Recording<O>,
     number: usize,
     rng: StdRng,
@@ -86,7 +87,7 @@ impl<'p, O: Operation> Caller<'p, O> {
         }
     }
 
-    /// Most callers are patient. Who isn't often knows nothing of what became of the call.
+    /// Picks a timeout. A few are very short, to produce calls with an unknown outcome.
     fn deadline(&mut self) -> Duration {
         if self.rng.random_bool(0.04) {
             Duration::from_millis(self.rng.random_range(1..8))
@@ -95,7 +96,7 @@ impl<'p, O: Operation> Caller<'p, O> {
         }
     }
 
-    /// Records a call: `ask` is what it was, without its answer.
+    /// Awaits and records a call. `request` is the operation without its response.
     async fn call<T>(
         &self,
         ask: &O,
@@ -118,13 +119,14 @@ impl<'p, O: Operation> Caller<'p, O> {
         let refusal = answer.as_ref().err().cloned();
         match answered(answer) {
             Some(operation) => recording.answered(self.number, invoked, operation),
-            None => bail!("a healthy cluster doesn't answer {ask} so: {refusal:?}"),
+            None => bail!("unexpected response to {ask}: {refusal:?}"),
         }
         Ok(())
     }
 }
 
-/// Has callers play with an object, and judges what they saw. Returns how many calls that were.
+/// Runs `step` repeatedly in concurrent callers, and checks the history. Returns the number of
+/// calls.
 async fn play<O: Operation>(
     setup: Setup<'_>,
     object: u64,
@@ -133,7 +135,7 @@ async fn play<O: Operation>(
     let recording = &Recording::default();
     let scene = &scene;
     let callers = (0..CALLERS).map(|number| -> Pin<Box<dyn Future<Output = Result<()>> + '_>> {
-        // Boxed, so that the binary has the code that joins them once.
+        // Box the futures, so that `join_all` is monomorphized only once.
         Box::pin(async move {
             let rng = StdRng::seed_from_u64(object * 100 + number as u64);
             let mut caller = Caller { setup, recording, number, rng };
@@ -150,7 +152,7 @@ async fn play<O: Operation>(
     check_history(recording, object)
 }
 
-/// Fails unless one order explains the recorded calls. Returns their number.
+/// Fails unless the recorded calls are linearizable. Returns their number.
 fn check_history<O: Operation>(recording: &Recording<O>, object: u64) -> Result<usize> {
     let history = recording.history();
     match check(&history) {
@@ -256,7 +258,7 @@ async fn lock(setup: Setup<'_>, object: u64) -> Result<usize> {
                 return Ok(());
             }
             Err(_) => {
-                // It may have been granted, and is then taken back at some time.
+                // The lock may have been granted. If so, it is released at an unknown time.
                 recording.unknown(caller.number, invoked, &Lock::Acquire { holder, answer: None });
                 recording.unknown(caller.number, invoked, &Lock::Release { holder, held: None });
                 return Ok(());
@@ -282,7 +284,7 @@ fn refused(refusal: Refusal) -> Option<Refused> {
     })
 }
 
-/// The answer, or why not.
+/// Converts a response to the record model's form. Returns `None` for an unexpected refusal.
 fn either<T, U>(
     answer: Result<T, Refusal>,
     then: impl FnOnce(T) -> U,
@@ -363,7 +365,7 @@ async fn session(setup: Setup<'_>, object: u64) -> Result<usize> {
             0..20 => {
                 let new = NewSession::new(name.as_str(), "alice");
                 let seen = |made: Result<jeton_client::SessionMade, Refusal>| match made {
-                    // The second answer is a retry's, after a caller has ended the session.
+                    // A retry gets `Revoked` if another caller has ended the session in between.
                     Ok(_) | Err(Refusal::Revoked(_)) => Some(Session::Create { made: Some(true) }),
                     Err(Refusal::AlreadyExists) => Some(Session::Create { made: Some(false) }),
                     Err(_) => None,

@@ -20,8 +20,8 @@ use tokio::process::{Child, ChildStdin, Command};
 /// Set for every process. It makes a node of this release end when its standard input is closed.
 pub const ENDS_WITH_STDIN: &str = "JETON_ENDS_WITH_STDIN";
 
-/// Time limit for a killed process to end when its handle is dropped, and time between checks. A
-/// process in the middle of a sync only ends when the disk has finished it.
+/// How long `drop` waits for a killed process to exit, and how often it polls. A process in the
+/// middle of an fsync exits only after the disk has finished.
 const GONE_WITHIN: Duration = Duration::from_secs(30);
 const GONE_POLL: Duration = Duration::from_millis(2);
 
@@ -34,7 +34,7 @@ pub struct ProcessSpec {
     pub args: Vec<OsString>,
     /// Standard output and error are appended to this file.
     pub log: PathBuf,
-    /// The file of the network namespace to run in; `None`: that of this process.
+    /// Path of the network namespace to run in; `None` uses the namespace of this process.
     pub network: Option<PathBuf>,
 }
 
@@ -75,7 +75,7 @@ impl Process {
         let errors = log.try_clone().context("can't share the log between output and errors")?;
         let mut command = match &self.spec.network {
             None => Command::new(&self.spec.binary),
-            // It becomes the program, and keeps the process id.
+            // `nsenter` execs the program, so the process id stays the same.
             Some(space) => {
                 let mut enter = Command::new("nsenter");
                 enter.arg(format!("--net={}", space.display())).arg("--").arg(&self.spec.binary);
@@ -108,23 +108,23 @@ impl Process {
         binary.clone_into(&mut self.spec.binary);
     }
 
-    /// Its process id while it runs.
+    /// Returns the process id, or `None` if the process is stopped.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().and_then(Child::id)
     }
 
-    /// The id of its latest process, also after later restarts.
+    /// Returns a shared process id that is updated on every restart.
     pub(crate) fn latest_pid(&self) -> Arc<AtomicU32> {
         Arc::clone(&self.latest_pid)
     }
 
-    /// The program that it runs now.
+    /// Returns the path of the running executable.
     pub fn program(&self) -> Result<PathBuf> {
         let pid = self.pid().context("the process does not run")?;
         std::fs::read_link(format!("/proc/{pid}/exe")).context("no such process")
     }
 
-    /// Whether it is running. False if it has ended by itself.
+    /// Returns whether the process is still running.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
@@ -140,8 +140,8 @@ impl Process {
         self.signal(Signal::STOP).context("can't send SIGSTOP")
     }
 
-    /// Whether a thread has not stopped yet after [`Process::freeze`]: it waits for a processor, or
-    /// for a disk.
+    /// Returns whether any thread has yet to stop after [`Process::freeze`], because it is waiting
+    /// for a CPU or a disk.
     pub fn is_freezing(&self) -> bool {
         let Some(pid) = self.pid() else { return false };
         let threads =
@@ -169,7 +169,7 @@ impl Process {
         kill_process(pid, signal).context("no such process")
     }
 
-    /// Sends SIGTERM and waits for the process to shut down. After the time limit it kills the
+    /// Sends SIGTERM and waits for the process to shut down. After the timeout it kills the
     /// process and returns an error.
     pub async fn stop(&mut self, within: Duration) -> Result<ExitStatus> {
         // A process that has ended by itself has no id any more.
@@ -180,7 +180,7 @@ impl Process {
             .await
     }
 
-    /// Waits until the process ends by itself. After the time limit it kills the process and
+    /// Waits until the process ends by itself. After the timeout it kills the process and
     /// returns an error.
     pub async fn ended(&mut self, within: Duration) -> Result<ExitStatus> {
         self.wait_or_kill(within, &format!("did not end by itself within {within:?}")).await
@@ -227,7 +227,7 @@ impl Process {
     }
 }
 
-/// Whether a directory is in memory, so that syncs don't make anything durable.
+/// Returns whether a directory is on an in-memory file system, where fsync gives no durability.
 pub fn is_in_memory(dir: &Path) -> Result<bool> {
     const TMPFS: i64 = 0x0102_1994;
     const RAMFS: i64 = 0x8584_58f6;
@@ -305,7 +305,7 @@ mod tests {
         process.kill().await.unwrap();
     }
 
-    /// A bash process that has printed "up".
+    /// Starts a bash script, and waits until it prints "up".
     async fn up(dir: &Path, script: &str) -> Process {
         let spec = ProcessSpec { binary: "/bin/bash".into(), ..spec(dir, script) };
         let process = Process::start(spec).unwrap();
@@ -324,7 +324,7 @@ mod tests {
         let pid = process.pid().unwrap();
         {
             let stopped = std::pin::pin!(process.stop(Duration::from_secs(600)));
-            assert!(futures::poll!(stopped).is_pending(), "it does not mind SIGTERM");
+            assert!(futures::poll!(stopped).is_pending(), "the process ignores SIGTERM");
         }
         assert!(Path::new(&format!("/proc/{pid}")).exists());
         drop(process);

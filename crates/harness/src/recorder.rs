@@ -37,7 +37,7 @@ struct Gap {
 /// Counters at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Answers, and calls with an unknown outcome.
+    /// Finished calls, including those with an unknown outcome.
     pub calls: u64,
     /// Families created.
     pub created: u64,
@@ -78,7 +78,7 @@ impl Totals {
     }
 }
 
-/// The start of a call. Callers keep it until the answer arrives.
+/// The start of a call. Callers keep it until the response arrives.
 #[derive(Debug, Clone, Copy)]
 #[must_use]
 pub struct Invoked(Tick);
@@ -98,7 +98,7 @@ impl Recorder {
         self.0.history.lock().families.entry(key).or_default().creation = Some(creation);
     }
 
-    /// Records the answer to a rotation, or that its outcome is unknown.
+    /// Records the response to a rotation, or that its outcome is unknown.
     pub fn rotation(
         &self,
         invoked: Invoked,
@@ -202,7 +202,7 @@ impl Recorder {
         std::mem::take(&mut *self.0.history.lock())
     }
 
-    /// Returns the history after [`Recorder::take`], so that it can be taken again.
+    /// Puts the history back after [`Recorder::take`], so that it can be taken again.
     pub fn give_back(&self, history: History) {
         *self.0.history.lock() = history;
     }

@@ -12,16 +12,16 @@ use tokio::time::sleep;
 
 use crate::redis_caller::{Journal, RedisCaller};
 
-/// Apps that share all keys.
+/// Number of apps, which share all keys.
 const APPS: usize = 4;
-/// What each of them does so many times.
+/// Number of rounds that each app runs.
 const ROUNDS: usize = 6;
-/// Deletes a lock, but only the app's own, as libraries do.
+/// A Lua script that deletes a lock only if the app holds it, as lock libraries do.
 const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
                        then return redis.call('DEL', KEYS[1]) end return 0";
 
-/// Runs apps on keys of their own, whose names contain `object`. `rounds` shows how far the fastest
-/// app is. Returns the number of commands.
+/// Runs the apps on fresh keys whose names contain `object`. `rounds` tracks the progress of the
+/// fastest app. Returns the number of commands.
 ///
 /// # Errors
 /// If an acknowledged write is lost, a value was taken twice, or the lock had two holders.
@@ -31,7 +31,8 @@ pub async fn run(
     object: u64,
     rounds: &AtomicUsize,
 ) -> Result<usize> {
-    let (holders, journal) = Default::default();
+    let holders = AtomicUsize::default();
+    let journal = Journal::default();
     let shared = Shared { nodes, tenant, object, rounds, holders, journal };
     let mut reader = App::new(&shared, APPS).redis;
     let journal = &shared.journal;
@@ -83,7 +84,7 @@ pub async fn run(
     Ok(journal.commands())
 }
 
-/// What all apps have in common.
+/// State shared by all apps.
 struct Shared<'s> {
     nodes: &'s [String],
     tenant: &'s str,
@@ -110,7 +111,7 @@ struct App<'s> {
     redis: RedisCaller<'s>,
 }
 
-/// What an app knows at the end.
+/// The outcomes that one app observed.
 #[derive(Default)]
 struct AppResult {
     sessions: Vec<String>,
@@ -118,7 +119,7 @@ struct AppResult {
     /// Increments whose outcome is unknown.
     unsure: i64,
     won: BTreeSet<usize>,
-    /// One-time values that it may have taken.
+    /// One-time values that the app may have consumed.
     maybe_won: BTreeSet<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! One connection of the Redis protocol, which goes to another node when its own fails.
+//! A Redis connection that fails over to the next node.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use tokio::time::sleep;
 
 use crate::history::{Call, Tick};
 
-/// Answers to commands that certainly did nothing: the node can't serve now, its disk is full, or
-/// other scripts were faster.
+/// Error prefixes that guarantee the command had no effect: the node is unavailable, its disk is
+/// full, or a script conflicted with other scripts.
 const NOTHING_DONE: [&str; 4] = ["CLUSTERDOWN", "LOADING", "OOM", "TRYAGAIN"];
-/// Most commands that are printed with a violation.
+/// Maximum number of commands printed with a violation.
 const PRINTED_MAX: usize = 40;
 
-/// The commands of some callers, with their times and answers.
+/// A log of Redis commands, with their times and replies.
 #[derive(Default)]
 pub(crate) struct Journal(Mutex<Vec<String>>);
 
@@ -35,7 +35,7 @@ impl Journal {
         self.0.lock().len()
     }
 
-    /// The last commands on a key, each on a new line.
+    /// Returns the latest commands on `key`, one per line.
     pub fn of(&self, key: &str) -> String {
         let all = self.0.lock();
         let word = format!(" {key} ");
@@ -45,7 +45,7 @@ impl Journal {
     }
 }
 
-/// A caller that retries what certainly did nothing.
+/// A Redis client that retries commands which are known to have had no effect.
 pub(crate) struct RedisCaller<'c> {
     nodes: &'c [String],
     tenant: &'c str,
@@ -56,7 +56,7 @@ pub(crate) struct RedisCaller<'c> {
 }
 
 impl<'c> RedisCaller<'c> {
-    /// `number` decides with which node it begins.
+    /// Creates a caller. `number` selects the node that it connects to first.
     pub fn new(nodes: &'c [String], tenant: &'c str, journal: &'c Journal, number: usize) -> Self {
         Self { nodes, tenant, journal, tries: number, connection: None }
     }
@@ -100,7 +100,7 @@ impl<'c> RedisCaller<'c> {
                 return Some(new);
             }
         }
-        // Only while nodes refuse.
+        // Back off before trying the next node.
         sleep(Duration::from_millis(10)).await;
         None
     }

@@ -21,11 +21,11 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// Prefix of all their names.
+/// Name prefix of all scratch directories.
 const PREFIX: &str = "jeton-";
-/// The file that its owner locks.
+/// The lock file that a directory's owner holds.
 const OWNER: &str = "owner";
-/// Time limit for killed nodes to end.
+/// Timeout for killed nodes to exit.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 const GONE_POLL: Duration = Duration::from_millis(2);
 
@@ -42,7 +42,7 @@ impl Scratch {
         Self::within(&std::env::temp_dir())
     }
 
-    /// Does the same in another parent directory.
+    /// Creates a directory in `parent`, and removes those that killed processes left there.
     pub fn within(parent: &Path) -> Result<Self> {
         remove_left(parent);
         let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent);
@@ -74,7 +74,10 @@ fn remove_left(parent: &Path) {
         // Skip links, which could lead anywhere.
         let is_dir = dir.symlink_metadata().is_ok_and(|it| it.is_dir() && is_own(&it));
         let owner = OpenOptions::new().read(true).write(true).open(dir.join(OWNER));
-        let (true, Ok(owner)) = (is_dir, owner) else { continue };
+        let Ok(owner) = owner else { continue };
+        if !is_dir {
+            continue;
+        }
         let left = owner.try_lock().is_ok() && owner.metadata().is_ok_and(|it| it.len() == 0);
         if left && end_nodes(&dir) {
             // Another process may be removing it too.
@@ -108,7 +111,7 @@ fn end_nodes(dir: &Path) -> bool {
     }
 }
 
-/// Processes whose `--data-dir` is below `dir`.
+/// Returns the ids of the processes whose `--data-dir` is below `dir`.
 fn nodes_of(dir: &Path) -> Vec<i32> {
     let below = dir.join("").to_string_lossy().into_owned();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();

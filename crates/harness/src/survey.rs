@@ -1,6 +1,6 @@
 //! After a run, queries every node for every family and for its digests.
 //!
-//! Each node is queried alone. Its answer must be at least as new as the newest acknowledged
+//! Each node is queried alone. Its response must be at least as new as the newest acknowledged
 //! position, so it must include everything that was acknowledged.
 
 use std::collections::{BTreeMap, HashMap};
@@ -18,9 +18,9 @@ use crate::history::{DeadBy, FamilyKey, FamilySeen, History, NodeView};
 
 /// Number of concurrent queries to one node.
 const CONCURRENCY: usize = 256;
-/// Time limit for one answer.
+/// Timeout for one query.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Time limit for the nodes to report a digest at a common position. They compute one every second.
+/// Timeout for the nodes to report a digest at a common position. They compute one every second.
 const DIGESTS_WITHIN: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -45,7 +45,7 @@ pub async fn survey(
     Ok(nodes)
 }
 
-/// The newest position in any answer to a caller.
+/// Returns the highest position in any response that a caller received.
 pub fn newest_position(history: &History) -> Position {
     let creations = history.families.values().filter_map(|f| Some(f.creation.as_ref()?.position));
     let rotations = history.families.values().flat_map(|f| &f.rotations);

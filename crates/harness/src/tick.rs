@@ -1,4 +1,5 @@
-//! The one clock of all callers. It orders what they saw, and matches the times in the nodes' logs.
+//! The clock that all callers share. It orders their calls, and matches the times in the nodes'
+//! logs.
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -20,7 +21,7 @@ impl Tick {
         Self(LAST.fetch_add(1, SeqCst))
     }
 
-    /// The time since an earlier moment; zero if it is later.
+    /// Returns the time elapsed since `earlier`, saturating at zero.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }

@@ -31,16 +31,16 @@ use crate::redis_caller::{Journal, RedisCaller};
 pub const USER_FIELD: &str = "userId";
 /// The kind of the records that store web sessions.
 const KIND: &str = "web/session";
-/// How long one call may take, over elections too.
+/// Timeout for one call, long enough to span elections.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Longer than the test, so that nothing ends by itself.
 const LIFETIME: Duration = Duration::from_secs(3_600);
-/// Longest work of a request between its read and its save, in milliseconds.
+/// Maximum time between a request's read and its save, in milliseconds.
 const WORK_MS_MAX: u64 = 60;
-/// Requests of a login before it waits with its last save for the end.
+/// Number of requests per login. The last request delays its save until after the logout.
 const REQUESTS: usize = 3;
 
-/// Where the application runs.
+/// A simulated web application, and its connections to the cluster.
 #[derive(Clone, Copy)]
 pub struct WebApp<'a> {
     /// A client for each node, and any others.
@@ -52,10 +52,11 @@ pub struct WebApp<'a> {
 }
 
 impl WebApp<'_> {
-    /// Plays with two new users, whose names contain `object`. Returns the number of calls.
+    /// Runs the scenario for two new users, whose names contain `object`. Returns the number of
+    /// calls.
     ///
     /// # Errors
-    /// If an ended login is active again, or another one has ended.
+    /// Fails if an ended login becomes active again, or an unrelated login ends.
     pub async fn run(self, object: u64) -> Result<usize> {
         let mut rng = StdRng::seed_from_u64(object);
         let ending = [Ending::Logout, Ending::Revocation, Ending::Erasure][rng.random_range(0..3)];
@@ -95,7 +96,7 @@ impl WebApp<'_> {
         Ok(calls)
     }
 
-    /// The tenant by way of one of the clients.
+    /// Returns a handle to the tenant that uses the client with this index.
     fn tenant(&self, client: usize) -> Result<Tenant, Error> {
         self.clients[client % self.clients.len()].tenant(self.tenant)
     }
@@ -136,7 +137,7 @@ struct Login<'a> {
     history: LoginHistory,
     rng: StdRng,
     redis: RedisCaller<'a>,
-    /// Its id, if it is a family.
+    /// The family's id, if the login is a family.
     family: FamilyId,
     /// The version that was read last, if it is a web session.
     version: u64,
@@ -169,7 +170,7 @@ impl<'a> Login<'a> {
                 login.family =
                     tenant.create_family(NewFamily::new(user, "web"), PATIENCE).await?.family;
             }
-            // An attempt with an unknown outcome could arrive later, so its name is given up.
+            // An attempt with an unknown outcome could still arrive, so retry under a new key.
             LoginKind::RedisSession => {
                 while login.set().await? == LoginSeen::Unknown {
                     login.history.name.push('+');
@@ -256,12 +257,12 @@ impl<'a> Login<'a> {
     }
 }
 
-/// What an answer shows of a login.
+/// Infers the state of a login from a response.
 fn seen(answer: Result<(), Error>) -> Result<LoginSeen> {
     Ok(match answer {
         Ok(()) | Err(Error::Refused(Refusal::VersionMismatch { .. })) => LoginSeen::Active,
         Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => LoginSeen::Ended,
-        Err(Error::Refused(refusal)) => bail!("a healthy cluster doesn't refuse so: {refusal:?}"),
+        Err(Error::Refused(refusal)) => bail!("unexpected refusal: {refusal:?}"),
         Err(_) => LoginSeen::Unknown,
     })
 }

@@ -11,8 +11,8 @@
 //!            └─ drill: SIGKILL to the leader, restart                              ┘
 //! ```
 //!
-//! Each family has one caller as its owner, which knows the correct answers. The owner also plays
-//! the thieves and stampedes of its families.
+//! Each family is owned by one caller, which knows the correct responses. The owner also simulates
+//! the thefts and stampedes of its families.
 
 mod caller;
 mod codes;
@@ -146,7 +146,7 @@ impl Workload {
         Ok(newest)
     }
 
-    /// Ends the run. Callers finish their current scene.
+    /// Ends the run. Callers finish their current scenario.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }

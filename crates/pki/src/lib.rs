@@ -32,7 +32,7 @@ pub const AUTHORITY: &str = "ca.pem";
 pub const AUTHORITY_KEY: &str = "ca-key.pem";
 /// The PEM label of a revocation list.
 const LIST: &str = "X509 CRL";
-/// Certificates are valid from a little before their creation, because clocks differ.
+/// How far a certificate's validity is backdated, to allow for clock skew.
 const EARLIER: Duration = Duration::from_secs(5 * 60);
 
 /// Longest lifetime, a hundred years: a certificate's dates have four digits for the year.
@@ -55,7 +55,7 @@ pub enum PkiError {
     Exists {
         /// The file.
         path: PathBuf,
-        /// What to do.
+        /// Advice for the operator.
         advice: &'static str,
     },
     /// A name that a certificate can't contain.
@@ -66,7 +66,7 @@ pub enum PkiError {
     Authority {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
     /// The certificate could not be created.
@@ -74,7 +74,7 @@ pub enum PkiError {
     Make(#[from] rcgen::Error),
 }
 
-/// The error for a file that was read, but can't be used.
+/// Returns the error for a file with unusable content.
 fn wrong(path: &Path, problem: impl Into<String>) -> PkiError {
     PkiError::Authority { path: path.to_owned(), problem: problem.into() }
 }
@@ -109,7 +109,7 @@ impl Authority {
     /// Creates an authority called `name` that is valid for `lifetime`.
     ///
     /// # Errors
-    /// [`PkiError::Make`].
+    /// Returns [`PkiError::Generate`] if key generation or signing fails.
     pub fn new(name: &str, lifetime: Duration) -> Result<(Self, Issued), PkiError> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -129,7 +129,8 @@ impl Authority {
     /// Reads the authority in a directory.
     ///
     /// # Errors
-    /// [`PkiError`] names the file.
+    /// Fails if a file is unreadable or invalid, the key doesn't match, or the certificate has
+    /// expired.
     pub fn read(dir: &Path) -> Result<Self, PkiError> {
         let at = dir.join(AUTHORITY);
         let key_at = dir.join(AUTHORITY_KEY);
@@ -154,7 +155,7 @@ impl Authority {
         Ok(Self { certificate: certificate.to_string(), issuer, ends_at })
     }
 
-    /// Its certificate, as PEM text.
+    /// Returns the authority's certificate as PEM text.
     #[must_use]
     pub fn certificate(&self) -> &str {
         &self.certificate
@@ -205,8 +206,8 @@ impl Authority {
     }
 }
 
-/// Revokes certificates: adds them to the authority's revocation list, which is in [`AUTHORITY`]
-/// beside its certificate. Returns the path of that file.
+/// Adds certificates to the authority's revocation list (CRL), which is stored with its certificate
+/// in [`CA_CERTIFICATE_FILE`]. Returns the path of that file.
 ///
 /// # Errors
 /// [`PkiError`] names the unusable file.

@@ -1,4 +1,4 @@
-//! Forms a new cluster, and gives each node its place in one.
+//! Bootstraps a new cluster, and assigns each node its identity: a cluster id and a node id.
 //!
 //! All nodes start with identical flags: the number of nodes in the first cluster (`expect`), and
 //! their peer addresses (`join`, including the node's own). The node whose address sorts first is
@@ -10,15 +10,16 @@
 //!    cluster
 //!  2 stamp own directory: new cluster id, node 1
 //!  3 offer (cluster id, node i) ───────────────────────► same flags? no cluster seen? own stamp
-//!    i = place in the sorted list                        empty, or this very one?
+//!    i = index in the sorted list                        empty, or this very one?
 //!                               ◄──────── accepted ───── stamp own directory, durably
 //!  4 all accepted: raft.initialize(all)                  start consensus, wait for the leader
 //! ```
 //!
-//! Each directory is stamped once, and a cluster starts only after all its first members are
-//! stamped. So two clusters never share a member, whatever the flags, the network and the order of
-//! starts: **two attempts can block each other, but they can't fork**. No node removes a stamp. If
-//! an attempt is stuck, the operator empties the directories, in which nothing was stored yet.
+//! Each directory is stamped with an identity once, and a cluster starts only after all its first
+//! members are stamped. So two clusters never share a member, whatever the flags, the network and
+//! the start order: **two attempts can block each other, but they can't cause a split brain**. No
+//! node removes a stamp. If an attempt is stuck, the operator empties the directories, which hold
+//! no data yet.
 //!
 //! What a crash leaves behind:
 //!
@@ -29,38 +30,39 @@
 //! | 3, some accepted | those stamped (C, i) | gets the same offer, accepts it again |
 //! | 3, an acceptor lost its disk | it is empty | gets an offer with its new boot id |
 //! | 3, the initiator lost its disk | others stamped (C, i) | draws C′, the others refuse |
-//! | 3, flags changed | (C, 1), C holds a digest of the old list | refuses to go on, says why |
+//! | 3, flags changed | (C, 1), C holds a digest of the old list | stops with an error |
 //! | 4, before `initialize` is durable | all stamped, all logs empty | as after 3 |
 //! | 4, after it | the initiator has a log | it is a member like any other |
-//! | later, and the log is lost | a stamp with an incarnation, no log | refuses, says why |
+//! | later, and the log is lost | a stamp with an incarnation, no log | stops with an error |
 //!
 //! Between 3 and 4 each node marks its log and its stamp as having taken part in consensus. This
 //! mark distinguishes the last row from those before it: see [`jeton_storage::ownership`]. So a log
 //! that is empty here is new.
 //!
-//! **By an operator's order.** Nodes started with `expect` 0 form no cluster on their own. The
-//! operator sends one of them the list of members (`cluster init`). That node becomes the
-//! initiator, whatever its place in the list. The others accept an offer from any node in the
-//! offered list, if they are in it themselves. The steps and the argument are the same. Before step
-//! 2 the initiator writes its plan ([`jeton_storage::init_plan`]), so that it continues after a
-//! crash:
+//! **Manual bootstrap.** Nodes started with `expect` 0 form no cluster on their own. The operator
+//! sends one of them an init request with the list of members (`cluster init`). That node becomes
+//! the initiator, whatever its index in the list. The others accept an offer from any node in the
+//! offered list, if they are in it themselves. The steps and the safety argument are unchanged.
+//! Before step 2 the initiator writes its plan ([`jeton_storage::init_plan`]), so that it can
+//! resume after a crash:
 //!
 //! | crash after | on disk | at the next start |
 //! |---|---|---|
-//! | 1 | nothing | waits for an order |
-//! | the plan | a plan without a stamp, or an older one | waits for an order, which overwrites it |
-//! | 2, 3 | plan and stamp of C | continues with C at 3, refuses other orders |
+//! | 1 | nothing | waits for a request |
+//! | the plan | a plan without a stamp, or an older one | waits for a request to overwrite it |
+//! | 2, 3 | plan and stamp of C | continues with C at 3, refuses other requests |
 //! | 4 | the same, and a log | ignores the plan |
 //!
-//! If two nodes get such an order at once, both need the stamps of both, and each stamps its own
-//! directory first: at most one gets them all. A node whose offer is refused keeps running and
-//! tries again, so that its operator can read the reason. A node that accepts an offer before it
-//! stamped itself takes the place that it was offered.
+//! If two nodes receive an init request at once, each needs to stamp both directories, and stamps
+//! its own first. So at most one succeeds. A node whose offer is refused keeps running and retries,
+//! so that its operator can read the reason. A node that accepts an offer before it has stamped its
+//! own directory takes the offered identity.
 //!
-//! **One name for all.** If `join` is one name that resolves to all nodes, or a service, no node
-//! has a list. Each node resolves the name, probes the addresses and counts the answers. When all
-//! expected nodes answer, the one whose address sorts first begins, as if an operator had ordered
-//! it. No node begins while the name may stand for more nodes: the silent ones may have a cluster.
+//! **DNS discovery.** If `join` is one name that resolves to all nodes, or an SRV name, no node has
+//! a list. Each node resolves the name, probes the addresses and counts the responses. When all
+//! expected nodes respond, the node whose address sorts first proceeds as if it had received an
+//! init request. No node proceeds while the name may resolve to more nodes, because unreachable
+//! nodes may already have a cluster.
 //!
 //! An offer repeats the boot id that its receiver returned to a probe. So an offer that was delayed
 //! until the receiver had lost its disk does not stamp the new disk.
@@ -81,11 +83,12 @@
 //! |---|---|---|
 //! | probe: empty, or stamped by this cluster but never joined | nothing | from the beginning |
 //! | commit an entry, its index is the id | an unused id | another id is drawn |
-//! | offer: the node stamps (C, id) | a stamped node that is no member | its id is used again |
+//! | offer: the node stamps (C, id) | a stamped node that is not a member | its id is used again |
 //! | `add_learner(id)` | a learner | the leader returns its id |
 //!
-//! If the leader crashes in the last step, the addition may be lost. The node has received nothing
-//! by then, so it is still what the third step left: see `peer/client/log_recipients.rs`.
+//! If the leader crashes in the last step, the addition may be lost. The node has received no
+//! entries by then, so it is still in the state after the third step: see
+//! `peer/client/log_recipients.rs`.
 
 mod join;
 mod start_progress;
@@ -120,31 +123,32 @@ pub const FIRST_MEMBERS_MAX: u64 = 100;
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// Timeout of one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of an offer: the receiver stamps its directory before it answers.
+/// Timeout of an offer. It includes the time that the receiver needs to stamp its directory.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The id of a node for which the entry at `index` was committed. No index is committed twice.
+/// Derives a node id from the log index of the entry committed for it. No index is committed twice.
 pub fn node_id_at(index: u64) -> NodeId {
     FIRST_MEMBERS_MAX + index
 }
 
-/// The flags, identical on every node.
+/// The bootstrap flags, which are identical on every node.
 #[derive(Debug, Clone, Default)]
 pub struct Flags {
-    /// How many nodes form the cluster. 0: wait to be added, or for an operator's order.
+    /// Number of first members. With 0, the node waits for `cluster add` or `cluster init`.
     pub expect: usize,
-    /// Their peer addresses, including this node's, or one name that resolves to all of them.
+    /// The first members' peer addresses, including this node's, or one name that resolves to all
+    /// of them.
     pub join: Vec<String>,
 }
 
 impl Flags {
-    /// Whether `join` is a name for all first members, however many addresses it resolves to now.
+    /// Returns whether `join` is one DNS name for all first members, whatever it resolves to now.
     fn by_name(&self) -> bool {
         self.expect > 0 && resolver::stand_for_all(self.expect, &self.join)
     }
 }
 
-/// The place of this node in its cluster.
+/// The result of a bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Formed {
     /// The node's id and its cluster.
@@ -154,11 +158,11 @@ pub struct Formed {
     pub first_members: Option<BTreeMap<NodeId, Member>>,
 }
 
-/// Finds this node's place, and waits until it has one. A start after a crash may repeat it.
-/// The handler must already be answering on the peer port.
+/// Waits until this node has an identity in a cluster, and forms the cluster if necessary. Safe to
+/// repeat after a crash. `join_handler` must already be serving the peer port.
 ///
 /// # Errors
-/// [`BootstrapError`]: the operator has to fix it.
+/// Returns a [`BootstrapError`] if the operator has to intervene.
 pub async fn form(
     join_handler: &Arc<JoinHandler>,
     connector: Arc<dyn Connector>,
@@ -166,8 +170,9 @@ pub async fn form(
     clock: Arc<dyn Clock>,
     progress: &Arc<StartProgress>,
 ) -> Result<Formed, BootstrapError> {
-    // A member ignores the flags, which may contain old addresses of the others. It must not wait
-    // here, not for a moment: nodes that wait are reported as ones whose directory can be emptied.
+    // A member ignores the flags, which may contain outdated addresses. It must never enter
+    // `Phase::Waiting`, because operators are advised that they can empty a waiting node's
+    // directory.
     if let Some(identity) = join_handler.identity().filter(|_| join_handler.formed()) {
         progress.change(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
@@ -195,12 +200,12 @@ pub async fn form(
 /// Checks the flags for contradictions, before any file is opened.
 ///
 /// # Errors
-/// [`BootstrapError::Config`].
+/// Returns [`BootstrapError::Config`] if the flags are inconsistent.
 pub fn check_flags(flags: &Flags, own: &str) -> Result<(), BootstrapError> {
     first_members(flags, own).map(drop)
 }
 
-/// Why a node can't get its place. Every variant needs the operator.
+/// Why a bootstrap failed. Every variant needs the operator to intervene.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// The flags contradict each other.
@@ -213,14 +218,15 @@ pub enum BootstrapError {
          as a new one (jeton cluster add {address} --voter)"
     )]
     Remembered { cluster: ClusterId, node: NodeId, address: String },
-    /// The initiator's log is gone. Its stamp is there, but without the mark of having taken part.
+    /// The initiator's log is lost. Its stamp exists, but isn't marked as having taken part in
+    /// consensus.
     #[error(
         "cluster {cluster} runs at {address}, and this node formed it, but its log is empty: its \
          data was lost. Empty the data directory, remove node 1 from the cluster and add this \
          node as a new one"
     )]
     LostLog { cluster: ClusterId, address: String },
-    /// A node refused the place that it was offered.
+    /// A node refused the identity that it was offered.
     #[error("{address} refused to be node {node} of the new cluster {cluster}: {why}")]
     Refused { address: String, node: NodeId, cluster: ClusterId, why: String },
     /// The flags changed while the cluster was being formed.
@@ -241,11 +247,11 @@ pub enum BootstrapError {
 }
 
 struct Bootstrap {
-    /// 0: the flags don't name the first members.
+    /// Number of first members, or 0 if the flags don't list them.
     expect: usize,
-    /// Sorted, without duplicates.
+    /// Peer addresses of the first members, sorted and deduplicated.
     first_members: Vec<String>,
-    /// The plan of an operator's order that has begun.
+    /// The stored plan of a `cluster init` that is in progress.
     plan: Option<InitPlan>,
     join_handler: Arc<JoinHandler>,
     calls: JoinClient,
@@ -258,7 +264,7 @@ impl Bootstrap {
     async fn run(&self) -> Result<Formed, BootstrapError> {
         if let Some(identity) = self.join_handler.identity() {
             let members = match &self.plan {
-                // `cluster init` began this before a crash.
+                // Resume a `cluster init` that a crash interrupted.
                 Some(plan) => &plan.members,
                 None if self.initiates() && identity.node == 1 => &self.first_members,
                 None => return Ok(Formed { identity, first_members: None }),
@@ -299,7 +305,7 @@ impl Bootstrap {
         list.iter().filter(move |address| **address != own)
     }
 
-    /// Tries once to carry out the operator's order. `None` if that is not possible now.
+    /// Makes one attempt to execute an init request. Returns `None` if it can't proceed yet.
     async fn carry_out(&self, members: &[String]) -> Result<Option<Formed>, BootstrapError> {
         if !self.survey_of(members).await? || !self.progress.settle(members) {
             return Ok(None);
@@ -318,8 +324,8 @@ impl Bootstrap {
         self.win_all(identity, members).await.map(Some)
     }
 
-    /// Whether all members answer and none has a place yet. If one has a place, the order is
-    /// dropped with everything learned from it: another list may be right.
+    /// Returns whether all members respond and none is stamped. If a member is stamped, drops the
+    /// init request and forgets the probe results, so that a corrected list can still succeed.
     async fn survey_of(&self, members: &[String]) -> Result<bool, BootstrapError> {
         let visits = self.probe_all(members).await;
         self.progress.asked(members, self.progress.state().missing);
@@ -337,7 +343,7 @@ impl Bootstrap {
         Ok(visits.iter().all(|(_, visit)| visit.is_some()))
     }
 
-    /// Step 1: waits until all others answer and none is in a cluster. Returns this node's identity
+    /// Step 1: waits until all others reply and none is in a cluster. Returns this node's identity
     /// if a cluster adds it meanwhile.
     async fn survey(&self) -> Result<Option<Identity>, BootstrapError> {
         loop {
@@ -353,7 +359,8 @@ impl Bootstrap {
         }
     }
 
-    /// The loop of every node that is not an initiator by its flags.
+    /// Waits for an offer or an init request. Every node runs this unless its flags make it the
+    /// initiator.
     async fn wait_for_place(&self) -> Result<Formed, BootstrapError> {
         loop {
             let stamped = tokio::select! {
@@ -384,8 +391,8 @@ impl Bootstrap {
         stamped.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
     }
 
-    /// Resolves the names in the flags and probes the nodes behind them. When all are there, the
-    /// one whose address sorts first begins.
+    /// Resolves the names in the flags, and probes the resulting addresses. Once all nodes respond,
+    /// the node whose address sorts first starts the bootstrap.
     async fn probe_named_nodes(&self) -> Result<(), BootstrapError> {
         let flags = &self.progress.flags;
         let found = resolver::all_behind(self.resolver.as_ref(), &flags.join).await;
@@ -418,7 +425,7 @@ impl Bootstrap {
             ));
         } else if there.len() == flags.expect
             && there.first() == Some(own)
-            // A node that has found nobody, not even itself, doesn't know that it is alone.
+            // If discovery found no node at all, not even this one, other nodes may still exist.
             && (visits.iter().any(|(_, visit)| visit.is_some()) || found.contains(own))
         {
             self.progress.order_itself(there.into_iter().collect());
@@ -430,8 +437,8 @@ impl Bootstrap {
         timeout(PROBE_EVERY, self.join_handler.stamped()).await.ok()
     }
 
-    /// Probes all others once and returns how many answered. The join handler remembers any
-    /// cluster found.
+    /// Probes all other nodes once, and returns how many responded. Records any existing cluster in
+    /// the join handler.
     async fn probe_others(&self, list: &[String]) -> Result<usize, BootstrapError> {
         let mut answered = 0;
         for visit in self.probe_all(list).await.iter().filter_map(|(_, visit)| visit.as_ref()) {
@@ -441,7 +448,7 @@ impl Bootstrap {
         Ok(answered)
     }
 
-    /// Probes all others at once, and records which don't answer.
+    /// Probes all other nodes concurrently, and records which of them don't respond.
     async fn probe_all<'a>(&self, list: &'a [String]) -> Vec<(&'a String, Option<ProbeAnswer>)> {
         let probes = self.others(list).map(|address| async move {
             let visit = self.calls.probe(address, PROBE_TIMEOUT).await;
@@ -457,10 +464,10 @@ impl Bootstrap {
         visits
     }
 
-    /// The formed cluster of the probed node, if this node has no place yet. If that cluster has
-    /// this node's address among its members, this node has lost its directory.
+    /// Returns the probed node's cluster, if that cluster is formed and this node has no identity
+    /// yet. Fails if this node's address is among the members, which means that its data was lost.
     fn formed_elsewhere(&self, visit: &ProbeAnswer) -> Result<Option<ClusterId>, BootstrapError> {
-        // An offer may have arrived meanwhile. Then the cluster knows this node for a good reason.
+        // If an offer has arrived meanwhile, the cluster lists this node legitimately.
         let found =
             visit.identity.filter(|_| visit.formed && self.join_handler.identity().is_none());
         let Some(Identity { cluster, .. }) = found else { return Ok(None) };
@@ -478,8 +485,8 @@ impl Bootstrap {
         }
     }
 
-    /// Handles a formed cluster: an error if it remembers this node, else this node waits to be
-    /// added.
+    /// Records an existing cluster that a probe found, so that this node waits to be added. Fails
+    /// if the cluster already lists this node.
     fn consider(&self, visit: &ProbeAnswer) -> Result<(), BootstrapError> {
         let Some(cluster) = self.formed_elsewhere(visit)? else { return Ok(()) };
         let own = &self.join_handler.own().peer_addr;
@@ -496,7 +503,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Steps 3 and 4: offers each first member its place until all have accepted.
+    /// Steps 3 and 4: offers each first member its identity until all have accepted.
     async fn win_all(&self, identity: Identity, list: &[String]) -> Result<Formed, BootstrapError> {
         let mut members = BTreeMap::from([(identity.node, self.join_handler.own().clone())]);
         for address in self.others(list) {
@@ -506,8 +513,8 @@ impl Bootstrap {
                 match self.offer(place, address, list).await {
                     Ok(Some(member)) => break member,
                     Ok(None) => {}
-                    // A node that an operator ordered to form a cluster keeps running, so that the
-                    // operator can read the reason.
+                    // During `cluster init` the node keeps running, so that the operator can read
+                    // the reason.
                     Err(error @ BootstrapError::Refused { .. }) if self.ordered() => {
                         self.progress.refuse(error.to_string());
                     }
@@ -521,12 +528,12 @@ impl Bootstrap {
         Ok(Formed { identity, first_members: Some(members) })
     }
 
-    /// Whether this node is carrying out an operator's order.
+    /// Returns whether this node is executing an init request.
     fn ordered(&self) -> bool {
         self.progress.state().forming.is_some()
     }
 
-    /// Offers one node its place, once. `None` if the node can't be reached or must be asked again.
+    /// Sends one offer. Returns `None` if the node is unreachable or asks for a retry.
     async fn offer(
         &self,
         place: Identity,
@@ -575,12 +582,12 @@ impl Bootstrap {
     }
 }
 
-/// The id of the node at this address: its place in the list.
+/// Returns the node id for `address`: its one-based index in the list.
 fn place_of(list: &[String], address: &str) -> NodeId {
     list.iter().take_while(|listed| *listed != address).count() as NodeId + 1
 }
 
-/// The addresses, sorted, without duplicates.
+/// Returns the join addresses, sorted and deduplicated.
 fn list_of(flags: &Flags, own: &str) -> Vec<String> {
     let mut addresses = flags.join.clone();
     // A single node needs no list.
@@ -618,7 +625,8 @@ fn first_members(flags: &Flags, own: &str) -> Result<Vec<String>, BootstrapError
     Ok(addresses)
 }
 
-/// Why the node at `address` can't be a first member: it has a place, or uses another address.
+/// Returns why the node at `address` can't be a first member: it is already stamped, or advertises
+/// another address.
 fn occupied(address: &str, visit: &ProbeAnswer) -> Option<String> {
     let own = &visit.own.peer_addr;
     if own != address {
@@ -634,7 +642,7 @@ fn occupied(address: &str, visit: &ProbeAnswer) -> Option<String> {
 /// Puts a digest of the first members' addresses into the last four bytes of a cluster id. So the
 /// initiator's stamp also shows which flags it began with.
 fn marked(cluster: ClusterId, first_members: &[String]) -> ClusterId {
-    // FNV-1a, 32 bits: detects changed flags, protects against no attacker.
+    // 32-bit FNV-1a is enough to detect changed flags. It need not be cryptographic.
     let mut hash = 0x811c_9dc5_u32;
     for byte in first_members.iter().flat_map(|a| a.bytes().chain(std::iter::once(0))) {
         hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);

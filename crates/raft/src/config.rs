@@ -16,7 +16,7 @@ use crate::types::command_id::CommandToSkip;
 pub struct NodeConfig {
     /// The directory for all data of this node. Created if it does not exist.
     pub data_dir: PathBuf,
-    /// Keys that encrypt the log and the state. Default: none, and both are in clear.
+    /// Keys that encrypt the log and the state. Default: none, and both are plaintext.
     pub encryption_keys: OperatorKeys,
     /// The address at which the node listens for peers.
     pub peer_listen: SocketAddr,
@@ -27,17 +27,19 @@ pub struct NodeConfig {
     pub client_addr: String,
     /// How many nodes a new cluster waits for. 1: this node alone. 0: join an existing one only.
     pub bootstrap_expect: usize,
-    /// Peer addresses of the cluster, identical on every node and including this one's. Or one name
-    /// that resolves to all of them, or a service (`dns+srv://name`). A member calls them when it
-    /// has moved, or all others have.
+    /// Peer addresses of the cluster, identical on every node and including this node's. May also
+    /// be one name that resolves to all of them, or an SRV name (`dns+srv://name`). A member
+    /// contacts these addresses when its own address has changed, or those of all other members
+    /// have.
     pub join: Vec<String>,
-    /// Clusters that may exist at the addresses in `join`: this cluster accepts logins beside them.
+    /// Other clusters that are allowed at the addresses in `join`. Finding them doesn't stop
+    /// logins.
     pub other_clusters: Vec<ClusterId>,
     /// Commands that this node must never apply, in addition to those of its earlier starts.
     pub skip_commands: Vec<CommandToSkip>,
-    /// The timers between the nodes. Default [`Timers::LOCAL`].
+    /// The heartbeat interval and election timeouts. Default [`Timers::LOCAL`].
     pub timers: Timers,
-    /// Of the voters that are fit, one with the highest priority leads. Default 1.
+    /// Leadership moves to a healthy voter with the highest priority. Default 1.
     pub leader_priority: u32,
     /// Largest allowed difference between this node's clock and the median. Default 2 s.
     pub clock_skew_max: Duration,
@@ -46,7 +48,7 @@ pub struct NodeConfig {
     pub state_memory_bytes: usize,
     /// The store from which the node reads its rows. Default: the native engine.
     pub state_engine: StateEngine,
-    /// Bytes of changes in memory that trigger a checkpoint. Default 64 MiB.
+    /// Bytes of changes in memory that trigger a checkpoint. Default 16 MiB.
     pub checkpoint_bytes: usize,
     /// Bytes of changes in memory at which applying waits for a checkpoint. Default 256 MiB.
     pub overlay_bytes_max: usize,
@@ -63,34 +65,37 @@ pub struct NodeConfig {
     /// Threads of the separate runtime for consensus and peers. Default 1; 0 runs them on the
     /// caller's runtime.
     pub runtime_threads: usize,
-    /// Whether [`crate::Node::times`] knows when entries were written and applied. Default: no.
+    /// Whether to record for [`crate::Node::times`] when entries were written and applied. Default:
+    /// no.
     pub keeps_times: bool,
 }
 
 /// A base file of this size takes seconds to read, so it gets an index file.
 pub(crate) const LARGE_BASE_BYTES: u64 = 64 << 20;
 
-/// The priority of a node that has no other setting, or whose release has none.
+/// The default leader priority. It also applies to releases that have no such setting.
 pub(crate) const PRIORITY_DEFAULT: u32 = 1;
 
 /// A leader that lost its quorum stops its heartbeats for this many times `election_max`. That is
 /// long enough for two elections, each after the last lease that it granted has expired.
 const SILENT_ELECTIONS: u32 = 8;
 
-/// A node reports that it isn't ready only after its state has lasted for this long. A busy second
-/// or a change of leader is no reason to send its clients away.
+/// Minimum time that a node must be unable to serve before it reports itself as not ready. A load
+/// spike or a leader change shouldn't drain its clients.
 const PATIENCE_MIN: Duration = Duration::from_secs(3);
-/// The same limit in multiples of `election_max`. Replacing a silent leader takes two of them.
+/// The readiness timeout in multiples of `election_max`. Replacing an unresponsive leader takes
+/// two.
 const PATIENCE_ELECTIONS: u32 = 3;
 
-/// The timers between the nodes, which must be the same on all of them.
+/// Raft's heartbeat interval and election timeouts. They must be the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timers {
     /// Interval of the leader's heartbeats. At least 10 ms, and twice the time of a round trip and
-    /// a sync of the log.
+    /// an fsync of the log.
     pub heartbeat: Duration,
-    /// A follower stands for election after a silence of `election_max` plus a random time between
-    /// this and `election_max`. At least three heartbeats.
+    /// Lower bound of the election timeout. A follower campaigns after it has had no heartbeat for
+    /// `election_max` plus a random time between `election_min` and `election_max`. At least three
+    /// heartbeats.
     pub election_min: Duration,
     /// For this long after a heartbeat, a follower refuses to vote for another node.
     pub election_max: Duration,
@@ -115,20 +120,21 @@ impl Timers {
         self.heartbeat / 2
     }
 
-    /// The silence after which followers replace their leader without waiting for openraft's
-    /// timers: three heartbeats. An operator who has chosen other timers gets exactly those.
+    /// Returns the timeout (three heartbeats) after which followers replace their leader without
+    /// waiting for openraft's timers. Only [`Self::REGIONS`] has one: custom timers apply
+    /// unchanged.
     pub(crate) fn silence_max(&self) -> Option<Duration> {
         (*self == Self::REGIONS).then_some(self.election_min)
     }
 
-    /// How long a node may be unable to serve before it reports that: longer than an election
-    /// takes.
+    /// Returns how long a node may be unable to serve before it reports itself as not ready. This
+    /// is longer than an election takes.
     #[must_use]
     pub fn patience(&self) -> Duration {
         PATIENCE_MIN.max(self.election_max * PATIENCE_ELECTIONS)
     }
 
-    /// How long the leader waits for the answer to a heartbeat: at least two heartbeats, and less
+    /// Returns the timeout for a heartbeat's response: at least two heartbeat intervals, and less
     /// than `election_min`, as openraft requires.
     fn answer_wait(&self) -> Duration {
         self.election_min * 2 / 3
@@ -136,7 +142,7 @@ impl Timers {
 }
 
 impl NodeConfig {
-    /// The defaults, for a single node in `data_dir`.
+    /// Creates the default configuration for a single node in `data_dir`.
     #[must_use]
     pub fn new(data_dir: PathBuf, peer_listen: SocketAddr) -> Self {
         Self {
@@ -166,7 +172,8 @@ impl NodeConfig {
         }
     }
 
-    /// openraft's settings. Each that is not the default avoids a trap:
+    /// Returns openraft's configuration. Each setting that differs from the default avoids a
+    /// pitfall:
     ///
     /// - `snapshot_policy` `Never`, `max_in_snapshot_log_to_keep` huge: this crate builds bases and
     ///   purges logs, by bytes. The default keeps 1,000 entries even under `Never`.

@@ -1,4 +1,4 @@
-//! The health of this node and its cluster: what members report, and what is wrong.
+//! Health monitoring of this node and its cluster: member reports, problems and status.
 
 pub(crate) mod backlog;
 mod members;
@@ -43,7 +43,7 @@ pub(crate) struct HealthMonitor {
     backlog: BacklogWatch,
     /// Other clusters found at the addresses of this one.
     other_clusters: Mutex<Vec<Trouble>>,
-    /// Troubles that only the server sees.
+    /// Problems that the server layer has reported.
     server_troubles: Mutex<Vec<Trouble>>,
     describe: OnceLock<DescribeNode>,
 }
@@ -83,12 +83,12 @@ impl HealthMonitor {
         let _ = self.describe.set(describe);
     }
 
-    /// Replaces the troubles that only the server sees.
+    /// Replaces the problems that the server layer has reported.
     pub(crate) fn set_server_troubles(&self, troubles: Vec<Trouble>) {
         *self.server_troubles.lock() = troubles;
     }
 
-    /// This node's troubles, including those that only its server sees.
+    /// Returns this node's problems, including those of the server layer.
     fn own_troubles(&self) -> Vec<Trouble> {
         let mut troubles = self.server_troubles.lock().clone();
         troubles.extend(self.replica.yielded().trouble());

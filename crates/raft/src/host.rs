@@ -1,4 +1,4 @@
-//! What the node takes from its host beside disk, network and clocks: threads and randomness.
+//! Threads and randomness from the operating system. Disk, network and clocks are elsewhere.
 
 pub(crate) mod random;
 pub(crate) mod worker;

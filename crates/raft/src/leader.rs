@@ -1,5 +1,4 @@
-//! Who leads: heartbeats keep a leader, failover replaces a lost one, and a transfer replaces one
-//! that still runs.
+//! Leadership: heartbeats, failover after a leader is lost, and planned leadership transfers.
 
 pub(crate) mod failover;
 pub(crate) mod heartbeats;

@@ -13,7 +13,7 @@
 //!
 //! The modules below are layers, the lowest first. A module imports only from those before it.
 //!
-//! This crate must never judge a command itself: only `jeton_core` knows what commands mean.
+//! This crate must never evaluate a command itself: only `jeton_core` knows what commands mean.
 
 #![forbid(unsafe_code)]
 
@@ -35,7 +35,7 @@ mod store;
 // The protocol between nodes.
 pub mod peer;
 
-// How a node finds its place in a cluster.
+// Forming and joining a cluster.
 pub mod bootstrap;
 
 // Work on backups and directories without a running node.
@@ -44,10 +44,10 @@ pub mod offline;
 // The running consensus: log, state, role and health of this node.
 mod replica;
 
-// The points at which reads are safe.
+// The read path: read indexes and consistency.
 mod read;
 
-// The way of a command into the log.
+// The write path: queueing, batching and forwarding commands.
 mod write;
 
 // Changes of the members, of their addresses and of their names.

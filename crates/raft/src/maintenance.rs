@@ -1,5 +1,5 @@
-//! The work that no client asks for: sweeps, expiry of locks, levels, corrections of the clock,
-//! and reclaiming disk space. Backups are here too, since they are made from base files.
+//! Background work: sweeps, lock expiry, level upgrades, clock corrections and log compaction.
+//! Backups are here too, since they are made from base files.
 
 pub(crate) mod backup;
 pub(crate) mod base_turn;

@@ -25,7 +25,8 @@ pub(crate) struct Membership {
     connector: Arc<dyn Connector>,
     /// Locked while the members change, and while the level is raised.
     turn: Mutex<()>,
-    /// This node is a learner that is to vote. Its directory stores that. An offer may change it.
+    /// Whether this node is a learner that awaits promotion. Persisted in the data directory; an
+    /// offer may change it.
     wants_vote: Arc<AtomicBool>,
     /// The node's directory. Weak, since a stopping node releases it.
     dir: Weak<DataDir>,
@@ -48,17 +49,17 @@ impl Membership {
         })
     }
 
-    /// Prevents changes while the guard exists. `None`: a change is under way.
+    /// Blocks membership changes while the guard exists. Returns `None` if a change is in progress.
     pub(crate) fn try_turn(&self) -> Option<MutexGuard<'_, ()>> {
         self.turn.try_lock().ok()
     }
 
-    /// Whether a learner has reported that it is to vote.
+    /// Returns whether a learner has reported that it awaits promotion.
     fn asks_to_vote(&self, node: NodeId) -> bool {
         self.replica.liveness().last_report(node, |report| report.wants_vote) == Some(true)
     }
 
-    /// Whether this node is a learner that is to vote.
+    /// Returns whether this node is a learner that awaits promotion.
     pub(crate) fn wants_vote(&self) -> bool {
         self.wants_vote.load(Ordering::Acquire)
     }

@@ -154,13 +154,14 @@ impl Drop for AbortOnDrop {
 }
 
 impl Starting {
-    /// What the node waits for, and the way to order it to form a cluster.
+    /// Returns the startup progress, which also accepts `cluster init` requests.
     #[must_use]
     pub fn progress(&self) -> Arc<StartProgress> {
         Arc::clone(&self.progress)
     }
 
-    /// The disk for files in the data directory with secrets. It encrypts them if the node does.
+    /// Returns the disk for files with secrets in the data directory. It encrypts them if
+    /// encryption is enabled.
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
@@ -214,13 +215,13 @@ impl Node {
         })
     }
 
-    /// Which cluster this node belongs to.
+    /// Returns the id of this node's cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.inner.parts.replica.cluster()
     }
 
-    /// The time of forming in the cluster's id; zero if the id contains none.
+    /// Returns the creation time encoded in the cluster id, or zero if the id contains none.
     #[must_use]
     pub fn formed_at(&self) -> UnixMs {
         cluster_age::formed_at(self.cluster()).unwrap_or_default()
@@ -240,7 +241,7 @@ impl Node {
         forming::horizon(rows, meta, tenant, self.formed_at(), host_now)
     }
 
-    /// The node's number.
+    /// Returns this node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.inner.parts.replica.id()
@@ -249,8 +250,8 @@ impl Node {
     /// Submits a command. `sink` receives the outcome once, under `tag`. The request's age is the
     /// age that it states plus the time since `received`, when its caller's message arrived.
     ///
-    /// A rotation is first checked against the local state. If that state settles it, a confirmed
-    /// read answers it without a log entry. Equal rotations share one entry.
+    /// A rotation is first checked against the local state. If that state decides the outcome, a
+    /// linearizable read serves it without a log entry. Identical rotations share one entry.
     pub fn submit(
         &self,
         command: Command,
@@ -262,14 +263,14 @@ impl Node {
         self.inner.parts.writes.submit(command, Some(received), deadline, tag, sink);
     }
 
-    /// Submits a command of the node itself, which can't have waited in a socket.
+    /// Submits an internal command, which has no queueing delay in a socket to account for.
     pub fn submit_own(&self, command: Command, deadline: Instant, sink: Arc<dyn ReplySink>) {
         self.inner.parts.writes.submit(command, None, deadline, 0, sink);
     }
 
     /// Shortens the deadline of a write by the time that its request may have waited while this
-    /// node stood still. [`Self::submit`] does that by itself. This is for a call that waits for
-    /// something else first, or changes the cluster without a command.
+    /// node was stalled. [`Self::submit`] does this automatically. Use it for calls that first wait
+    /// for something else, or that change the cluster without a command.
     ///
     /// # Errors
     /// [`ProposeError`] if the caller may have given up.
@@ -307,7 +308,7 @@ impl Node {
         Box::pin(self.inner.parts.reads.read_point(consistency, deadline))
     }
 
-    /// Finds points for checks that take no round.
+    /// Returns the component that serves local checks without a read-index round.
     #[must_use]
     pub fn local_checks(&self) -> &LocalChecks {
         self.inner.parts.writes.local_checks()
@@ -316,13 +317,13 @@ impl Node {
     /// Returns the cluster's time, also on a node that can't keep up.
     ///
     /// # Errors
-    /// [`ReadError`] if no leader answers before the deadline.
+    /// [`ReadError`] if no leader responds before the deadline.
     pub fn time(&self, deadline: Instant) -> BoxFuture<'_, Result<UnixMs, ReadError>> {
         Box::pin(self.inner.parts.reads.time(deadline))
     }
 
-    /// Reads rows and counters of one moment. Applying waits meanwhile: read at most some 64 rows,
-    /// and never nest calls.
+    /// Runs `read` on a consistent view of the state. This blocks applying, so read at most about
+    /// 64 rows, and never nest calls.
     ///
     /// # Errors
     /// [`TablesError`] if the state can't be read.
@@ -333,7 +334,7 @@ impl Node {
         self.inner.parts.replica.with_view(read)?
     }
 
-    /// As [`Node::view`], for a question that may be refused: a refusal is an answer, not an error.
+    /// Runs a query on a view, like [`Node::view`], and returns a refusal as the inner `Err`.
     ///
     /// # Errors
     /// [`TablesError`] if the state can't be read.
@@ -352,8 +353,8 @@ impl Node {
         self.inner.parts.monitor.status()
     }
 
-    /// When this node wrote and applied the entry with this position, if that was recently and
-    /// [`crate::NodeConfig::keeps_times`].
+    /// Returns when this node wrote and applied the entry at `position`. Returns `None` unless the
+    /// entry is recent and [`crate::NodeConfig::records_entry_times`] is set.
     #[must_use]
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
         let progress = self.inner.parts.replica.progress();
@@ -362,9 +363,9 @@ impl Node {
         progress.timeline.as_ref()?.of(index)
     }
 
-    /// Returns a function that returns how many bytes should be freed on the node's disk, for files
-    /// that the node can do without. It wants a quarter more free space than the trouble `disk_low`
-    /// does, so that these files don't cause that. It does not keep the node running.
+    /// Returns a callback that computes how many bytes of optional files should be deleted. It aims
+    /// at 25 % more free space than the `disk_low` threshold, so that such files never trigger that
+    /// warning. The callback doesn't keep the node alive.
     #[must_use]
     pub fn lacking_space(&self) -> Box<dyn Fn() -> u64 + Send> {
         let parts = Arc::downgrade(&self.inner.parts);
@@ -377,15 +378,16 @@ impl Node {
         self.inner.parts.writes.space().needed_space()
     }
 
-    /// Names the older cluster beside which this one has formed. This one knows none of its logins
-    /// and logouts, so callers must go there. A cluster that was restored or recovered, or that
-    /// alone has logins, is no double: the older one may be the unwanted one.
+    /// Returns a message that names the older cluster, if this cluster is an accidental duplicate
+    /// of it. A duplicate knows none of the older cluster's logins and logouts, so callers must use
+    /// the older cluster. A cluster that was restored or recovered, or that alone has logins, is
+    /// not a duplicate, because the older cluster may be the unwanted one.
     #[must_use]
     pub fn why_it_is_a_double(&self) -> Option<String> {
         self.inner.parts.replica.yielded().trouble().map(|trouble| trouble.what)
     }
 
-    /// Sets the troubles that only the caller can see, until the next call. They appear in
+    /// Sets the problems that only the caller can see, until the next call. They appear in
     /// [`Status::problems`] on this node and on all others.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {
         self.inner.parts.monitor.set_server_troubles(troubles);
@@ -397,30 +399,30 @@ impl Node {
         self.inner.parts.replica.watch_health()
     }
 
-    /// Whether this node has contact to a leader but can't keep up with it. Then use
-    /// [`Node::ask_leader`].
+    /// Returns whether this node has contact with a leader but lags behind it. If so, forward reads
+    /// with [`Node::query_leader`].
     #[must_use]
     pub fn lags(&self) -> bool {
         self.inner.parts.reads.lags()
     }
 
-    /// Whether this node has received commands of another tenant than this lately.
+    /// Returns whether this node has recently received commands for any tenant other than `tenant`.
     #[must_use]
     pub fn has_other_tenant(&self, tenant: &TenantId) -> bool {
         self.inner.parts.writes.has_other_tenant(tenant)
     }
 
-    /// Sends an encoded read to the leader and returns its answer. `None`: the leader can't answer,
-    /// or there is none.
+    /// Sends an encoded read to the leader, and returns the response. Returns `None` if there is no
+    /// leader or it can't respond.
     pub fn ask_leader(&self, read: Bytes, deadline: Instant) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(relay::ask_leader(&self.inner.parts.replica, read, deadline))
     }
 
-    /// Lets the leader run an encoded call that may write, and returns its answer. `None`: there is
-    /// no leader, or it has not run the call.
+    /// Forwards an encoded call that may write to the leader, and returns the response. Returns
+    /// `None` if there is no leader or it didn't run the call.
     ///
     /// # Errors
-    /// [`ProposeError::Unknown`] if it may have run the call.
+    /// Returns [`ProposeError::Unknown`] if the leader may have run the call.
     pub fn run_at_leader(
         &self,
         call: Bytes,
@@ -429,21 +431,21 @@ impl Node {
         Box::pin(relay::run_at_leader(&self.inner.parts.replica, call, deadline))
     }
 
-    /// The term in which this node leads, as far as it knows.
+    /// Returns the current term if this node considers itself the leader.
     #[must_use]
     pub fn leads_in(&self) -> Option<u64> {
         let now = self.inner.parts.replica.leadership();
         now.leads().then_some(now.term)
     }
 
-    /// Whether the calls at this node wait for nodes beyond its data centre.
+    /// Returns whether calls at this node must wait for nodes in another data centre.
     #[must_use]
     pub fn is_far(&self) -> bool {
         self.inner.parts.replica.distances().of_calls() >= FAR
     }
 
-    /// Sends an encoded read to all other members at once, and returns their answers by node id.
-    /// `None`: that member gave none before the deadline.
+    /// Sends an encoded read to all other members concurrently, and returns their responses by node
+    /// id. A response is `None` if it didn't arrive before the deadline.
     pub fn ask_others(
         &self,
         read: Bytes,
@@ -452,7 +454,7 @@ impl Node {
         Box::pin(relay::ask_others(&self.inner.parts.replica, read, deadline))
     }
 
-    /// From now on this node answers reads that other nodes forward. Later calls do nothing.
+    /// Sets the handler for reads that other nodes forward. Later calls do nothing.
     pub fn answer_others(&self, answers: Box<dyn RelayHandler>) {
         let parts = &self.inner.parts;
         let handler = Arc::clone(parts.relay.get_or_init(|| answers.into()));
@@ -476,16 +478,16 @@ impl Node {
         position: Position,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(NodeId, Member)>> {
-        // A stopping node asks no member.
+        // A stopping node queries no members, so it reports all of them as pending.
         let all = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
         self.on_runtime(all, async move |it| it.reads.wait_for_all(position, deadline).await)
     }
 
-    /// Invites the empty node at `member.peer_addr`, and adds it as a learner. Returns its number.
+    /// Invites the empty node at `member.peer_addr`, and adds it as a learner. Returns its id.
     /// Only on the leader.
     ///
     /// # Errors
-    /// [`MembersError`].
+    /// Fails if this node is not the leader, the node can't be added, or the deadline passes.
     pub fn add_learner(
         &self,
         member: Member,
@@ -496,11 +498,11 @@ impl Node {
         })
     }
 
-    /// As [`Self::add_learner`], for a node that is to vote. The leader at that time promotes it
-    /// when it has caught up.
+    /// Adds the empty node at `member.peer_addr` as a learner that is promoted automatically once
+    /// it has caught up. Returns its id.
     ///
     /// # Errors
-    /// [`MembersError`].
+    /// Fails if this node is not the leader, the node can't be added, or the deadline passes.
     pub fn add_voter(
         &self,
         member: Member,
@@ -514,7 +516,7 @@ impl Node {
     /// Makes a learner a voter, if it has caught up. Only on the leader.
     ///
     /// # Errors
-    /// [`MembersError`].
+    /// Returns a [`MembersError`], for example if the learner is unknown or lags too far.
     pub fn promote(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
         self.on_runtime(timed_out, async move |it| it.membership.promote(node, deadline).await)
     }
@@ -522,7 +524,7 @@ impl Node {
     /// Removes a member permanently. Only on the leader.
     ///
     /// # Errors
-    /// [`MembersError`].
+    /// Returns a [`MembersError`], for example if the remaining voters would have no quorum.
     pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
         self.on_runtime(timed_out, async move |it| it.membership.remove(node, deadline).await)
     }
@@ -530,7 +532,7 @@ impl Node {
     /// Returns the best voter to hand leadership to. Only on the leader.
     ///
     /// # Errors
-    /// [`MembersError`].
+    /// Fails if this node is not the leader, or no voter is eligible.
     pub fn transfer_target(&self) -> BoxFuture<'_, MembersResult<NodeId>> {
         self.on_runtime(timed_out, async move |it| it.transfer.transfer_target().await)
     }
@@ -539,7 +541,7 @@ impl Node {
     /// then doesn't move it to a better voter. Only on the leader.
     ///
     /// # Errors
-    /// [`MembersError`].
+    /// Returns a [`MembersError`], for example if the voter is unreachable or its disk is full.
     pub fn transfer_leader(
         &self,
         to: NodeId,
@@ -552,7 +554,7 @@ impl Node {
     /// by how much. Only on the leader.
     ///
     /// # Errors
-    /// [`MembersError`].
+    /// Returns a [`MembersError`], for example if there is no jump to revert.
     pub fn set_clock_back(&self, deadline: Instant) -> BoxFuture<'_, MembersResult<DurationMs>> {
         let work = self.on_runtime(timed_out, async |parts| {
             clock_jumps::set_clock_back(&parts.replica, &parts.writes).await
@@ -560,35 +562,36 @@ impl Node {
         Box::pin(async move { tokio::time::timeout_at(deadline, work).await? })
     }
 
-    /// Makes everything applied so far durable in the rows, now.
+    /// Writes a checkpoint, which makes the applied state durable.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error, or if the node is stopping.
     pub fn checkpoint(&self) -> BoxFuture<'_, std::io::Result<()>> {
         self.on_runtime(stopping, async |it| it.replica.machine().checkpoint().await.map(drop))
     }
 
-    /// Writes a checkpoint and a base file, and purges the log behind it.
+    /// Writes a checkpoint and a base file, and purges the log entries that the base covers.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error, or if the node is stopping.
     pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
         self.on_runtime(stopping, async |it| it.compaction.rebase().await)
     }
 
-    /// As [`Node::rebase`], and also removes the files with older rows and entries.
+    /// Compacts like [`Node::rebase`], and also deletes the files with older rows and entries.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Fails on a disk error, or if the node is stopping.
     pub fn rebase_and_forget(&self) -> BoxFuture<'_, std::io::Result<()>> {
         self.on_runtime(stopping, async |it| it.compaction.rebase_and_forget().await)
     }
 
-    /// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
-    /// it has one.
+    /// Creates a backup of this node's applied state. If `encrypt` is set and the node has a key,
+    /// encrypts the backup with that key.
     ///
     /// # Errors
-    /// Those of the disk, or too much changed meanwhile: then try again.
+    /// Fails on a disk error, or if the state changed too much meanwhile. The latter can be
+    /// retried.
     pub fn backup(&self, encrypt: bool) -> BoxFuture<'_, std::io::Result<Backup>> {
         self.on_runtime(stopping, async move |parts| backup::make(&parts.replica, encrypt).await)
     }
@@ -602,14 +605,14 @@ impl Node {
         })
     }
 
-    /// Runs work of consensus on its own runtime. If that runtime stops first, the result comes
-    /// from `stopped`.
+    /// Runs `work` on the consensus runtime. If that runtime stops first, returns the result of
+    /// `stopped`.
     fn on_runtime<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         stopped: fn(&Parts) -> T,
         work: impl FnOnce(Arc<Parts>) -> F,
     ) -> BoxFuture<'_, T> {
-        // Boxed, so that there is only one kind of task for each kind of result.
+        // Box the future, so that `spawn` is monomorphized only once per result type.
         let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.parts)));
         Box::pin(async move {
             let done = self.inner.runtime.handle.spawn(work).await;

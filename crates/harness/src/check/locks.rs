@@ -40,7 +40,8 @@ fn check_guarded(history: &History, report: &mut CheckReport) {
     }
     let mut records: BTreeMap<&LockName, BTreeMap<u64, (&GuardedWrite, Guarded)>> = BTreeMap::new();
     for write in &history.guarded {
-        let (lock, Some(made)) = (&write.lock, write.made) else { continue };
+        let lock = &write.lock;
+        let Some(made) = write.made else { continue };
         fences.entry(lock).or_default().insert(write.fence.0);
         let versions = records.entry(lock).or_default();
         if let Some((other, _)) = versions.insert(made.version, (write, made)) {
@@ -96,7 +97,7 @@ mod tests {
         assert_eq!(overlaps(&[(1, 0, 10), (1, 20, 30)]), 1, "one fence twice");
     }
 
-    /// Fence, and the version and position that it made, if it did.
+    /// The fence of a write and, if it succeeded, the resulting version and position.
     type Wrote = (u64, Option<(u64, u64)>);
 
     /// Counts violations in a history where the fences 10 and 20 were granted.

@@ -7,7 +7,7 @@ use super::{CheckReport, Rule, Story};
 use crate::history::{Call, Caller, DeadBy, FamilySeen, Redeemer, RotationSeen};
 
 /// Checks that every node reports a revoked family as inactive. No operation on it may succeed at a
-/// later position, or if it was called after the revocation's answer. Every refusal as "revoked"
+/// later position, or if it was called after the revocation's response. Every refusal as "revoked"
 /// must name a cause that a caller created.
 pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     check_nodes(story, report);

@@ -4,8 +4,8 @@
 use super::{CheckReport, Rule, Story};
 use crate::history::{Caller, FamilySeen, RotationSeen};
 
-/// Checks that no thief received a token. Once a thief was answered, the family must be inactive on
-/// every node, and no operation on it may succeed that was called after the answer.
+/// Checks that no thief received a token. Once a thief has a response, the family must be inactive
+/// on every node, and no later call on the family may succeed.
 pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     for theft in story.family.rotations.iter().filter(|r| r.caller == Caller::Thief) {
         let caught = match &theft.seen {

@@ -42,7 +42,7 @@ fn dead(head: u64, cause: RevocationCause, position: Position) -> FamilySeen {
 }
 
 impl Tale {
-    /// alice's family, just created, on three nodes that agree.
+    /// Creates a history in which alice's new family exists on three consistent nodes.
     fn new() -> Self {
         let mut tale =
             Self { history: History::default(), nodes: Vec::new(), tick: 0, position: 0 };
@@ -338,7 +338,7 @@ fn a_node_that_was_not_asked_leaves_the_case_undecided() {
     assert_eq!(tale.rules(), [Rule::Undecided]);
 }
 
-/// What a late copy of the owner's own request leaves behind, if the store treats it as a theft.
+/// This history results if the store treats a delayed duplicate of the owner's request as theft.
 #[test]
 fn a_reuse_without_a_thief_is_printed_with_the_last_rotations() {
     let mut tale = Tale::new();

@@ -7,12 +7,12 @@ use super::{CheckReport, Rule};
 use crate::history::web::{Access, LoginHistory, LoginKind, LoginSeen, LoginUse};
 use crate::history::{Call, Tick};
 
-/// For this long after a revocation, `SET` can't bring a Redis session back: the promised 10 s,
-/// without what the cluster's clock may differ.
+/// How long after a revocation `SET` can't restore a Redis session: the guaranteed 10 s, minus a
+/// margin for clock skew.
 const LATE_SET_REFUSED: Duration = Duration::from_secs(8);
 
-/// Checks one login. An access that overlaps its end may have either answer, until one has seen
-/// the end.
+/// Checks one login. An access that is concurrent with the logout may see either state, until some
+/// access has observed the logout.
 pub fn check_login(login: &LoginHistory) -> CheckReport {
     let is_ended = |it: &&LoginUse| it.seen == LoginSeen::Ended;
     let begun = login.ended.map(|(_, call)| call.invoked);
@@ -60,10 +60,10 @@ mod tests {
     use crate::history::web::LoginKind::{Family, RedisSession, WebSession};
     use crate::history::web::LoginSeen::{Accepted, Active, Ended, Unknown};
 
-    /// An access from one second to another.
+    /// An access: its start and end in seconds, its kind, and its result.
     type Use = (u64, u64, Access, LoginSeen);
 
-    /// If the login is ended, that takes from second 10 to 15.
+    /// Checks a login with these uses. If `is_ended`, an erasure runs from second 10 to 15.
     fn judge(kind: LoginKind, is_ended: bool, uses: &[Use]) -> CheckReport {
         let call = |from: u64, to: u64| Call {
             invoked: Tick(from * 1_000_000),

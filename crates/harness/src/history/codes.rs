@@ -7,11 +7,11 @@ use super::{Call, FamilyKey, Roots};
 /// One code, and all attempts to redeem it.
 #[derive(Debug, Clone)]
 pub struct CodeHistory {
-    /// Its tenant.
+    /// The code's tenant.
     pub tenant: TenantId,
-    /// The roots of the family that is created from it.
+    /// The roots of the family that is created from the code.
     pub roots: Roots,
-    /// Attempts to redeem it, in the order of their answers.
+    /// Attempts to redeem the code, in the order of their responses.
     pub redemptions: Vec<Redemption>,
 }
 
@@ -20,9 +20,9 @@ pub struct CodeHistory {
 pub struct Redemption {
     /// The caller that presented the code.
     pub by: Redeemer,
-    /// When it was called and answered.
+    /// The start and end of the call.
     pub call: Call,
-    /// The answer.
+    /// The response.
     pub seen: Redeemed,
 }
 
@@ -37,12 +37,12 @@ pub enum Redeemer {
     Thief,
 }
 
-/// The answer to an attempt.
+/// The response to an attempt to redeem a code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Redeemed {
     /// A family, created from the code.
     First(FamilyKey),
-    /// Another attempt was first.
+    /// Another attempt had already redeemed the code.
     Already,
     /// The code belongs to another client.
     Mismatch,
@@ -55,7 +55,7 @@ pub enum Redeemed {
 }
 
 impl CodeHistory {
-    /// The families created from it. There must be at most one.
+    /// Returns the families created from the code. There must be at most one.
     pub fn families(&self) -> impl Iterator<Item = &FamilyKey> {
         self.redemptions.iter().filter_map(|redemption| match &redemption.seen {
             Redeemed::First(key) => Some(key),

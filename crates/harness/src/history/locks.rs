@@ -25,9 +25,9 @@ pub struct GuardedWrite {
     pub lock: LockName,
     /// The fence of the write.
     pub fence: Fence,
-    /// When it was called and answered.
+    /// The start and end of the call.
     pub call: Call,
-    /// The version that it created; `None`: it was refused.
+    /// The version that the write created, or `None` if it was refused.
     pub made: Option<Guarded>,
 }
 

@@ -77,7 +77,7 @@ impl fmt::Display for ViewDelay {
 }
 
 impl History {
-    /// Writes every operation, grouped by what it concerns.
+    /// Writes every operation as text, grouped by family, code, revocations and locks.
     pub fn write(&self, to: &mut impl io::Write) -> io::Result<()> {
         for (key, family) in &self.families {
             writeln!(to, "family {} {}", key.tenant, key.family)?;

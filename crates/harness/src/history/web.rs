@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::Call;
 
-/// What keeps a user logged in.
+/// The kind of credential that keeps a user logged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoginKind {
     /// A record with a subject.
@@ -29,33 +29,33 @@ pub enum Ending {
 /// What a request does with its login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// It reads the login.
+    /// The request reads the login.
     Read,
-    /// It writes back what it has read earlier.
+    /// The request writes back the session that it read earlier.
     Save,
 }
 
-/// The answer to an access.
+/// The result of an access to a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoginSeen {
     /// The user is logged in.
     Active,
     /// The user is logged out.
     Ended,
-    /// The write was accepted, which `SET` is in both cases.
+    /// The write was accepted. `SET` succeeds whether or not the login has ended.
     Accepted,
-    /// There was no answer. A write may still take effect.
+    /// There was no response. A write may still take effect.
     Unknown,
 }
 
 /// One access to a login.
 #[derive(Debug, Clone, Copy)]
 pub struct LoginUse {
-    /// When it was called and answered.
+    /// The start and end of the call.
     pub call: Call,
-    /// What was called.
+    /// Whether the call was a read or a save.
     pub access: Access,
-    /// The answer.
+    /// The response.
     pub seen: LoginSeen,
 }
 
@@ -64,11 +64,12 @@ pub struct LoginUse {
 pub struct LoginHistory {
     /// The name of its record or key.
     pub name: String,
-    /// What it is.
+    /// The kind of login.
     pub kind: LoginKind,
-    /// How it was ended, from the first attempt to the acknowledgement. `None`: it is a bystander.
+    /// How the login was ended, timed from the first attempt to the acknowledgement. `None` if the
+    /// login must stay active.
     pub ended: Option<(Ending, Call)>,
-    /// In the order of their answers.
+    /// The accesses, in the order of their responses.
     pub uses: Vec<LoginUse>,
 }
 

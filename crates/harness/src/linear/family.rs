@@ -19,10 +19,10 @@ pub enum Family {
     Rotate {
         /// The token that was presented.
         presented: u64,
-        /// The answer.
+        /// The response.
         answer: Option<Exchange>,
     },
-    /// Validates a token. The answer is whether it is the newest one of an active family.
+    /// Checks whether a token is the newest token of an active family.
     Validate {
         /// The token that was presented.
         presented: u64,
@@ -34,7 +34,7 @@ pub enum Family {
     Revoke,
 }
 
-/// The answer to a rotation.
+/// The response to a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", content = "of")]
 pub enum Exchange {

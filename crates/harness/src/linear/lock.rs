@@ -16,10 +16,10 @@ pub enum Lock {
     Acquire {
         /// The holder.
         holder: u32,
-        /// The answer.
+        /// The response.
         answer: Option<Acquired>,
     },
-    /// Releases the lock. The answer is whether the holder had it.
+    /// Releases the lock, and returns whether the holder had it.
     Release {
         /// The holder.
         holder: u32,
@@ -35,7 +35,7 @@ pub enum Lock {
     },
 }
 
-/// The answer to an acquisition.
+/// The response to an acquisition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", content = "of")]
 pub enum Acquired {

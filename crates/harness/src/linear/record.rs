@@ -58,7 +58,7 @@ pub enum Refused {
     Exists,
     /// There is no record.
     Missing,
-    /// The record has another version: this one.
+    /// The record has a different version, given here.
     Changed(u64),
     /// The value was already consumed.
     Consumed,
@@ -67,7 +67,7 @@ pub enum Refused {
 /// State of a record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Register {
-    /// Its version and value.
+    /// The record's version and value, if it exists.
     kept: Option<(u64, u32)>,
     consumed: bool,
 }
@@ -91,7 +91,7 @@ impl Operation for Record {
     type Object = Register;
 
     fn apply(&self, record: &Register) -> Vec<Register> {
-        // Whether the answer is possible, and the state afterwards.
+        // Whether the response is possible, and the state afterwards.
         let (as_answered, after) = match self {
             Self::Put { when, value, answer } => {
                 let made = record.put(*when);

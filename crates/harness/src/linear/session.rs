@@ -10,7 +10,7 @@ use super::Operation;
 #[derive(Debug, Clone, Serialize)]
 #[serde(tag = "do")]
 pub enum Session {
-    /// Creates the session. The answer is whether its id was free.
+    /// Creates the session, and returns whether its id was free.
     Create {
         /// Whether the id was free.
         #[serde(rename = "answer")]
@@ -18,13 +18,13 @@ pub enum Session {
     },
     /// Ends the session.
     End {
-        /// Its state before.
+        /// The session's state before the call.
         #[serde(rename = "answer")]
         before: Option<Sign>,
     },
     /// Touches or reads the session.
     Look {
-        /// Its state.
+        /// The session's state.
         #[serde(rename = "answer")]
         found: Sign,
     },
@@ -33,7 +33,7 @@ pub enum Session {
 /// State of a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 pub enum Sign {
-    /// It never existed.
+    /// The session never existed.
     #[default]
     Unknown,
     /// The user is signed in.

@@ -1,4 +1,4 @@
-//! Histories that can be explained, and others that can't.
+//! Tests the checker with linearizable and non-linearizable histories.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -29,12 +29,12 @@ fn holds<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O)>) {
     }
 }
 
-/// Returns the number of calls in the shortest part that can't be explained.
+/// Returns the number of calls in the shortest counterexample. Panics if there is none.
 #[track_caller]
 fn breaks<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O)>) -> usize {
     match check(&history(calls)) {
         Linearizability::Contradiction(shortest) => shortest.0.len(),
-        _ => panic!("it is explained"),
+        _ => panic!("expected a counterexample"),
     }
 }
 
@@ -117,7 +117,7 @@ fn watchers_receive_everything_in_one_order() {
     assert_eq!(breaks(both().into_iter().chain(nothing)), 3);
 }
 
-/// Many callers of a real register. They receive each answer some time after it was given.
+/// Simulates concurrent callers of a correct register, with random request and response delays.
 fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
     let mut register = Register::default();
     let mut history = Vec::new();
@@ -143,7 +143,7 @@ fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
     history
 }
 
-/// The only possible answer.
+/// Completes `request` with the only response that is possible in this state.
 fn answer(asked: &Record, register: &Register) -> Record {
     let versions = 0..60;
     let refused = [Refused::Exists, Refused::Missing, Refused::Consumed].into_iter();

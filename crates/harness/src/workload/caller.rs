@@ -1,4 +1,4 @@
-//! A caller: it owns some families and plays scenes with them until the workload stops.
+//! A caller owns some families, and runs random scenarios on them until the workload stops.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use super::plan::{REST, SHORT_GRACE, TENANTS};
 use super::{Workload, present};
 use crate::history::{self, RotationSeen, Target};
 
-/// Number of scenes in a thousand. The rest are plain rotations.
+/// Frequency of each scenario, per thousand. The remainder are plain rotations.
 const LOST_REPLIES: u32 = 60;
 const STAMPEDES: u32 = 3;
 const ROBBERIES: u32 = 12;
@@ -25,9 +25,10 @@ const LOGOUTS: u32 = 2;
 /// Longest time after which a reply is treated as lost.
 const LOST_AFTER_MS_MAX: u64 = 12;
 
-/// If two rotations take longer than this together, the cluster may have noted an outage.
+/// If two rotations take longer than this together, the cluster may have recorded an outage.
 const UNINTERRUPTED_MAX: Duration = Duration::from_secs(2);
-/// After serving for this long, the cluster has ended even a grace that an outage has restarted.
+/// After the cluster has served for this long, every grace has ended, even if an outage restarted
+/// it.
 const GRACES_END: Duration = SHORT_GRACE.saturating_mul(4);
 
 pub(crate) struct Caller {
@@ -35,14 +36,14 @@ pub(crate) struct Caller {
     number: usize,
     rng: StdRng,
     families: Vec<Held>,
-    /// Families that are not used until a thief presents one of their tokens, in order of that
-    /// time.
+    /// Families that stay idle until a thief presents one of their tokens, ordered by the time of
+    /// the theft.
     victims: VecDeque<(Instant, Held)>,
-    /// The latest time in which this caller's rotations prove that there was no outage.
+    /// The latest interval in which this caller's rotations prove that there was no outage.
     served: Range<Instant>,
 }
 
-/// The state of a family after a scene.
+/// The state of a family after a scenario.
 enum Fate {
     Lives,
     Dead,
@@ -56,7 +57,7 @@ impl Caller {
         Self { workload, number, rng, families, victims: VecDeque::new(), served: now..now }
     }
 
-    /// Plays until the workload stops. Returns the families that are considered active.
+    /// Runs until the workload stops. Returns the families that are considered active.
     pub(crate) async fn run(mut self) -> Vec<Held> {
         while !self.workload.stopped() {
             if self.victims.front().is_some_and(|(due, _)| *due <= Instant::now()) {
@@ -129,7 +130,7 @@ impl Caller {
         let invoked = recorder.invoke();
         let owner = history::Caller::Owner;
         if let Ok((seen, _)) = timeout(patience, rotate(self.client(0))).await {
-            // The answer did arrive, so the retry must return the same.
+            // The response did arrive, so the retry must return the same result.
             recorder.rotation(invoked, &held.key, token.generation(), owner, seen);
         }
         let (seen, successor) = rotate(self.client(1)).await;
@@ -212,14 +213,14 @@ impl Caller {
             .await
     }
 
-    /// One of the clients: this caller's own, or another caller's.
+    /// Returns this caller's client for `offset` 0, and another caller's client otherwise.
     fn client(&self, offset: usize) -> &Client {
         let clients = &self.workload.clients;
         &clients[(self.number + offset) % clients.len()]
     }
 }
 
-/// Presents a token and records the answer.
+/// Presents a token and records the response.
 async fn play(
     workload: &Workload,
     client: &Client,
@@ -235,13 +236,13 @@ async fn play(
     answer
 }
 
-/// Updates the owner's family after an answer.
+/// Updates the owner's family after a response.
 fn after(held: &mut Held, seen: RotationSeen, token: Option<RefreshToken>) -> Fate {
     match seen {
         RotationSeen::Reused { .. } | RotationSeen::Revoked { .. } | RotationSeen::Refused(_) => {
             return Fate::Dead;
         }
-        // The token may be spent. Under a new request id, the owner would be a thief.
+        // The token may be spent, so presenting it under a new request id could count as theft.
         RotationSeen::Unknown => return Fate::Dead,
         _ => {}
     }

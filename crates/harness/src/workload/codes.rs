@@ -15,7 +15,7 @@ use crate::history::{CodeHistory, Redeemed, Redeemer, Redemption, Roots};
 const COPIES: usize = 6;
 /// A client that the code does not belong to.
 const STRANGER: &str = "stranger";
-/// One code in this many is stolen.
+/// Each code is stolen with a probability of 1 in this number.
 const STOLEN_ONE_IN: u32 = 4;
 
 /// Runs until the workload stops.
@@ -38,7 +38,7 @@ async fn one(workload: &Workload, tenant: usize, roots: Roots, code: &str, stole
     if present::put_code(&workload.clients[0], id, code, &roots).await.is_none() {
         return;
     }
-    // The other client tries first, and again among the others.
+    // The unrelated client tries once alone, and once concurrently with the legitimate client.
     let mut redemptions = vec![redeem(workload, 0, tenant, &roots, code, Redeemer::Stranger).await];
     let all = (0..=COPIES).map(|nth| {
         let by = if nth == COPIES / 2 { Redeemer::Stranger } else { Redeemer::Client };

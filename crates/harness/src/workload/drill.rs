@@ -13,11 +13,11 @@ use crate::cluster::Cluster;
 use crate::recorder::{Recorder, Totals};
 use crate::survey;
 
-/// Time limit for a cluster to agree on a leader, or for a node to be ready again.
+/// Timeout for a cluster to agree on a leader, or for a node to be ready again.
 const COME_BACK: Duration = Duration::from_secs(60);
 /// Minimum time left in a run for one more kill, in addition to the node's downtime.
 const AFTER_KILL: Duration = Duration::from_secs(4);
-/// Time between checks whether everything has happened.
+/// Interval between checks of whether every kind of event has occurred.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Progress of a drill, for display.
@@ -32,12 +32,12 @@ pub enum Moment {
     },
     /// The leader, or every node, got SIGKILL.
     Killed {
-        /// Name or names.
+        /// The names of the killed nodes.
         node: String,
     },
     /// All killed nodes are ready again.
     Back {
-        /// Name or names.
+        /// The names of the restarted nodes.
         node: String,
         /// Longest time without a successful write after any kill so far.
         unavailable: Duration,
@@ -77,8 +77,8 @@ impl Drill {
         Self::run_while(plan.clone(), cluster, recorder.clone(), &notify, kills).await
     }
 
-    /// Runs a plan with `happen` instead of kills. The workload runs until `happen` returns the
-    /// number of times that it killed the leader.
+    /// Runs a plan with `inject_faults` in place of the planned kills. The workload runs until
+    /// `inject_faults` returns how often it killed the leader.
     pub async fn run_while(
         plan: Plan,
         cluster: &mut Cluster,

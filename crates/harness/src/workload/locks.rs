@@ -50,7 +50,7 @@ async fn contend(workload: &Workload, number: usize) {
     while !workload.stopped() {
         sleep(LOOK).await;
         let new = NewLease::new(&lock).ttl(TTL).wait(WAIT);
-        // The cluster is being killed, so this may fail. The next turn tries again.
+        // The cluster is being killed, so this may fail. The next iteration tries again.
         let Ok(Acquisition::Granted(lease)) = tenant.acquire(new, PATIENCE).await else { continue };
         if let Some(spent) = spent.replace(lease.fence())
             && rng.random_ratio(1, STALE_ONE_IN)
@@ -94,7 +94,8 @@ fn made(done: &Transacted) -> Option<Guarded> {
     }
 }
 
-/// Works for that long, or as long as the lock is held. Returns when it was known to be held.
+/// Simulates work for the duration `work`, or until the lock is lost. Returns the interval in which
+/// the lock was known to be held.
 async fn hold(is_held: impl Fn() -> bool, work: Duration) -> Option<Call> {
     let end = Instant::now() + work;
     let mut held = None::<Call>;

@@ -17,7 +17,7 @@ pub struct Plan {
     pub families: usize,
     /// Number of concurrent callers. Each owns its share of the families.
     pub callers: usize,
-    /// Pause of a caller between two scenes.
+    /// Delay between two scenarios of a caller.
     pub pause: Duration,
     /// Number of callers in a stampede on one token.
     pub stampede: usize,
@@ -69,7 +69,7 @@ pub const LONG_GRACE: Duration = Duration::from_secs(30);
 /// How long a family is unused before a thief presents one of its spent tokens. This is longer than
 /// its grace period plus any difference between the nodes' clocks.
 pub const REST: Duration = Duration::from_millis(2_500);
-/// Time limit for the outcome of an operation.
+/// Timeout for one call, including retries.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A tenant of the workload.

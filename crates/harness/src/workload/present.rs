@@ -1,4 +1,4 @@
-//! Makes client calls and converts their answers for the history.
+//! Makes client calls and converts their responses for the history.
 //!
 //! Calls are repeated with the same request id until the outcome is known, or the retries are used
 //! up.
@@ -152,7 +152,7 @@ fn with_token(
 ) -> (RotationSeen, Option<RefreshToken>) {
     let text = issued.token.expose();
     let Ok(native) = NativeToken::parse(text.expose()) else {
-        return (RotationSeen::Refused("the successor is no native token".into()), None);
+        return (RotationSeen::Refused("the successor is not a native token".into()), None);
     };
     let (presented, _) = native.presented();
     let successor = Successor {

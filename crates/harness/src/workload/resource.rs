@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 use super::{TENANTS, Workload};
 use crate::history::{Tick, ViewDelay};
 
-/// Time between two checks.
+/// Interval between two checks of the view.
 const LOOK: Duration = Duration::from_millis(1);
-/// Time limit for a revocation to reach the view, while nodes are killed. It is longer than the
+/// Timeout for a revocation to reach the view, while nodes are killed. It is longer than the
 /// time that a cluster has to heal.
 const RECEIVED_WITHIN: Duration = Duration::from_secs(80);
 /// A user who is never revoked.

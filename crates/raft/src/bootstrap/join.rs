@@ -21,13 +21,13 @@ pub struct Invitation {
     pub leader_address: String,
     /// All current members.
     pub members: Vec<(NodeId, Member)>,
-    /// The level in force.
+    /// The cluster's active level.
     pub level: Level,
     /// Whether the node is to vote once it has caught up.
     pub voter: bool,
 }
 
-/// Why a node was not added, for the operator.
+/// Why a node was not added. The messages are meant for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The node is a member already.
@@ -57,7 +57,7 @@ pub enum JoinError {
          force here: start it with the release that the members run, or a later one"
     )]
     TooOld { address: String, known: Level, in_force: Level },
-    /// The node refused its place.
+    /// The node refused the offer.
     #[error("{address} refused: {why}")]
     Refused { address: String, why: String },
     /// No id could be committed.
@@ -68,12 +68,12 @@ pub enum JoinError {
     Call(#[from] PeerCallError),
 }
 
-/// Offers the node at `address` a place in the cluster. When this returns, the node's directory is
-/// stamped and the node may be added as a learner. `fresh_id` commits an entry and returns
-/// [`super::node_id_at`] its index.
+/// Offers membership to the node at `address`. On success, the node's directory is stamped and the
+/// node may be added as a learner. `allocate_id` must commit an entry, and derive the id from its
+/// index with [`super::node_id_at`].
 ///
 /// # Errors
-/// [`JoinError`]; repeating the call is safe.
+/// Returns a [`JoinError`] if the node can't be added. The call is safe to retry.
 pub async fn offer_place(
     connector: Arc<dyn Connector>,
     place: &Invitation,
@@ -101,7 +101,7 @@ pub async fn offer_place(
     }
 }
 
-/// Checks whether the node may be added. `Some`: the id from an earlier attempt.
+/// Checks whether the node may be added. Returns its id if an earlier attempt assigned one.
 fn check_target(
     place: &Invitation,
     address: &str,

@@ -1,5 +1,4 @@
-//! A node without a cluster, as its operator sees it: what it waits for, and the order to form a
-//! cluster.
+//! Reports the progress of a starting node to its operator, and receives `cluster init` requests.
 
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Flags, list_of};
 use crate::peer::handler::Identity;
 
-/// What a node that does not serve yet is doing.
+/// The startup phase of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Phase {
     /// The node opens the files in its directory.
@@ -21,7 +20,7 @@ pub enum Phase {
     Opening,
     /// The node has no cluster, or its cluster is not formed yet.
     Waiting,
-    /// The node has its place, and applies committed entries.
+    /// The node has its identity, and applies committed entries.
     Recovering,
     /// The node takes part in this cluster.
     Started(ClusterId),
@@ -30,21 +29,21 @@ pub enum Phase {
 /// The state of a node that does not serve yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StartState {
-    /// What the node is doing.
+    /// The current startup phase.
     pub phase: Phase,
-    /// The node's id and cluster, if settled.
+    /// The node's id and cluster, once they are assigned.
     pub identity: Option<Identity>,
-    /// Peer addresses of the cluster that the node was ordered to form.
+    /// Peer addresses of the cluster that the node is forming for an init request.
     pub forming: Option<Vec<String>>,
-    /// Peer addresses that did not answer the node's probes.
+    /// Peer addresses that did not respond to the node's probes.
     pub missing: Vec<String>,
     /// Names in `--join` that can't be resolved, each with the reason.
     pub unresolved: Vec<String>,
     /// A formed cluster that does not know this node, and the address at which it was found.
     pub foreign: Option<(ClusterId, String)>,
-    /// The obstacle, in words for the operator.
+    /// The latest reason why the cluster can't be formed, as a message for the operator.
     pub refusal: Option<String>,
-    /// Number of obstacles so far.
+    /// Number of refusals so far.
     pub refusals: u64,
 }
 
@@ -55,7 +54,7 @@ pub enum InitError {
     /// The list of members is invalid.
     #[error("{0}")]
     Members(String),
-    /// An obstacle prevents it.
+    /// The cluster can't be formed, for the given reason.
     #[error("{0}")]
     Refused(String),
     /// The node has started as a member of a cluster that this call did not form.
@@ -68,7 +67,7 @@ pub enum InitError {
     DeadlineExceeded(String),
 }
 
-/// What a starting node waits for, and an operator's order to form a cluster.
+/// The progress of a starting node, and its pending init request.
 #[derive(Debug)]
 pub struct StartProgress {
     own: String,
@@ -78,22 +77,22 @@ pub struct StartProgress {
     state: watch::Sender<StartState>,
 }
 
-/// An operator's order.
+/// A pending `cluster init` request.
 #[derive(Debug, Default)]
 struct Order {
     members: Option<Vec<String>>,
-    /// Calls that wait for the order. If the last one gives up before the node is stamped, the
-    /// order is dropped.
+    /// Number of calls that wait for the result. If the last call gives up before the node is
+    /// stamped, the request is dropped.
     waiting: usize,
-    /// The members last asked, and which of them did not answer. Kept after the order is dropped: a
-    /// repeated call may end before the members are asked again.
+    /// The members that were probed last, and those of them that didn't respond. This outlives the
+    /// request, because a retried call may time out before the next probe.
     absent: (Vec<String>, Vec<String>),
-    /// The node is being stamped for the order, which can't be taken back any more.
+    /// Whether stamping has begun, after which the request can't be cancelled.
     settled: bool,
 }
 
 impl Order {
-    /// Drops the order if no call waits for it and it can still be taken back.
+    /// Drops the request if no call waits for it and it can still be cancelled.
     fn drop_unwanted(&mut self) {
         if self.waiting == 0 && !self.settled {
             self.members = None;
@@ -102,20 +101,20 @@ impl Order {
 }
 
 impl StartProgress {
-    /// For the node at the peer address `own`.
+    /// Creates the progress tracker for the node whose peer address is `own_address`.
     #[must_use]
     pub fn new(own: String, flags: Flags) -> Arc<Self> {
         let state = watch::Sender::new(StartState::default());
         Arc::new(Self { own, flags, order: Mutex::default(), ordered: Notify::new(), state })
     }
 
-    /// What the node is doing and what it waits for.
+    /// Returns a snapshot of the startup state.
     #[must_use]
     pub fn state(&self) -> StartState {
         self.state.borrow().clone()
     }
 
-    /// Why the node does not serve, and what to do.
+    /// Returns a message that explains why the node doesn't serve yet, and what to do.
     #[must_use]
     pub fn why(&self) -> String {
         let state = self.state();
@@ -158,16 +157,15 @@ impl StartProgress {
         }
     }
 
-    /// Orders the node to form a cluster of these members, which must include its own address. An
-    /// empty list stands for the list in the flags, or for the node alone. Returns the cluster once
-    /// the node runs.
+    /// Forms a cluster of `members`, which must include this node's address. An empty list means
+    /// the list in the flags, or else this node alone. Returns the cluster id once the node runs.
     ///
-    /// Nothing is written before all members have answered. If they don't answer before the
-    /// deadline, the order is dropped. Once they have, the node carries it out on its own, also
-    /// after restarts. The same call again then waits for it.
+    /// Nothing is written before all members have responded. If they don't respond before the
+    /// deadline, the request is dropped. Once they have, the node completes the request on its own,
+    /// even across restarts, and a retried call waits for the result.
     ///
     /// # Errors
-    /// [`InitError`]; repeating the call is safe.
+    /// Returns an [`InitError`] if this call didn't form the cluster. The call is safe to retry.
     pub fn init<'a>(
         &'a self,
         members: &'a [String],
@@ -180,7 +178,7 @@ impl StartProgress {
             if timeout_at(deadline, known).await.is_err() {
                 return Err(InitError::DeadlineExceeded(self.why()));
             }
-            // Read first: a refusal from here on may be that of this order.
+            // Read the counter first, because any later refusal may belong to this request.
             let before = states.borrow_and_update().refusals;
             let _waiting = self.order(&members)?;
             loop {
@@ -213,12 +211,12 @@ impl StartProgress {
         format!("{words}; no answer from {}", absent.join(", "))
     }
 
-    /// Notes which of the asked members did not answer.
+    /// Records which of the probed members didn't respond.
     pub(super) fn asked(&self, members: &[String], absent: Vec<String>) {
         self.order.lock().absent = (members.to_vec(), absent);
     }
 
-    /// The members, checked and sorted; see [`StartProgress::init`].
+    /// Validates and sorts the member list; see [`StartProgress::init`].
     fn named(&self, members: &[String]) -> Result<Vec<String>, InitError> {
         let named = if members.is_empty() { &self.flags.join } else { members };
         let named = if named.is_empty() { std::slice::from_ref(&self.own) } else { named };
@@ -273,7 +271,7 @@ impl StartProgress {
         }
         if order.members.is_none() {
             order.members = Some(members.to_vec());
-            // The obstacle of another order is none for this one.
+            // An earlier request's refusal doesn't apply to this request.
             self.change(|state| state.refusal = None);
         }
         order.waiting += 1;
@@ -282,17 +280,17 @@ impl StartProgress {
         Ok(OrderGuard(self))
     }
 
-    /// The members of the ordered cluster.
+    /// Returns the members of the pending init request, if any.
     pub(super) fn ordered(&self) -> Option<Vec<String>> {
         self.order.lock().members.clone()
     }
 
-    /// Waits for an order.
+    /// Waits for an init request.
     pub(super) async fn next_order(&self) {
         self.ordered.notified().await;
     }
 
-    /// From now on the order can't be taken back. Returns whether it is still in force.
+    /// Makes the request for `members` irrevocable. Returns false if it is no longer pending.
     pub(super) fn settle(&self, members: &[String]) -> bool {
         let mut order = self.order.lock();
         let stands = order.members.as_deref() == Some(members);
@@ -300,7 +298,7 @@ impl StartProgress {
         stands
     }
 
-    /// The order can't be carried out. It is dropped, unless it can't be taken back any more.
+    /// Records why the cluster can't be formed, and drops the request unless it is irrevocable.
     pub(super) fn refuse(&self, words: String) {
         let mut order = self.order.lock();
         if !order.settled {
@@ -316,14 +314,14 @@ impl StartProgress {
         });
     }
 
-    /// The node has accepted another place meanwhile.
+    /// Refuses any pending request, because the node has accepted another node's offer.
     pub(super) fn overtaken(&self, place: Identity) {
         if self.order.lock().members.is_some() {
             self.refuse(taken(place.cluster, place.node));
         }
     }
 
-    /// Changes the state, and notifies those that wait for a change.
+    /// Updates the state, and notifies watchers if it changed.
     pub(crate) fn change(&self, change: impl FnOnce(&mut StartState)) {
         self.state.send_if_modified(|state| {
             let before = state.clone();
@@ -332,15 +330,15 @@ impl StartProgress {
         });
     }
 
-    /// The name in the flags resolves to exactly these nodes, and this node is the first of them.
-    /// It begins as if an operator had ordered it.
+    /// Submits an init request on the node's own behalf. Called when DNS discovery finds exactly
+    /// `members`, and this node sorts first.
     pub(super) fn order_itself(&self, members: Vec<String>) {
         self.order.lock().members = Some(members);
         self.change(|state| state.refusal = None);
         self.ordered.notify_one();
     }
 
-    /// Drops the node's own order if it can't be carried out now and no call waits for it.
+    /// Drops the pending request after a failed attempt, unless a call still waits for it.
     pub(super) fn drop_own_order(&self) {
         self.order.lock().drop_unwanted();
     }
@@ -354,7 +352,7 @@ fn taken(cluster: ClusterId, node: u64) -> String {
     )
 }
 
-/// A call that waits for an order.
+/// Counts a call as a waiter of the init request until it is dropped.
 struct OrderGuard<'a>(&'a StartProgress);
 
 impl Drop for OrderGuard<'_> {

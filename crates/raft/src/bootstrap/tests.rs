@@ -1,6 +1,5 @@
-//! Nodes that find their places, over real sockets, with disks in memory. A crash drops the node
-//! and keeps its disk. To test a crash at a given step, the test writes to the disk what such a
-//! crash leaves.
+//! Bootstrap tests, with real sockets and in-memory disks. A crash drops the node and keeps its
+//! disk. To test a crash at a given step, a test prepares the disk as that crash would leave it.
 
 mod first_start;
 mod init;
@@ -41,16 +40,16 @@ use crate::types::{Member, NodeId, Vote};
 /// Timeout of every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A node that never runs, since only the join handler is tested.
+/// A stub for the running node, since only the join handler is tested.
 struct Nobody;
 
 #[tonic::async_trait]
 impl PeerHandler for Nobody {
     fn identity(&self) -> (ClusterId, NodeId) {
-        panic!("only the door is under test")
+        panic!("only the join handler is under test")
     }
     fn raft(&self) -> &Raft {
-        panic!("only the door is under test")
+        panic!("only the join handler is under test")
     }
     fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
         Ok(None)
@@ -104,7 +103,7 @@ impl PeerHandler for Nobody {
     }
 }
 
-/// Unused addresses, sorted as the bootstrap sorts them.
+/// Returns unused addresses, sorted as the bootstrap sorts them.
 async fn addresses(count: usize) -> Vec<String> {
     let mut listeners = Vec::new();
     for _ in 0..count {
@@ -129,7 +128,7 @@ fn open(disk: &MemDisk) -> DataDir {
     DataDir::open(Arc::new(disk.clone()), Path::new("/data"), Expect::default()).unwrap()
 }
 
-/// A disk as it is after a crash that follows the stamp.
+/// Returns a disk in the state that a crash right after stamping leaves.
 fn stamped(identity: Identity) -> MemDisk {
     let disk = MemDisk::new();
     open(&disk).stamp(identity.cluster, identity.node).unwrap();
@@ -148,7 +147,7 @@ struct Node {
     names: Arc<Names>,
 }
 
-/// A name service with one name or service, which resolves to these addresses.
+/// A fake DNS resolver with one host name and one SRV name, which resolve to these addresses.
 #[derive(Default)]
 struct Names(parking_lot::Mutex<Vec<String>>);
 
@@ -177,7 +176,7 @@ impl Resolver for Names {
 }
 
 impl Node {
-    /// Starts a process. `formed`: the node has a log.
+    /// Starts a node. `formed` means that it already has a log.
     async fn start(address: &str, disk: &MemDisk, formed: bool) -> Self {
         static BOOTS: AtomicU64 = AtomicU64::new(1);
         let boot_id = BOOTS.fetch_add(1, Ordering::Relaxed);
@@ -193,12 +192,13 @@ impl Node {
         Self { join_handler, server, stop: Some(stop), names: Arc::default() }
     }
 
-    /// Lets the node find its place, in the background.
+    /// Runs the bootstrap in the background.
     fn form(&self, flags: Flags) -> JoinHandle<Result<Formed, BootstrapError>> {
         self.form_with_progress(flags).1
     }
 
-    /// As [`Self::form`]. Also returns the progress, through which it receives orders.
+    /// Runs the bootstrap in the background, and also returns the progress, which accepts init
+    /// requests.
     fn form_with_progress(
         &self,
         flags: Flags,
@@ -235,7 +235,7 @@ impl Node {
         // An offer that is still being decided keeps the directory locked for a moment.
         let deadline = Instant::now() + PATIENCE;
         while Arc::strong_count(&self.join_handler) > 1 {
-            assert!(Instant::now() < deadline, "the door is still held");
+            assert!(Instant::now() < deadline, "the join handler is still in use");
             tokio::task::yield_now().await;
         }
     }
@@ -253,7 +253,7 @@ async fn failed(forming: JoinHandle<Result<Formed, BootstrapError>>) -> Bootstra
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < deadline, "it never came about that {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::task::yield_now().await;
     }
 }

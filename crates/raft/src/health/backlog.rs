@@ -1,7 +1,7 @@
 //! Measures how far the leader's sweeps are behind.
 //!
-//! Expired rows that are not swept fill the disks. A predicate that is not swept refuses its tokens
-//! all the same, but watchers and local views don't know yet whom it has hit.
+//! Expired rows that are not swept fill the disks. A predicate that is not swept still refuses its
+//! tokens, but watchers and local views don't know yet which logins it has revoked.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use tokio::time::{Instant, sleep};
 use super::HealthMonitor;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// How often the leader looks.
+/// How often the leader measures the backlog.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// A backlog is a problem if it has been longer than this for as long. After a long stop of the
-/// cluster, it is old at first, but soon gone.
+/// A backlog is reported once its age has exceeded this limit continuously for the same duration.
+/// The delay ignores the old but short-lived backlog after a long cluster shutdown.
 const BACKLOG_MAX: Duration = Duration::from_secs(300);
-/// Tenants whose predicates are looked at.
+/// Maximum number of tenants whose predicates are scanned.
 const TENANTS_MAX: usize = 32;
 
-/// For how long the oldest work of each sweep has been waiting.
+/// The age of the oldest pending work of each sweep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backlog {
     /// The oldest expired row.
@@ -37,7 +37,7 @@ impl Backlog {
         let mut revocations = Duration::ZERO;
         let mut last = None;
         for _ in 0..TENANTS_MAX {
-            // After the last tenant comes the first again.
+            // The scan wraps around after the last tenant.
             let next = read::next_revocation_sweep(rows, last.as_ref())?;
             let Some(due) = next.filter(|due| Some(&due.tenant) != last.as_ref()) else { break };
             revocations = revocations.max(age(read::sweep_due_since(rows, &due)?));
@@ -47,7 +47,7 @@ impl Backlog {
     }
 }
 
-/// The latest backlog, if this node leads, and since when it has been too long.
+/// The latest backlog (on the leader only), and the time when it first exceeded the limit.
 #[derive(Default)]
 pub(crate) struct BacklogWatch(Mutex<(Option<Backlog>, Option<Instant>)>);
 
@@ -83,10 +83,10 @@ impl BacklogWatch {
 }
 
 impl HealthMonitor {
-    /// Looks at the backlog while this node leads.
+    /// Periodically measures the backlog while this node leads.
     pub(crate) async fn run_backlog(&self) {
         loop {
-            // Other parts report a state that can't be read.
+            // Ignore read errors, which other components report.
             let look = || self.replica.with_view(|rows, meta| Backlog::of(rows, meta.clock));
             // After a jump of the clock, nothing is swept for a while on purpose.
             let sweeps = self.replica.leads() && self.replica.clock_jump().is_none();

@@ -1,8 +1,7 @@
 //! The health of each member, as this node knows it.
 //!
-//! The leader knows it from the members' reports, and sends it with each answer, so that any node
-//! can report it. If a node receives nothing, because there is no leader or it doesn't answer, it
-//! asks all members itself.
+//! The leader collects member health from the reports, and includes it in each response, so that
+//! any node can report it. A node that gets no responses from a leader polls all members directly.
 
 use std::time::Duration;
 
@@ -18,11 +17,11 @@ use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
 
-/// How often a node without information from a leader asks the other members.
+/// How often a node without contact to a leader polls the other members.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 impl HealthMonitor {
-    /// The information that this node, as leader, sends to the others.
+    /// Returns the cluster health that the leader sends to the other members.
     pub(super) fn cluster_health(&self, leadership: &Leadership) -> ClusterHealth {
         let now = Instant::now();
         let members = leadership.members.iter();
@@ -33,7 +32,7 @@ impl HealthMonitor {
         }
     }
 
-    /// What this node, as leader, knows of a member, or any node of itself.
+    /// Returns a member's health. Only the leader may call this for a node other than itself.
     fn member_health(&self, node: NodeId, now: Instant) -> MemberHealth {
         let liveness = self.replica.liveness();
         if node == self.replica.id() {
@@ -64,7 +63,7 @@ impl HealthMonitor {
         }
     }
 
-    /// How well this node is suited to lead.
+    /// Returns the data that determines how suitable this node is as leader.
     pub(super) fn candidacy(&self, ready: bool) -> Candidacy {
         let priority = self.replica.config().leader_priority;
         Candidacy { priority, ready, round_trips: self.replica.distances().all() }
@@ -80,7 +79,7 @@ impl HealthMonitor {
         }
     }
 
-    /// The members: a leader uses its own information, a follower that of its leader.
+    /// Returns the status of all members. A follower uses the information from its leader.
     pub(super) fn members(&self, leadership: &Leadership) -> Vec<MemberStatus> {
         let now = Instant::now();
         let report = self.replica.liveness().leader_report();
@@ -110,7 +109,7 @@ impl HealthMonitor {
         members.collect()
     }
 
-    /// Troubles that members report of themselves, as far as this node knows. Its own come first.
+    /// Returns the known problems that members have reported, this node's first.
     pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
         let liveness = self.replica.liveness();
         let others = if leadership.leads() {
@@ -122,7 +121,7 @@ impl HealthMonitor {
         own.chain(others.into_iter().filter(|(node, _)| *node != self.replica.id())).collect()
     }
 
-    /// Maintains the list of members, and asks them directly while no leader sends information.
+    /// Maintains the list of members, and polls them directly while no leader sends information.
     pub(crate) async fn run_liveness(&self) {
         let liveness = self.replica.liveness();
         let mut ticks = interval(ASK_EVERY);
@@ -150,7 +149,7 @@ impl HealthMonitor {
         }
     }
 
-    /// Asks one node. If that node doesn't lead, it names the leader.
+    /// Sends a report to `node`. If that node is not the leader, returns the leader that it names.
     async fn ask_who_leads(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
         let answer = self.replica.peers().report(node, member, self.own_report()).await;
         let now = Instant::now();

@@ -8,11 +8,12 @@
 //! is not ready, accepts no logins, and reports why, until its operator has decided. [`ClusterAge`]
 //! decides which one is older.
 //!
-//! A younger cluster that was neither restored nor recovered is a *double*, unless it alone has
+//! A younger cluster that was neither restored nor recovered is a *duplicate*, unless it alone has
 //! logins. It refuses all calls, and each of its nodes remembers that ([`crate::store::yielded`]).
 //!
-//! No cluster yields to one without a majority, nor to one that only names this cluster. A cluster
-//! with tenants doesn't yield to an empty one. Clusters that can't reach each other can't find out.
+//! A cluster never yields to a cluster without a majority, nor merely because the other cluster
+//! lists it in `--join`. A cluster with tenants doesn't yield to an empty one. Clusters that can't
+//! reach each other can't detect the conflict.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -31,9 +32,9 @@ use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the addresses are probed.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// How often the reports of other members are looked at.
+/// How often the reports of other members are checked.
 const LISTEN_EVERY: Duration = Duration::from_millis(200);
-/// An older cluster counts until it was missed this many times: one probe may be lost.
+/// An older cluster is forgotten after this many missed probes, since a single probe may be lost.
 const MISSED_MAX: u32 = 3;
 /// Logins stay refused for this long after the last report: a member that restarts, and a new
 /// leader, report nothing at first.
@@ -42,7 +43,7 @@ const REFUSAL_LASTS: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl HealthMonitor {
-    /// Looks for other clusters as long as the node runs.
+    /// Searches for other clusters as long as the node runs.
     pub(crate) async fn run_cluster_search(&self) {
         let calls = self.introductions.new_client();
         join(self.search(&calls), self.listen(&calls)).await;
@@ -87,7 +88,7 @@ impl HealthMonitor {
         }
     }
 
-    /// What this node and the other members report of older clusters.
+    /// Returns the older clusters that this node or other members have reported.
     fn older_clusters(&self) -> Vec<Trouble> {
         let all = self.troubles(&self.replica.leadership()).into_iter().map(|(_, it)| it);
         all.filter(|it| it.kind == TroubleKind::OlderCluster).collect()
@@ -103,7 +104,7 @@ impl HealthMonitor {
         self.replica.yielded().store().await;
     }
 
-    /// Yields if another member has, so that the cluster doesn't depend on that member's memory.
+    /// Yields if another member has yielded, so that the decision survives the loss of that member.
     async fn yield_with_members(&self, calls: &JoinClient) {
         let members = self.replica.peers().addresses().all();
         let visits = join_all(members.iter().map(|it| calls.probe(it, PROBE_TIMEOUT))).await;
@@ -118,7 +119,8 @@ impl HealthMonitor {
         }
     }
 
-    /// A node that has never served may just lack its cluster's rows.
+    /// Returns whether this node has served since it started. Until then, its state may be
+    /// incomplete.
     fn has_served(&self) -> bool {
         self.reads.last_proof().0.is_some()
     }
@@ -155,7 +157,8 @@ impl HealthMonitor {
             && (other.serves || (is_empty && other.leader.is_some()))
     }
 
-    /// Yields to the cluster at an address if this one is its double. Returns what else to report.
+    /// Handles a probe response, and yields if this cluster is a duplicate of the probed cluster.
+    /// Returns the problem to report, if any.
     fn meet(&self, address: &str, visit: &ProbeAnswer) -> Option<Trouble> {
         let cluster = visit.identity.filter(|_| visit.formed)?.cluster;
         if cluster == self.replica.cluster()

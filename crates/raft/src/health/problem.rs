@@ -1,4 +1,4 @@
-//! Decides what is wrong with a node and its cluster, once for all interfaces.
+//! Derives the problems of a node and its cluster from its status, in one place for all interfaces.
 //!
 //! `/readyz`, `grpc.health.v1`, the status, the metrics and `jeton cluster check` only report these
 //! problems, and never decide by themselves. A node is ready as long as it serves linearizable
@@ -17,15 +17,15 @@ use crate::types::node_health::Health;
 use crate::types::severity::Severity;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// A member that lacks more entries than this does not keep up.
+/// A member that lags by more entries than this is reported as behind.
 const LAG_MAX: u64 = 10_000;
-/// From this difference on, the hosts' clocks are reported as wrong, in milliseconds.
+/// Offset between the hosts' clocks and the cluster's clock at which a problem is reported.
 const CLOCKS_APART_MS: u64 = 10_000;
 
 /// A cluster of fewer voters stops if one of them fails.
 const VOTERS_MIN: usize = 3;
 
-/// A planned stop is shorter: only a clock that went ahead by more is a problem.
+/// The longest expected planned downtime. Only a larger clock jump at startup is a problem.
 const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
@@ -47,19 +47,19 @@ pub enum Problem {
     /// The node knows no leader.
     #[error("there is no leader")]
     NoLeader,
-    /// The node leads, but no majority answers it.
+    /// The node is the leader, but has lost its quorum.
     #[error("it leads, but no majority of the voters answers it")]
     NoMajority,
-    /// The leader doesn't answer this node.
+    /// The leader doesn't respond to this node.
     #[error("the leader, node {0}, does not answer it")]
     LeaderSilent(NodeId),
-    /// The leader answers this node, but no majority answers the leader.
+    /// The leader responds to this node, but has lost its quorum.
     #[error("the leader, node {0}, gets no answer from a majority of the voters")]
     LeaderAlone(NodeId),
     /// The node has just started and is catching up.
     #[error("it has not caught up with the leader yet")]
     CatchingUp,
-    /// The node is late to apply committed entries. `disk_full`: its disk has no room for the log.
+    /// The node lags in applying committed entries. `disk_full` is set if the log is out of space.
     #[error("{}it falls behind the leader", if *disk_full { "its disk is full, and " } else { "" })]
     Behind { disk_full: bool },
     /// The node's clock is too far from the voters' time. Positive: it is ahead.
@@ -68,8 +68,8 @@ pub enum Problem {
     /// All writes but revocations are refused, since this node's full disk prevents a majority.
     #[error("all writes but revocations are refused: the disk of node {0} is full")]
     WritesRefused(NodeId),
-    /// A member is down or unreachable: it has been silent for this long. `has_majority`: most
-    /// voters are not.
+    /// A member has been down or unreachable for `silent`. `has_majority` is set if a majority of
+    /// the voters is still reachable.
     #[error("node {node} at {addr} is unreachable for {} s", silent.as_secs())]
     MemberSilent { node: NodeId, addr: String, silent: Duration, has_majority: bool },
     /// A member's disk is full.
@@ -87,7 +87,7 @@ pub enum Problem {
     /// The node has reached its maximum of client connections. Only its server can see this.
     #[error("all {connections_max} client connections are in use, and more clients wait")]
     ConnectionsExhausted { connections_max: usize },
-    /// A trouble that a node reports of itself. `None`: this node.
+    /// A problem that a node has reported about itself. `node` is `None` for this node.
     #[error("{}{trouble}", node.map(|node| format!("node {node}: ")).unwrap_or_default())]
     Own { node: Option<NodeId>, trouble: Trouble },
     /// All hosts' clocks have jumped. The cluster's clock is ahead of them by this much.
@@ -141,7 +141,7 @@ impl Problem {
         }
     }
 
-    /// The problem's name for programs; it never changes.
+    /// Returns the problem's stable, machine-readable name.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         self.name_and_readiness().0
@@ -166,8 +166,7 @@ impl Problem {
         }
     }
 
-    /// The member that has the problem, if it is another one or the problem affects the whole
-    /// cluster.
+    /// Returns the member that the problem concerns, if the problem names one.
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {
         match self {
@@ -183,7 +182,7 @@ impl Problem {
         }
     }
 
-    /// What an operator can do.
+    /// Returns advice for the operator.
     #[must_use]
     pub fn advice(&self) -> String {
         let words = match self {
@@ -231,7 +230,7 @@ impl Problem {
     }
 }
 
-/// All problems, the most severe first.
+/// Returns all problems, the most severe first.
 pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
     let unready = why_not_ready(status, config.timers.patience());
     if let Some(own @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) = unready {
@@ -284,7 +283,7 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     all
 }
 
-/// The reason why the node is not ready. `patience`: longer than an ordinary election takes.
+/// Returns why the node is not ready, if it isn't. `timeout` must be longer than a normal election.
 fn why_not_ready(status: &Status, patience: Duration) -> Option<Problem> {
     match &status.health {
         Health::Serving => {}
@@ -314,7 +313,7 @@ fn why_not_ready(status: &Status, patience: Duration) -> Option<Problem> {
 mod tests {
     use super::*;
 
-    /// One of each kind.
+    /// Returns one problem of each kind.
     fn one_of_each() -> Vec<Problem> {
         // Add a new kind here and in the list below.
         let _known = |problem: &Problem| match problem {

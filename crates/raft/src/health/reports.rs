@@ -1,6 +1,6 @@
-//! The reports that every member sends to its leader once a second: its clock, its digests, its
-//! disk and its troubles. The leader's answer contains what a majority agrees on, and each member
-//! compares itself with that.
+//! The health reports that every member sends to its leader once a second: its clock, digests, disk
+//! state and problems. The leader responds with the values that a majority agrees on, and each
+//! member compares its own values with them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,17 +18,18 @@ use crate::types::leadership::Role;
 
 /// Interval of a member's reports to the leader.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// Pause after a failed report: a new leader needs the reports to know the time.
+/// Delay before retrying a failed report. It is short, because a new leader needs reports to
+/// establish the time.
 const REPORT_RETRY: Duration = Duration::from_millis(50);
 /// A member that has not reported for this long is logged as gone.
 const ABSENT_AFTER: Duration = Duration::from_secs(3);
-/// Digests in one report.
+/// Maximum number of digests in one report.
 const DIGESTS_SENT: usize = 16;
 
 /// Members that don't report to the leader.
 #[derive(Default)]
 struct AbsentMembers {
-    /// Since when this node has been leading.
+    /// When this node became the leader.
     since: Option<Instant>,
     nodes: BTreeSet<NodeId>,
 }
@@ -59,7 +60,7 @@ impl HealthMonitor {
                     let answer = tokio::select! {
                         biased;
                         // A new leader doesn't know the time before a majority has reported, and
-                        // the old one may never answer.
+                        // the old one may never respond.
                         changed = leadership.changed() => {
                             if changed.is_ok() { continue } else { return }
                         }
@@ -117,10 +118,10 @@ impl HealthMonitor {
         }
     }
 
-    /// This node's report to its leader.
+    /// Builds this node's report for the leader.
     pub(crate) fn own_report(&self) -> HealthReport {
-        // Before the digests are locked: a caller that asks for the status must not wait for a
-        // clock, nor hold one of these locks while it waits for the other.
+        // Do this before locking the digests: a status request must not wait for a clock, nor hold
+        // one of these locks while it waits for the other.
         let status = self.status();
         let candidacy = Some(self.candidacy(status.ready()));
         let chosen = self.replica.chosen().term(self.replica.id(), &self.replica.leadership());
@@ -151,7 +152,7 @@ impl HealthMonitor {
         }
     }
 
-    /// As leader, evaluates a member's report.
+    /// Processes a member's report on the leader, and returns the response.
     pub(crate) fn evaluate_report(&self, report: HealthReport) -> ReportAnswer {
         let now = Instant::now();
         let node = report.node;

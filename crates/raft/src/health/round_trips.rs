@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::config::Timers;
 
-/// Only this many long round trips in a row count: a busy moment has nothing to do with the timers.
+/// Number of consecutive slow round trips that trigger the advice, so that load spikes are ignored.
 const ROUND_TRIPS_COUNTED: usize = 5;
 
 /// The latest round trips to the leader.
@@ -61,7 +61,7 @@ impl RoundTrips {
 mod tests {
     use super::*;
 
-    /// The advice logged after these round trips, in milliseconds.
+    /// Returns the advice that is logged after round trips of these durations in milliseconds.
     fn advice(timers: &Timers, millis: &[u64]) -> Vec<String> {
         let mut trips = RoundTrips::default();
         let trips = millis.iter().map(|ms| trips.advise(Duration::from_millis(*ms), timers));

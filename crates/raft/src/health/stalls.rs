@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep_until};
 use super::HealthMonitor;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// How often the node checks whether it is late.
+/// How often the node samples its scheduling delay.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// The share of time is measured over about this period.
+/// Time constant of the moving average of stalled time.
 const LATELY: Duration = Duration::from_secs(20);
 /// Beyond this share of lost time, the host is reported as a problem.
 const PERCENT_MAX: u32 = 40;
@@ -32,7 +32,7 @@ impl Stalls {
     }
 }
 
-/// The share of lost time after one more check that was this late.
+/// Returns the moving average of stalled time after a sample that was `late` behind schedule.
 fn after(share: f64, late: Duration) -> f64 {
     let took = CHECK_EVERY + late;
     let weight = 1.0 - (-took.as_secs_f64() / LATELY.as_secs_f64()).exp();
@@ -40,7 +40,7 @@ fn after(share: f64, late: Duration) -> f64 {
 }
 
 impl HealthMonitor {
-    /// Measures the share as long as the node runs.
+    /// Measures the share of stalled time as long as the node runs.
     pub(crate) async fn run_stalls(&self) {
         let mut share = 0.0;
         loop {

@@ -25,7 +25,7 @@ use crate::types::{Member, NodeId};
 pub struct Status {
     /// The node's cluster.
     pub cluster: ClusterId,
-    /// The node's number.
+    /// The node's id.
     pub node: NodeId,
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
@@ -41,12 +41,12 @@ pub struct Status {
     pub applied: u64,
     /// Position of the last applied command.
     pub position: Position,
-    /// All members, by number.
+    /// All members, ordered by id.
     pub members: Vec<MemberStatus>,
-    /// Whether the voters are changing: until that is finished, majorities of both the old and the
-    /// new ones are needed.
+    /// Whether the cluster is in joint consensus, which needs majorities of both the old and the
+    /// new voters.
     pub changing: bool,
-    /// The level in force, as far as this node has applied.
+    /// The active level, according to this node's applied state.
     pub level: Level,
     /// Newest digests of the whole state, oldest first.
     pub digests: Vec<(Position, StateDigest)>,
@@ -54,7 +54,7 @@ pub struct Status {
     pub health: Health,
     /// Problems of the node and its cluster, the most severe first.
     pub problems: Vec<Problem>,
-    /// Troubles that members report of themselves. This node's come first.
+    /// Problems that members have reported about themselves, this node's first.
     pub troubles: Vec<(NodeId, Trouble)>,
     /// How long this process has been running the node.
     pub up: Duration,
@@ -64,7 +64,7 @@ pub struct Status {
     /// Time since a majority confirmed a leader to this node, whether or not the node had applied
     /// everything committed by then.
     pub confirmed: Option<Duration>,
-    /// Time since a leader answered this node's report; only if this node doesn't lead.
+    /// Time since a leader last responded to this node's report. Set only on followers.
     pub answered: Option<Duration>,
     /// Difference between this node's clock and the median of the voters', in milliseconds.
     /// Positive: it is ahead.
@@ -78,11 +78,11 @@ pub struct Status {
     /// Whether the log accepts entries. A follower with a full disk stops accepting them at some
     /// point, and falls behind.
     pub log_has_room: bool,
-    /// Difference between the cluster's clock and that median, in milliseconds. Positive: it is
-    /// ahead.
+    /// Difference between the cluster's clock and the median of the voters' clocks, in
+    /// milliseconds. Positive if the cluster's clock is ahead.
     pub cluster_clock_ahead_ms: Option<i64>,
-    /// How far the cluster's clock jumped within the last ten minutes; zero if it didn't. For that
-    /// long nothing is removed that expired by the jump.
+    /// How far the cluster's clock jumped within the last ten minutes, or zero. During those ten
+    /// minutes, rows that expired because of the jump are kept.
     pub clock_jump: DurationMs,
     /// Statistics of the log since the start.
     pub log: LogStats,
@@ -90,8 +90,8 @@ pub struct Status {
     pub disk_free: Option<u64>,
     /// Whether the node encrypts the files that it writes.
     pub encrypted: bool,
-    /// Files that are still in clear, or encrypted with an earlier key; if encryption is off, those
-    /// that are encrypted.
+    /// Number of files that are still plaintext or use an earlier key. If encryption is off, the
+    /// number of files that are still encrypted.
     pub files_to_replace: usize,
     /// Bytes of changes that are only in the log and in memory.
     pub overlay_bytes: usize,
@@ -103,45 +103,45 @@ pub struct Status {
     pub backlog: Option<Backlog>,
     /// Commands that wait on this node to be proposed or forwarded.
     pub waiting: usize,
-    /// Since the start: batches proposed here as leader.
+    /// Number of batches that this node has proposed as leader since it started.
     pub batches: u64,
-    /// Since the start: commands in those batches.
+    /// Number of commands that this node has proposed as leader since it started.
     pub commands: u64,
-    /// Since the start: commands applied here, from all proposers.
+    /// Number of commands applied since this node started, from all proposers.
     pub commands_applied: u64,
-    /// Since the start: rotations answered together with an equal one.
+    /// Number of rotations coalesced with an identical rotation since this node started.
     pub collapsed: u64,
-    /// Since the start: base files built.
+    /// Number of base files built since this node started.
     pub bases: u64,
-    /// Since the start: how long building them took.
+    /// Total time spent building base files since this node started.
     pub base_time: Duration,
-    /// Since the start: rounds that confirmed a read index for all waiting reads.
+    /// Number of read-index rounds since this node started. A round serves all waiting reads.
     pub read_rounds: u64,
-    /// Since the start: duration of the stages of operations.
+    /// Latencies of the stages of operations since this node started.
     pub stages: Stages,
-    /// What this node checks from its own rows.
+    /// The status of local checks on this node.
     pub local_checks: LocalCheckStatus,
 }
 
 /// A member as this node sees it.
 #[derive(Debug, Clone)]
 pub struct MemberStatus {
-    /// Its number.
+    /// The member's node id.
     pub id: NodeId,
-    /// Its addresses.
+    /// The member's addresses.
     pub member: Member,
     /// The member's name in its certificate, if the members speak TLS.
     pub name: Option<Arc<str>>,
-    /// Whether it votes; a learner does not.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
-    /// Whether it has recently given a sign of life; `None` while this node can't know.
+    /// Whether the member has been in contact recently, or `None` if this node doesn't know.
     pub reachable: Option<bool>,
-    /// The leader's information about it, and for how long it has been silent.
+    /// The member's health as the leader knows it, including how long it has been unreachable.
     pub health: MemberHealth,
 }
 
 impl Status {
-    /// The problem because of which the node should receive no traffic; `None` while it serves
+    /// Returns the problem that makes the node unready, or `None` while the node serves
     /// linearizable reads and revocations.
     #[must_use]
     pub fn why_not_ready(&self) -> Option<&Problem> {
@@ -168,8 +168,8 @@ impl HealthMonitor {
             (metrics.last_log_index.unwrap_or(0), committed)
         };
         let members = self.members(&leadership);
-        // One after the other: a lock taken within the expression below is held until its end. Then
-        // this function would wait for threads that apply and report, and they for it.
+        // Take each lock in a separate statement. A guard in the struct literal below would live
+        // until its end, and could deadlock with the threads that apply entries and send reports.
         let applied = self.replica.applied_now();
         let digests = self.replica.progress().digests.lock().iter().copied().collect();
         let health = self.replica.health();
@@ -212,7 +212,7 @@ impl HealthMonitor {
             log: self.replica.log().stats(),
             disk_free: self.space.free(),
             encrypted: keys.is_some_and(|change| change.operator_key().is_some()),
-            // After the last file, earlier keys are still to be removed.
+            // Report at least 1 until the earlier keys are removed, which follows the last file.
             files_to_replace: changing.map_or(0, |change| change.outdated().max(1)),
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),

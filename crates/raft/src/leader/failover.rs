@@ -1,19 +1,19 @@
-//! Replaces a killed leader at once. Its connections break, which needs no timer to notice.
+//! Fast failover: detects a killed leader by its broken connections, without waiting for a timeout.
 //!
-//! Every follower has an idle stream to its leader. When the stream breaks and the port at the
-//! leader's address is closed, the follower ends its lease, and may vote for another node. Then
-//! the voters stand for election, one after the other and the best first. Pre-votes protect a
-//! healthy leader: they need a majority of voters that saw it go, or whose leases have expired.
-//! Nothing else depends on these leases, since a quorum confirms reads.
+//! Every follower has an idle stream to its leader. When the stream breaks and the leader's port is
+//! closed, the follower ends the leader's lease, and may vote for another node. The voters then
+//! campaign one after the other, the best first. Pre-votes protect a healthy leader: they need a
+//! majority of voters that detected the failure, or whose leases have expired. Nothing else depends
+//! on these leases, since a quorum confirms reads.
 //!
-//! If the connections show nothing (a lost host, a cut network), openraft's timers decide. Across
-//! regions these take longer than callers wait, so there three missed heartbeats count as a closed
-//! port. After a false alarm, openraft grants that leader no lease again. So the follower itself
+//! If no connection breaks (a lost host, a network partition), openraft's election timeouts apply.
+//! Across regions they exceed callers' timeouts, so there three missed heartbeats count as a closed
+//! port. After a false alarm, openraft doesn't renew that leader's lease. So the follower itself
 //! refuses pre-votes for as long as it has contact with the leader.
 //!
-//! Two elections can overlap. The loser's vote may then be the higher one, and depose the winner,
-//! whose followers would wait for three heartbeats once more. So across regions, a leader that is
-//! deposed just after its election releases its followers, and stands again.
+//! Two elections can overlap. The loser's vote may then be the higher one and depose the winner,
+//! whose followers would wait for another three heartbeats. So across regions, a leader that is
+//! deposed just after its election releases its followers' leases, and campaigns again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,11 +36,11 @@ use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
 use crate::types::{Member, NodeId, Vote};
 
-/// The voters see a leader go at about the same time. The first one gives the others this long to
-/// see it, too.
+/// Delay before the first voter campaigns, so that the other voters detect the leader's failure,
+/// too.
 const OTHERS_NOTICE_WITHIN: Duration = Duration::from_millis(5);
-/// Pause before a broken stream is opened again. Short: the first call after a break may still use
-/// the broken connection, and only the next one finds the port closed.
+/// Delay before a broken stream is reopened. It is short, because the first call after a break may
+/// still use the broken connection, and only the next call finds the port closed.
 const REOPEN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Notifies when a stream breaks. Nothing is sent on that stream.
@@ -60,7 +60,7 @@ impl ForwardAnswers for Lifeline {
 /// Watches the leader, and helps to replace it when it is gone.
 pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     let mut leadership = replica.watch_leadership();
-    // The vote by which this node was the latest leader, and since when.
+    // The vote and time of this node's election, if it was the most recent leader.
     let mut elected: Option<(Vote, Instant)> = None;
     loop {
         let now = leadership.borrow_and_update().clone();
@@ -88,7 +88,7 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                     replica.liveness().set_leader_is_back(false);
                     let began = Instant::now();
                     replace_leader(replica, &now, *leader).await;
-                    // From here on the timers decide, unless the leader is heard again.
+                    // Leave elections to openraft's timers until the leader makes contact again.
                     while silence(replica).await.is_none_or(|it| it >= began.elapsed()) {
                         sleep(replica.config().timers.heartbeat).await;
                     }
@@ -138,7 +138,8 @@ async fn leader_is_gone(
     }
 }
 
-/// Returns when the leader has been silent for too long, if the timers have such a limit.
+/// Returns when the failover timeout passes without a heartbeat. Never returns if there is no such
+/// timeout.
 async fn leader_is_silent(replica: &Replica) {
     while let Some(limit) = replica.config().timers.silence_max()
         && let Some(silence) = silence(replica).await
@@ -151,7 +152,7 @@ async fn leader_is_silent(replica: &Replica) {
     std::future::pending().await
 }
 
-/// The time since the leader's last append or heartbeat.
+/// Returns the time since the leader's last append or heartbeat.
 async fn silence(replica: &Replica) -> Option<Duration> {
     let heard = replica.raft().with_raft_state(|state| state.vote_last_modified());
     Some(heard.await.ok()??.elapsed())
@@ -179,8 +180,8 @@ async fn replace_leader(replica: &Replica, now: &Leadership, gone: NodeId) {
     }
 }
 
-/// Ends the leases that were granted to this node's lost leadership, and stands for election. A
-/// rival that can win has one round trip for that.
+/// Releases the leases of this node's lost leadership, and campaigns again. Waits for one round
+/// trip first, so that a viable rival can win.
 async fn stand_again(replica: &Replica, now: &Leadership, lost: Vote) {
     let turn = replica.config().timers.round_trip_max();
     let others = now.members.iter().filter(|(node, _)| *node != replica.id());

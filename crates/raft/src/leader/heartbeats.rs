@@ -1,10 +1,10 @@
 //! Sends the leader's heartbeats.
 //!
-//! openraft waits one heartbeat interval for the answer to a heartbeat. A later answer renews
-//! nothing. With longer round trips, an idle leader would lose its lease and refuse all writes. Its
-//! followers would still receive its heartbeats and never stand for election. So openraft is
-//! configured with a longer interval, and this module sends the heartbeats at the configured one.
-//! While one is under way to a follower, the next one waits for its answer.
+//! openraft waits one heartbeat interval for a heartbeat's response, and a later response doesn't
+//! renew the lease. With longer round trips, an idle leader would lose its lease and refuse all
+//! writes. Its followers would still receive heartbeats and never campaign. So openraft gets a
+//! longer interval, and this module sends the heartbeats at the configured interval. At most one
+//! heartbeat per follower is in flight.
 
 use tokio::time::{MissedTickBehavior, interval};
 

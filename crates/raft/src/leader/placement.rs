@@ -1,7 +1,7 @@
 //! Moves the leadership to the [best voter](crate::replica::candidates).
 //!
 //! Each transfer delays calls for a moment. So the leader moves only for a clear gain, to a voter
-//! that has been fit for a while. It never undoes an operator's choice, and waits while the voters
+//! that has been healthy for a while. It never undoes an operator's choice, and waits while the voters
 //! run different releases.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +14,10 @@ use crate::health::reports::REPORT_EVERY;
 use crate::replica::Replica;
 use crate::types::NodeId;
 
-/// For how long a voter must have been the better leader.
+/// How long a voter must be the better candidate before leadership moves to it.
 const BETTER_FOR: Duration = Duration::from_secs(30);
 
-/// As leader, hands over to a better one.
+/// Transfers leadership whenever this node leads and another voter is consistently better.
 pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
     let mut better_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {

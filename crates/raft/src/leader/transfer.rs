@@ -1,4 +1,4 @@
-//! Planned changes of leadership. Leadership goes only to a node that answers at this moment. A
+//! Planned changes of leadership. Leadership goes only to a node that currently responds. A
 //! leader that has named its successor accepts no more writes, so an unreachable successor would
 //! cost an election.
 
@@ -18,10 +18,10 @@ use crate::write::disk_space::DiskSpace;
 
 /// Timeout of a transfer of leadership.
 const TRANSFER_WAIT: Duration = Duration::from_secs(2);
-/// A voter that lacks more entries might not take over in time.
+/// Maximum lag of a successor, in entries. A voter that lags more might not take over in time.
 pub(super) const LAG_MAX: u64 = 256;
 
-/// Hands leadership to another voter: on request, at a shutdown, or when this node is unfit.
+/// Transfers leadership to another voter: on request, at shutdown, or when this node is unhealthy.
 pub(crate) struct LeaderTransfer {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
@@ -37,7 +37,7 @@ impl LeaderTransfer {
     pub(crate) async fn choose_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let now = self.replica.require_leader()?;
         if now.is_voter(node) {
-            // Before the transfer, so that the first report to the new leader contains it.
+            // Record the choice first, so that the first report to the new leader contains it.
             self.replica.chosen().note(node, now.term + u64::from(node != self.replica.id()));
         }
         self.transfer_leader(node, deadline).await
@@ -72,11 +72,11 @@ impl LeaderTransfer {
         taken.map(drop).map_err(|_| MembersError::InDoubt)
     }
 
-    /// Returns the best successor: of the voters that answer within two heartbeats, one with free
-    /// space if possible, then the one with the best rank, and then the one that lacks the fewest
-    /// entries. Its clock must be correct, and its disk must have room unless this node's is full
-    /// as well. A stopping node ignores both: a leader with a broken clock is better than none,
-    /// since its stamps come from a majority.
+    /// Returns the best successor among the voters that respond within two heartbeats. Prefers free
+    /// disk space, then the best rank, then the smallest lag. The successor's clock must be correct
+    /// and, if this node's disk is full, the successor must have free space. A stopping node
+    /// ignores both conditions: a leader with a skewed clock is better than none, since its
+    /// timestamps come from a majority.
     pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
         let voters = self.replica.require_leader()?.voters();
         let patience = self.replica.config().timers.heartbeat * 2;
@@ -119,7 +119,7 @@ impl LeaderTransfer {
         let mut leadership = self.replica.watch_leadership();
         let mut health = self.replica.watch_health();
         let patience = self.replica.config().timers.patience();
-        // The latest term that this node leads in, and since when.
+        // The latest term in which this node has led, and when that leadership began.
         let mut led = (0, Instant::now());
         loop {
             let (leads, term) = {
@@ -129,8 +129,8 @@ impl LeaderTransfer {
             if leads && led.0 != term {
                 led = (term, Instant::now());
             }
-            // What a node found out before its election doesn't count: no node could serve, and
-            // another leader judged its clock.
+            // Ignore health findings from before the election: no node could serve then, and the
+            // previous leader measured the clock skew.
             let leads_for = led.1.elapsed();
             let unfit = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,

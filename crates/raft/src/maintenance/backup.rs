@@ -1,8 +1,8 @@
-//! Makes a backup of this node's state: a base file at one position, without the data that must not
-//! leave, as a stream. Applying continues meanwhile, since a base is made beside it.
+//! Creates and streams a backup of this node's state: a base file at one position, without the data
+//! that must not be exported. Entries continue to be applied while the base file is built.
 //!
-//! If the caller wants that, and the node's files are encrypted, the backup is encrypted with the
-//! operator's key, in a second file without a name. So the key opens it like a passphrase.
+//! If the caller requests encryption and the node's files are encrypted, the backup is encrypted
+//! into a second, unlinked file. The operator's key serves as its passphrase.
 //!
 //! `jeton_storage::state`'s module of backups describes what a crash leaves.
 
@@ -24,9 +24,9 @@ use crate::offline::header::header;
 use crate::offline::{Secret, Writer};
 use crate::replica::Replica;
 
-/// Bytes sent at once.
+/// Size of the chunks in which a backup is streamed.
 const PIECE_BYTES: usize = 256 << 10;
-/// Pieces that wait for the receiver.
+/// Number of chunks that are buffered for the receiver.
 const PIECES_WAITING: usize = 4;
 /// Distinguishes the files of simultaneous backups.
 static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -41,7 +41,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Encrypts the backup. `path` is free for a file.
+    /// Encrypts the backup into a temporary file at `path`, which must not exist.
     fn seal(self, disk: &dyn Disk, path: PathBuf, key: &Passphrase) -> io::Result<Self> {
         let file = disk.create_new(&path)?;
         disk.remove(&path)?;
@@ -92,8 +92,8 @@ pub fn pieces(
     Ok(taken)
 }
 
-/// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
-/// it has one.
+/// Creates a backup of this node's applied state. If `encrypt` is set and the node has a key,
+/// encrypts the backup with that key.
 pub(crate) async fn make(replica: &Replica, encrypt: bool) -> io::Result<Backup> {
     if !replica.machine().build_base().await? {
         let words = "too much changed while the base file was made: try again";

@@ -1,10 +1,10 @@
 //! Lets the members write large base files one after the other.
 //!
 //! All members apply the same writes, so their base files are due at the same moment. A write needs
-//! only a majority, so one busy follower delays nobody, but two do. Therefore a member asks for the
-//! turn in its reports, and the leader gives it to one at a time.
+//! only a majority, so one busy follower adds no latency, but two do. Therefore a member requests a
+//! permit in its reports, and the leader grants it to one member at a time.
 //!
-//! Nothing but speed depends on this. A member that gets no refusal goes ahead.
+//! This affects only performance. A member proceeds unless the leader refuses its request.
 
 use std::time::Duration;
 
@@ -13,20 +13,21 @@ use tokio::time::Instant;
 
 use crate::types::NodeId;
 
-/// A request or a refusal counts for this long. Reports repeat both once a second.
+/// How long a request or a refusal stays valid. Reports renew both once a second.
 const LASTS: Duration = Duration::from_secs(3);
 
-/// This member's wish to write a base file, and as leader whose turn it is.
+/// Tracks this member's request for the permit to write a base file and, on the leader, its holder.
 #[derive(Default)]
 pub(crate) struct BaseTurn {
-    /// While this member wants the turn: until when it waits.
+    /// When this member may proceed unless it is refused. `None` if it doesn't want the permit.
     waits_until: Mutex<Option<Instant>>,
-    /// Who has the turn, and when that member last asked for it.
+    /// The member that holds the permit, and the time of its last request.
     holder: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl BaseTurn {
-    /// Asks for the turn until [`BaseTurn::give_back`]. Returns whether this member has it.
+    /// Requests the permit until [`BasePermit::release`] is called. Returns whether this member
+    /// holds it.
     pub(super) fn ask(&self) -> bool {
         let now = Instant::now();
         *self.waits_until.lock().get_or_insert(now + LASTS) <= now
@@ -40,14 +41,14 @@ impl BaseTurn {
         self.waits_until.lock().is_some()
     }
 
-    /// Notes whether the leader has given the turn to another member.
+    /// Records whether the leader has granted the permit to another member.
     pub(crate) fn note_answer(&self, is_taken: bool) {
         if let Some(until) = self.waits_until.lock().as_mut().filter(|_| is_taken) {
             *until = Instant::now() + LASTS;
         }
     }
 
-    /// As leader, notes a member's report. Returns whether another member has the turn.
+    /// Records a member's report on the leader. Returns whether another member holds the permit.
     pub(crate) fn note_report(&self, node: NodeId, is_wanted: bool) -> bool {
         let mut holder = self.holder.lock();
         let is_taken = holder.is_some_and(|(other, at)| other != node && at.elapsed() < LASTS);

@@ -1,5 +1,5 @@
-//! Wrong clocks: what every node logs about them, and how the leader reverts a jump of the
-//! cluster's clock.
+//! Logs incorrect host clocks on every node, and reverts jumps of the cluster's clock on the
+//! leader.
 //!
 //! The clock jumps only if no node was running (see [`crate::time::cluster_clock`]). If the hosts'
 //! clocks were wrong then, and are corrected before anything is removed, the jump is reverted
@@ -21,17 +21,17 @@ use crate::write::Writes;
 
 /// How often the clocks are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// From this difference on, the hosts' clocks are reported as wrong, in milliseconds.
+/// Offset between the hosts' clocks and the cluster's clock at which a warning is logged.
 const APART_MIN_MS: u64 = 10_000;
 /// The hosts' clocks count as corrected if they went back by at least this.
 const CORRECTED_MIN: DurationMs = DurationMs::from_secs(60);
-/// A new cluster has no expired data that could become active again. So there is time to see
-/// whether the hosts' clocks stay where they are.
+/// How long a new cluster waits for the hosts' clocks to settle before it reverts a jump. Waiting
+/// is safe, since it has no expired data that could become active again.
 const NEW_CLUSTER_WAIT: Duration = Duration::from_secs(300);
-/// Timeout for moving what was written since the jump: it takes as long as reading all rows.
+/// Timeout for reverting a jump. Adjusting the rows written since the jump needs a full scan.
 const TAKING_BACK_MAX: Duration = Duration::from_secs(600);
 
-/// What was already logged.
+/// The clock warnings that have already been logged.
 #[derive(Default)]
 struct LoggedClocks {
     apart: bool,
@@ -96,7 +96,7 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClocks, jump: Option<Jump>) 
 fn corrected(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
     let leads = replica.leads_and_serves();
     let (now, walls) = replica.stamps().cluster_and_walls().filter(|_| leads)?;
-    // If they are earlier than what the cluster has already seen, they are wrong again.
+    // Host clocks that are earlier than the time without the jump are still wrong.
     let plausible = walls.plus(CORRECTED_MIN) >= jump.without(now);
     (plausible && now.since(walls) >= CORRECTED_MIN).then_some(walls)
 }

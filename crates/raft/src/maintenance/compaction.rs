@@ -1,13 +1,13 @@
-//! Reclaims disk space. [`crate::write::disk_space`] describes what happens while there is too
-//! little.
+//! Log compaction, which reclaims disk space. [`crate::write::disk_space`] describes what happens
+//! while the disk is full.
 //!
 //! Space is reclaimed in this order, each step durable before the next: write a checkpoint (state
 //! up to `i`), build a base (file up to `i`), report it to openraft, purge the log up to `i`. A
 //! crash between any two steps leaves more on disk than needed, never less.
 //!
-//! After a change of keys, files that are encrypted otherwise go the same way, however much room
-//! there is: a new base, then a purge of all log behind it. `jeton_storage::encryption` describes
-//! what a crash leaves.
+//! After a key rotation, the same steps replace files with outdated encryption, regardless of free
+//! space: build a new base, then purge all log entries that it covers. `jeton_storage::encryption`
+//! describes what a crash leaves.
 
 use std::io;
 use std::sync::Arc;
@@ -30,20 +30,21 @@ use crate::write::disk_space::{DiskSpace, FullPeriod};
 
 /// How often the storage is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Largest log that is kept for members that are behind; less if the disk has not twice as much
-/// room for it. A member that needs older entries receives the base instead.
+/// Maximum size of the log that is retained for lagging members, further limited to half of the
+/// available space. A member that needs older entries receives the base as a snapshot.
 const LAGGARDS_LOG_BYTES: u64 = 1024 * 1024 * 1024;
 /// A new member must apply the log since the base, so that log should not be larger than this.
 const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
-/// It may always reach one part in this many of the base.
+/// The log since the base may always grow to the base's size divided by this number.
 const REPLAYED_LOG_PART_MIN: u64 = 8;
-/// A smaller base takes too little time to wait for its turn.
+/// Base files below this size are written quickly, so they need no permit.
 const TURN_BYTES_MIN: u64 = 16 * 1024 * 1024;
-/// How long a requested base waits for the next segment, and for the entries before it.
+/// How long a manual compaction waits for the next log segment, and for sealed entries to be
+/// applied.
 const SEAL_TIME: Duration = Duration::from_secs(5);
 const SEAL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Builds base files, and purges the log behind them.
+/// Builds base files, and purges the log entries that they cover.
 pub(crate) struct Compaction {
     replica: Arc<Replica>,
     space: Arc<DiskSpace>,
@@ -66,7 +67,7 @@ impl Compaction {
         })
     }
 
-    /// How many base files were built since the start, and how long that took.
+    /// Returns the number of base files built since the start, and the total time spent.
     pub(crate) fn bases_built(&self) -> (u64, Duration) {
         let time = Duration::from_micros(self.base_micros.load(Ordering::Relaxed));
         (self.bases.load(Ordering::Relaxed), time)
@@ -107,7 +108,7 @@ impl Compaction {
         }
     }
 
-    /// After a change of keys, removes the earlier ones as soon as no file needs them.
+    /// After a key rotation, removes the old keys as soon as no file needs them.
     async fn finish_encryption(&self) {
         let change = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
         if change.is_none_or(|change| change.is_complete()) {
@@ -127,7 +128,7 @@ impl Compaction {
         }
     }
 
-    /// Whether log is left that is encrypted otherwise than new entries, and that no base contains.
+    /// Returns whether the log has entries with outdated encryption that no base covers yet.
     fn log_is_outdated(&self) -> bool {
         self.replica.log().outdated_upto()
             > self.replica.state().base().map(|base| base.marker.index)
@@ -144,15 +145,15 @@ impl Compaction {
         let built = self.rebase().await;
         self.turn.give_back();
         match built {
-            // The log or the state has logged it.
+            // The storage layer has already logged the error.
             Err(error) if disk::is_full(&error) => Ok(()),
             other => other,
         }
     }
 
-    /// A new base is worth writing once the log since the last one, or the memory, outweighs it.
-    /// It is written earlier if the log needs the room. A large one waits for this member's turn,
-    /// and until the member has caught up.
+    /// Returns whether to build a base now. A base is due once the log since the last base, or the
+    /// changes in memory, outweigh its cost, and earlier if the log is full. A large base also
+    /// waits until this member has caught up and holds the permit.
     fn is_time_for_base(&self, lags: bool) -> bool {
         let config = self.replica.config();
         let log = self.replica.log();
@@ -176,7 +177,8 @@ impl Compaction {
             || state.base_due_percent().max(log_percent as usize) >= OVERDUE_PERCENT
     }
 
-    /// Writes the index of a large base, or checks a part of a base that the start has not read.
+    /// Writes the index of a large base, or verifies a part of the base that wasn't read at
+    /// startup.
     async fn tend_base(&self) -> io::Result<()> {
         let state = self.replica.state().clone();
         if !state.base_needs_tending() {
@@ -217,12 +219,12 @@ impl Compaction {
         worker::run("jeton-forget", move || remove_older_files(&replica)).await?
     }
 
-    /// Builds a base and purges the log behind it.
+    /// Builds a base, and purges the log entries that it covers.
     pub(crate) async fn rebase(&self) -> io::Result<()> {
         let began = Instant::now();
         let before = self.replica.state().base();
         let built = match self.replica.machine().build_base().await {
-            // A base of the last checkpoint makes room for the next one.
+            // Building a base from the last checkpoint frees space for the next checkpoint.
             Err(error) if disk::is_full(&error) => {
                 self.replica.machine().build_base_of_checkpoint().await
             }
@@ -260,7 +262,8 @@ impl Compaction {
         purged.map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// As leader, keeps some log for members that lag. Otherwise everything up to the base may go.
+    /// Returns the index up to which the log may be purged. A leader retains some entries for
+    /// lagging members.
     fn purge_upto(&self, base: u64) -> u64 {
         // Members that lag receive the base instead.
         if self.replica.log().outdated_upto().is_some() {
@@ -277,7 +280,7 @@ impl Compaction {
         base.min(slowest.max(kept_from.saturating_sub(1)))
     }
 
-    /// Half of the room that is available for the log, at most.
+    /// Returns how much log to retain for lagging members: at most half of the available space.
     fn laggards_log_bytes(&self) -> u64 {
         let free = self.replica.disk().free(&self.replica.config().data_dir).unwrap_or(u64::MAX);
         let free = free.saturating_sub(self.replica.state().left_free().load(Ordering::Acquire));

@@ -1,13 +1,13 @@
-//! Raises the [`Level`] in force when all members can read and apply a higher one.
+//! Raises the active [`Level`] when all members can read and apply a higher level.
 //!
 //! Every member reports the highest level that it knows to the leader. A member that reports none
 //! runs a release without levels. The leader proposes the highest level that all members know,
 //! voters and learners, if each has reported within the last three seconds.
 //!
-//! No member that knows less may be invited between this check and the entry. So invitations and
-//! raising exclude each other ([`Membership::try_turn`]). If a member is set back to an older
-//! release in that moment, it stops, since it can't apply the entry. That protects the others from
-//! it.
+//! No member with a lower level may be added between this check and the entry. So invitations and
+//! level upgrades exclude each other ([`Membership::try_lock_changes`]). If a member is downgraded
+//! to an older release in that moment, it stops, since it can't apply the entry. That protects the
+//! other members.
 //!
 //! Nothing here is durable: the level in force is a row of the state, and members report their
 //! levels every second.
@@ -28,7 +28,7 @@ use crate::write::Writes;
 /// How often the node checks for an entry whose outcome is unknown.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// As leader, raises the level in force when the members allow it.
+/// Raises the active level whenever this node leads and all members support a higher level.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Membership) {
     loop {
         // Members report every second, this one too.
@@ -67,7 +67,7 @@ async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership
     }
 }
 
-/// The highest level that all of these members know; `None` if one of them has not reported
+/// Returns the highest level that all `members` support, or `None` if any of them has not reported
 /// recently.
 fn common(known: &BTreeMap<NodeId, Level>, members: &[(NodeId, Member)]) -> Option<Level> {
     let known = members.iter().map(|(node, _)| known.get(node).copied());

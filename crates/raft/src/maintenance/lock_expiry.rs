@@ -1,13 +1,12 @@
-//! Ends expired leases, and expired waits for leases. The leader proposes an entry when lease time
-//! has reached the next end, and apply checks again.
+//! Expires leases and lock waiters. The leader proposes an entry when lease time reaches the next
+//! expiry, and the state machine checks again when it applies the entry.
 //!
-//! Lease time advances only with entries. Between two entries the leader continues with its own
-//! monotonic clock, and proposes an entry when the sum reaches the next end. Each leader counts
-//! from its own first entry. If something is due to end and there is none yet, it makes one. So the
-//! time without a leader does not count for any lease.
+//! Lease time advances only with entries. Between two entries the leader extrapolates it with its
+//! monotonic clock. Each leader counts from its own first entry, and proposes that entry at once if
+//! an expiry is pending. So time without a leader does not count against any lease.
 //!
-//! Nothing is stored: this node looks up the next end when it begins to lead, and after each
-//! proposal. In between, applied entries report what they add.
+//! Nothing is stored: this node looks up the next expiry when it becomes leader, and after each
+//! proposal. In between, applied entries report the expiries that they add.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,10 +19,11 @@ use tokio::time::Instant;
 use crate::replica::Replica;
 use crate::write::Writes;
 
-/// Pause after a failed proposal: leaders change in milliseconds.
+/// Delay before retrying a failed proposal. It is short, because a leader change takes
+/// milliseconds.
 const FAILED_PAUSE: Duration = Duration::from_millis(20);
 
-/// As leader, proposes an entry whenever lease time has reached the next end.
+/// As leader, proposes an entry whenever lease time has reached the next expiry.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut leadership = replica.watch_leadership();
     let mut leading = None;
@@ -61,8 +61,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-/// Looks up the next end. An entry that reports one meanwhile is not lost, since it can only
-/// make it earlier.
+/// Looks up the next expiry. An expiry that an entry reports concurrently is not lost, since
+/// updates only move the stored time earlier.
 fn find_next_expiry(replica: &Replica) {
     replica.progress().lease_due.store(u64::MAX, Ordering::Release);
     match replica.with_view(|view, _| read::next_lease_due(view)) {
@@ -70,14 +70,14 @@ fn find_next_expiry(replica: &Replica) {
         Ok(Ok(None)) => {}
         Ok(Err(error)) | Err(error) => {
             tracing::error!(%error, "the next lease to expire can't be read");
-            // Try again after that time. Other parts report a state that can't be read.
+            // Retry in a second. Other components report the unreadable state.
             let now = LeaseMs(replica.progress().lease_clock.load(Ordering::Acquire));
             replica.progress().note_lease_due(now.plus(jeton_core::ids::DurationMs::from_secs(1)));
         }
     }
 }
 
-/// Time until an entry would end something; `None` if nothing is due ever.
+/// Returns the time until the next expiry, or `None` if no expiry is pending.
 fn until_lease_due(replica: &Replica) -> Option<Duration> {
     let due = replica.progress().lease_due.load(Ordering::Acquire);
     if due == u64::MAX {
@@ -86,7 +86,7 @@ fn until_lease_due(replica: &Replica) -> Option<Duration> {
     // Read first: an entry that is applied in between makes the sum smaller, never larger.
     let counted = replica.progress().lease_clock.load(Ordering::Acquire);
     let uncounted = replica.stamps().lease_uncounted(Instant::now());
-    // A leader without an entry of its own counts no time.
+    // Lease time doesn't advance before this leader's first entry, so propose one now.
     let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
     Some(Duration::from_millis(due.saturating_sub(counted.saturating_add(millis(uncounted)))))
 }

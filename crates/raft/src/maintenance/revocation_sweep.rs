@@ -1,11 +1,11 @@
-//! Marks the families that a revocation by predicate matches, which takes longer than its log
-//! entry.
+//! Marks the families that a revocation by predicate matches. This is too much work for one log
+//! entry, so it runs in the background.
 //!
 //! The leader proposes small [steps](super::steps) as long as there is something to mark.
 //! Unlike other sweeps, these never wait for a quiet moment, since watchers learn of a revoked
 //! family by its mark. While clients write, a step is followed by a pause several times as long, so
 //! that the clients keep their speed. With many predicates at once the pause is only as long as the
-//! step, so that they don't accumulate. A new leader continues at the place that the rows contain.
+//! step, so that they don't accumulate. A new leader resumes from the cursor stored in the rows.
 
 use std::time::Duration;
 
@@ -18,15 +18,14 @@ use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
 use crate::write::Writes;
 
-/// While clients write, and among large rows, the pause after a step is this many times as long as
-/// its work.
+/// Delay after a step, as a multiple of its work time, while clients write or the rows are large.
 const BUSY_REST_FACTOR: u32 = 4;
 /// How often a leader checks for a new predicate.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// Pause after a failed step.
+/// Delay before retrying a failed step.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// As leader, sweeps what predicates match, the oldest predicate of each tenant in turn.
+/// On the leader, sweeps the oldest predicate of each tenant, round-robin.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut last = None;
     let mut checked_at = None;
@@ -47,8 +46,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-/// The predicate of the tenant after `last`, which becomes that tenant. An error contains the pause
-/// before the next check.
+/// Returns the due sweep of the next tenant after the cursor `last`, and advances the cursor. If
+/// there is none, the error holds the delay before the next check.
 fn next_due(replica: &Replica, last: &mut Option<TenantId>) -> Result<DueSweep, Duration> {
     let next = replica.with_view(|rows, _| read::next_revocation_sweep(rows, last.as_ref()));
     let next = next.flatten().map_err(|error| {
@@ -60,7 +59,7 @@ fn next_due(replica: &Replica, last: &mut Option<TenantId>) -> Result<DueSweep, 
     Ok(due)
 }
 
-/// Runs one step. The last one returns the pause before the next check.
+/// Runs one step. The final step returns the delay before the next check.
 async fn sweep_step(
     replica: &Replica,
     writes: &Writes,

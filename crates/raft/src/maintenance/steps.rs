@@ -1,8 +1,8 @@
-//! Repeats the steps of a sweep, with pauses that leave the log to the clients.
+//! Runs the steps of a sweep, throttled so that client writes keep their throughput.
 //!
-//! A pause follows from the work that a step causes, not from the time that it waits for the
-//! network. So a leader with a distant majority has several steps under way, and sweeps as fast as
-//! one in a single data centre.
+//! The delay between steps depends on a step's work, not on network latency. So a leader with a
+//! distant quorum has several steps in flight, and sweeps as fast as a leader in a single data
+//! centre.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use tokio::time::{Instant, sleep_until};
 use crate::replica::Replica;
 use crate::replica::distances::{APART_MIN, FAR};
 
-/// What should follow a step.
+/// The outcome of a sweep step.
 pub(super) enum Next<T> {
-    /// Another step, after a pause of this many times its work.
+    /// Run another step, after a delay of this multiple of the step's work time.
     Rest(u32),
-    /// Nothing: the sweep has this result.
+    /// The sweep has finished with this result.
     Done(T),
 }
 
-/// Runs steps until one is the last. Steps that are under way by then must be harmless.
+/// Runs steps until one returns `Done`. Steps that are still in flight then must be harmless.
 pub(super) async fn repeat<T, F>(replica: &Replica, mut step: impl FnMut() -> F) -> T
 where
     F: Future<Output = Next<T>>,
@@ -47,7 +47,7 @@ where
     }
 }
 
-/// The part of a step's time in which the nodes have worked.
+/// Estimates a step's work time: its duration without network latency.
 fn work_in(took: Duration, replica: &Replica) -> Duration {
     match replica.distances().of_calls() {
         near if near < FAR => took,

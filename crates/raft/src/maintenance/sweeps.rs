@@ -14,19 +14,20 @@ use crate::write::Writes;
 
 /// After a sweep that found nothing, the next one waits this many periods, or until a row is due.
 const SWEEP_IDLE_FACTOR: u32 = 10;
-/// For this many periods, a sweep waits for a moment without clients. Then it runs anyway: space
-/// must come back even if the load never ends.
+/// Maximum number of periods for which a sweep is deferred under load. Then it runs anyway, because
+/// space must be reclaimed even if the load never ends.
 const SWEEP_PUT_OFF_MAX: u32 = 5;
-/// Under load, a step is followed by a pause of this many times its work.
+/// Delay after a step under load, as a multiple of the step's work time.
 const SWEEP_REST_FACTOR: u32 = 3;
-/// Rows of a step among clients' commands, which wait for it. Each command since the last step adds
-/// one, so that the sweep keeps up with the load.
+/// Minimum rows per step. It is small, because client commands queue behind a step. Each command
+/// since the last step adds one row, so that the sweep keeps up with the load.
 const STEP_ROWS_MIN: u32 = 16;
 /// Steps grow only when no client has written for this long.
 const QUIET: Duration = Duration::from_millis(20);
-/// Even then, they shrink if they take longer than this: their rows may come from the disk.
+/// Steps that take longer than this shrink even without load, since they may be reading from disk.
 const STEP_TIME_MAX: Duration = Duration::from_millis(40);
-/// This often, a sweep doubles its smallest step, or halves it if the expiry index has shrunk.
+/// Interval at which a sweep doubles its minimum step size, or halves it if the expiry index has
+/// shrunk.
 const STEP_REVIEW_EVERY: Duration = Duration::from_secs(45);
 
 /// As leader, proposes a digest whenever something has changed.
@@ -34,7 +35,7 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
     let every = replica.config().digest_every;
     let mut due = Instant::now() + every;
     let mut digested = 0;
-    // Zero turns it off.
+    // An interval of zero disables digests.
     while !every.is_zero() {
         sleep_until(due).await;
         due = Instant::now() + every;
@@ -51,7 +52,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let period = replica.config().sweep_every;
     let mut pause = period;
     let mut put_off = 0;
-    // Zero turns it off.
+    // An interval of zero disables sweeps.
     while !pause.is_zero() {
         sleep(period).await;
         if pause > period && !is_due(replica) {
@@ -69,7 +70,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
                 if replica.distances().of_calls() < FAR {
                     step(replica, writes, size.next(writes.counts()[1], growth))
                 } else {
-                    // Even the largest step is short beside a round trip.
+                    // Even the largest step is short compared with a round trip.
                     step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
                 }
             };
@@ -86,14 +87,14 @@ fn is_due(replica: &Replica) -> bool {
 
 /// Keeps the steps of a sweep small while clients write, and lets them grow while none does.
 struct StepSize {
-    /// When `least` was chosen, and how much the expiry index had grown by then.
+    /// When `rows_min` was chosen, and how much the expiry index had grown by then.
     reviewed: (Instant, i64),
     least: u32,
     last_step: Instant,
-    /// When a client had last written.
+    /// Time of the last client write, if it was recent.
     written: Option<Instant>,
     rows: u32,
-    /// All commands that were proposed, up to and including the last step.
+    /// Number of commands proposed up to and including the last step.
     commands: u64,
 }
 
@@ -110,7 +111,7 @@ impl StepSize {
         self.reviewed = (Instant::now(), growth);
     }
 
-    /// The rows of the next step, and whether clients write.
+    /// Returns the row limit for the next step, and whether clients are writing.
     fn next(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
         if self.reviewed.0.elapsed() >= STEP_REVIEW_EVERY {
             self.review(growth());

@@ -1,4 +1,4 @@
-//! Keeps the members' names from their certificates in the cluster's state.
+//! Stores the members' certificate names in the replicated state.
 //! [`crate::peer::member_names`] describes how a name is chosen and checked.
 
 use std::sync::Arc;
@@ -33,7 +33,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames)
     }
 }
 
-/// As leader, stores the names of members that have presented a certificate without one.
+/// On the leader, registers the names of members that have presented a certificate but have no
+/// stored name.
 async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberNames) {
     let leadership = replica.leadership();
     let knows = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
@@ -61,8 +62,8 @@ async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberN
     }
 }
 
-/// Checks whether this node may refuse callers without TLS: only after all members have shown
-/// that they speak it. A node that required TLS before, or is new, may go on.
+/// Checks that this node may require TLS from its peers, which needs all members to have presented
+/// a certificate. A node that is new, or already required TLS, passes.
 pub(crate) async fn check_required_tls(
     replica: &Replica,
     names: &MemberNames,

@@ -4,12 +4,12 @@
 //! through a joint configuration. If the leader crashes in between, majorities of both sets are
 //! needed until the next leader finishes the change ([`crate::membership::resume_changes`]).
 //!
-//! If too few voters would answer after a change, it is refused before anything is written. Such a
+//! If too few voters would respond after a change, it is refused before anything is written. Such a
 //! change would stop the cluster, and reverting it would need the missing majority. There is no
 //! `--force`, since such a change could not even be committed.
 //!
-//! A new node's number comes from the index of a log entry written for it. So no number is ever
-//! used twice, whichever members were removed meanwhile.
+//! A new node's id comes from the index of a log entry written for it. So no id is ever reused,
+//! whichever members were removed meanwhile.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,13 +53,13 @@ impl Membership {
         }
     }
 
-    /// Returns a number that no node has ever had. Needs a quorum.
+    /// Allocates a node id that has never been used. Needs a quorum.
     async fn fresh_id(&self) -> Result<NodeId, String> {
         let written = self.replica.raft().write_blank().await.map_err(|error| error.to_string())?;
         Ok(node_id_at(written.log_id.index()))
     }
 
-    /// Waits until no other change is under way, and finishes an earlier one that was interrupted.
+    /// Acquires the membership change lock, and finishes any interrupted change.
     async fn turn_to_change(
         &self,
         deadline: Instant,
@@ -77,9 +77,9 @@ impl Membership {
         if now.leads() { Ok((turn, now)) } else { Err(self.replica.not_leader()) }
     }
 
-    /// Checks that the node at that address is empty, gives it a place in this cluster, and adds
-    /// it. If it is to be a `voter`, the leader at that time promotes it when it has caught up.
-    /// Returns its id, also if an earlier attempt has added it.
+    /// Checks that the node at `member`'s address is empty, assigns it an id, and adds it as a
+    /// learner. If `voter` is set, the leader promotes it once it has caught up. Returns its id,
+    /// even if an earlier attempt has already added it.
     pub(crate) async fn invite(
         &self,
         member: Member,
@@ -130,7 +130,7 @@ impl Membership {
         self.promote_in_turn(&leadership, node, deadline).await
     }
 
-    /// As [`Self::promote`], for a caller that already has its turn.
+    /// Promotes a learner that has caught up. The caller must hold the change lock.
     pub(super) async fn promote_in_turn(
         &self,
         now: &Leadership,
@@ -171,7 +171,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Takes the second step of a change of voters whose first step was completed.
+    /// Leaves the joint configuration, which completes a change of voters.
     pub(super) async fn finish_change(&self, deadline: Instant) -> MembersResult<()> {
         // An empty change: openraft then moves on to the later of the two sets.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await

@@ -1,4 +1,4 @@
-//! Members that move to another address.
+//! Introductions: the handshake by which members find each other after an address change.
 //!
 //! The log contains each member's address. But a node that returns with a new address can't change
 //! the log before there is a leader, and a node that can't be reached is not elected. So a member
@@ -7,12 +7,12 @@
 //! address, and receives those of the other node. The next leader then writes the new address to
 //! the log ([`crate::membership::resume_changes`]).
 //!
-//! A name and a number can be copied. So each side also sends the incarnation of its directory,
-//! which distinguishes it from another directory. It also sends the directory's lives, which
-//! distinguish it from an old copy (`directory_lives` in storage). A node accepts the first one
-//! that it meets for a member, and later only the same one. One case remains: a copy made in the
-//! latest life. If the original still answers at its address, the copy is refused. If not, no node
-//! can distinguish them.
+//! A name and an id can be copied. So each side also sends the incarnation of its directory, which
+//! distinguishes it from other directories. It also sends the directory's boot history, which
+//! distinguishes it from an old copy. A node trusts the first directory that it sees for a member,
+//! and later accepts only that directory. One case remains: a copy made since the latest boot. If
+//! the original still responds at its address, the copy is refused. Otherwise no node can
+//! distinguish them.
 //!
 //! A removed member learns of its removal here, from a leader that a quorum has just confirmed.
 //!
@@ -44,15 +44,15 @@ use crate::types::{Member, NodeId};
 
 /// How often a node checks whether a leader accepts its reports.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Timeout of an introduction: a leader may have to ask its quorum.
+/// Timeout of an introduction, during which a leader may have to confirm its quorum.
 const INTRODUCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of that question to the quorum.
+/// Timeout for confirming leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// When a member reports a new address, a node at its old address has this long to answer.
+/// Timeout for probing the old address of a member that reports a new address.
 const STILL_THERE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A leader that no majority has acknowledged for this many of the longest elections has lost its
-/// quorum.
+/// A leader has lost its quorum if no majority has acknowledged it for this multiple of
+/// `election_max`.
 const QUORUM_ELECTIONS: u32 = 3;
 
 /// Introduces this node to the other members, and checks their introductions.
@@ -72,7 +72,7 @@ pub(crate) struct Introductions {
 }
 
 impl Introductions {
-    /// For a node whose directory has begun a new life.
+    /// Creates the component. `boot_history` must already include the current boot.
     pub(crate) fn new(
         replica: &Arc<Replica>,
         reads: &Arc<Reads>,
@@ -98,31 +98,31 @@ impl Introductions {
         self.incarnation
     }
 
-    /// A client with connections of its own, for nodes that may not be members.
+    /// Returns a client with separate connections, for nodes that may not be members.
     pub(crate) fn new_client(&self) -> JoinClient {
         JoinClient::new(Arc::clone(&self.connector))
     }
 
-    /// The addresses that the entries of `--join` resolve to now.
+    /// Resolves the entries of `--join`.
     pub(crate) async fn join_addresses(&self) -> BTreeSet<String> {
         resolver::all_behind(&*self.resolver, &self.replica.config().join).await.addresses
     }
 
-    /// Whether a member can have this directory: the first one met for this member counts.
+    /// Returns whether `incarnation` matches the first incarnation seen for this member, if any.
     pub(crate) fn believes(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let lives = self.lives.lock();
         lives.met.get(&node).is_none_or(|met| met.incarnation == incarnation)
     }
 
-    /// The life in which this member was last met, if it is in another one now.
+    /// Returns the member's last known boot id, if the member has restarted since.
     fn earlier_life(&self, who: &Introduction) -> Option<u64> {
         let lives = self.lives.lock();
         let met = lives.met.get(&who.identity.node)?;
         (who.lives.last() != Some(&met.life)).then_some(met.life)
     }
 
-    /// Remembers the current life of a member, if the caller can be that member. Returns whether
-    /// the life is new, or why the caller can't be the member.
+    /// Verifies the peer's data directory, and records its current boot id. Returns whether the
+    /// boot id is new, or why the peer can't be that member.
     fn recognise(&self, who: &Introduction) -> Result<bool, String> {
         let node = who.identity.node;
         let life = who.lives.last().copied();
@@ -148,7 +148,7 @@ impl Introductions {
         Ok(true)
     }
 
-    /// Makes the met lives durable. Without that, a node may accept an old copy after a restart.
+    /// Persists the members' boot ids, so that this node still refuses old copies after a restart.
     async fn remember(&self) {
         let Some(dir) = self.dir.upgrade() else { return };
         let lives = self.lives.lock().clone();
@@ -167,7 +167,7 @@ impl Introductions {
         }
     }
 
-    /// Notes the leader's answer to this node's report.
+    /// Records the leader's response to this node's report.
     pub(crate) fn note_report(&self, answer: &Result<ReportAnswer, CallError>) {
         let own = &self.own.peer_addr;
         let is_known = answer.as_ref().is_ok_and(|answer| {
@@ -190,7 +190,7 @@ impl Introductions {
         }
     }
 
-    /// Introduces this node at its start, and whenever it has lost touch.
+    /// Introduces this node at startup, and whenever it has lost contact with the cluster.
     pub(crate) async fn run(&self) {
         let calls = self.new_client();
         let mut hints = BTreeSet::new();
@@ -291,13 +291,13 @@ impl Introductions {
         Ok(())
     }
 
-    /// Whether a member still answers at its old address, in the last known life.
+    /// Returns whether the member still responds at its old address with this boot id.
     async fn still_there(&self, before: &Member, life: u64) -> bool {
         let visit = self.new_client().probe(&before.peer_addr, STILL_THERE_TIMEOUT).await;
         visit.is_ok_and(|visit| visit.boot_id == life)
     }
 
-    /// Answers a node that introduces itself as a member.
+    /// Handles the introduction of a node that claims to be a member.
     pub(crate) async fn welcome(&self, caller: Introduction) -> IntroductionAnswer {
         let answer = self.check_caller(&caller).await;
         if let IntroductionResult::Impostor(why) = &answer {
@@ -345,7 +345,7 @@ impl Introductions {
         }
     }
 
-    /// Whether the log contains this member. Until its removal is committed, it does.
+    /// Returns whether `node` is a member. It remains a member until its removal is committed.
     fn has_member(&self, node: NodeId) -> bool {
         let metrics = self.replica.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -354,7 +354,7 @@ impl Introductions {
             .any(|config| config.membership().get_node(&node).is_some())
     }
 
-    /// This node was removed from its cluster: it reports so, and calls the other members no more.
+    /// Marks this node as removed from its cluster, which stops its calls to the other members.
     async fn retire(&self) {
         let Identity { cluster, node } = self.replica.identity();
         let why = format!(

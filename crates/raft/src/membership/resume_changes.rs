@@ -27,7 +27,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Membership {
-    /// As leader, finishes changes. As a new voter, withdraws the request to become one.
+    /// On the leader, finishes interrupted changes. On a new voter, withdraws its promotion
+    /// request.
     pub(crate) async fn run_resuming(&self) {
         loop {
             sleep(CHECK_EVERY).await;
@@ -71,15 +72,15 @@ impl Membership {
         Ok(())
     }
 
-    /// Whether this node is a voter under every later leader. A change that is not committed yet
-    /// may be lost with its leader.
+    /// Returns whether this node is a voter in the committed membership. An uncommitted change may
+    /// be lost with its leader.
     fn votes_for_good(&self) -> bool {
         let metrics = self.replica.raft().metrics();
         let committed = Arc::clone(&metrics.borrow_watched().committed_membership_config);
         committed.voter_ids().any(|voter| voter == self.replica.id())
     }
 
-    /// This node is a voter now. Its directory no longer has to store that it wants to vote.
+    /// Removes the promotion request from the data directory, once this node is a voter.
     async fn withdraw_vote_request(&self) {
         self.wants_vote.store(false, Ordering::Release);
         let Some(dir) = self.dir.upgrade() else { return };

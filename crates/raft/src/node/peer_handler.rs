@@ -1,4 +1,4 @@
-//! This node's answers to its peers.
+//! Handles the requests of other nodes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,10 +31,10 @@ use crate::types::{LogId, NodeId, Vote};
 
 /// Answers reads that other nodes forward, and describes this node to them.
 pub trait RelayHandler: Send + Sync {
-    /// What this node reports about itself, encoded. `status` does not contain it yet.
+    /// Returns this node's encoded description of itself, which `status` doesn't contain yet.
     fn report(&self, status: &Status) -> Bytes;
 
-    /// Answers one encoded read. `None`: not possible, or not before the deadline.
+    /// Serves one encoded read. Returns `None` if that isn't possible before the deadline.
     fn answer(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>>;
 }
 
@@ -125,13 +125,13 @@ impl PeerHandler for Parts {
         let log = self.replica.log().clone();
         let waited = worker::run("jeton-synced", move || log.wait_synced(index)).await;
         match waited.map_err(|error| error.to_string())? {
-            // The log begins behind the base file.
+            // The entry is covered by the base file, so the log no longer has it.
             Ok(()) | Err(LogError::Absent { .. }) => Ok(()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Reads the whole file, which may take long: on a separate thread.
+    /// Verifies the whole snapshot file on a separate thread, since that may take long.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String> {
         let Snapshot { meta, snapshot: file } = received;
         let state = self.replica.state().clone();
@@ -152,7 +152,7 @@ impl PeerHandler for Parts {
         let form = MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
         let membership = form.membership().map_err(|error| error.to_string())?;
         if let Err(beyond) = form.level().admit(self.replica.progress().levels.known) {
-            // The entries that this node lacks can only arrive in this way.
+            // This node can only catch up through this snapshot, so it can't continue.
             self.replica.fail(beyond.to_string());
             return Err(beyond.to_string());
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::bootstrap::marked;
 
-/// In every order of starts, one node forms the cluster with all of them, each in its place.
+/// Starts three nodes in `order`, and asserts that they form one cluster with the expected ids.
 async fn starts_in_order(order: [usize; 3]) {
     let addresses = addresses(3).await;
     let mut nodes = Vec::new();
@@ -66,7 +66,7 @@ async fn an_initiator_that_still_waits_has_written_nothing() {
     let second = Node::start(&addresses[1], &disks[1], false).await;
     let one = first.form(flags(&addresses));
     let two = second.form(flags(&addresses));
-    // The third node's address is called, but does not answer.
+    // The third address accepts a connection, but never responds.
     let third = TcpListener::bind(&addresses[2]).await.unwrap();
     timeout(PATIENCE, third.accept()).await.unwrap().unwrap();
     drop(third);
@@ -135,7 +135,7 @@ async fn an_acceptor_that_lost_its_disk_is_offered_its_place_again() {
     assert_eq!(formed(one).await.identity, Identity { cluster, node: 1 });
 }
 
-/// The initiator drew another cluster id: the nodes stamped before refuse it, and say what to do.
+/// The initiator generates a new cluster id. Nodes that are already stamped refuse it, with advice.
 #[tokio::test]
 async fn an_initiator_that_lost_its_disk_is_refused_by_those_it_had_won() {
     let addresses = addresses(2).await;
@@ -269,7 +269,8 @@ async fn a_crash_at_any_call_to_the_disk_leaves_an_attempt_that_goes_on() {
     }
 }
 
-/// The port is open before the flags are known. Such a node is asked again, not given up.
+/// The peer port opens before the flags are known. The initiator must retry its offer to such a
+/// node.
 #[tokio::test]
 async fn a_node_that_has_only_just_started_is_asked_again() {
     let addresses = addresses(2).await;

@@ -1,4 +1,4 @@
-//! A cluster that is formed by an operator's order: all nodes wait, and one receives the order.
+//! Tests of `cluster init`: all nodes wait, and one of them receives the init request.
 
 use jeton_storage::disk::Loss;
 
@@ -7,14 +7,14 @@ use crate::bootstrap::{InitError, Phase};
 
 type Forming = JoinHandle<Result<Formed, BootstrapError>>;
 
-/// A node that forms no cluster on its own, and does not even know the others.
+/// Starts a node without bootstrap flags, which waits for an init request or an offer.
 async fn waiting(address: &str, disk: &MemDisk) -> (Node, Arc<StartProgress>, Forming) {
     let node = Node::start(address, disk, false).await;
     let (progress, forming) = node.form_with_progress(Flags::default());
     (node, progress, forming)
 }
 
-/// Sends the order, in the background.
+/// Sends an init request in the background.
 fn order(
     progress: &Arc<StartProgress>,
     members: &[String],
@@ -77,7 +77,7 @@ async fn nothing_is_written_while_a_member_is_missing_and_the_order_is_off_after
     };
     assert!(words.contains(&format!("no answer from {}", addresses[1])), "{words}");
     assert_eq!(progress.ordered(), None);
-    // A new order with other members is accepted as if there had been none before.
+    // The expired request doesn't block a new request with other members.
     let alone = order(&progress, &addresses[..1], PATIENCE);
     assert_eq!(formed(forming).await.first_members.unwrap().len(), 1);
     alone.abort();
@@ -112,8 +112,8 @@ async fn a_node_that_forms_its_cluster_by_itself_takes_no_orders() {
     assert!(words.contains("--bootstrap-expect 2"), "{words}");
 }
 
-/// Whatever was written when the power fails, the node continues on its own or accepts a new order.
-/// Once it is stamped, it refuses an order with other members.
+/// After a power failure at any point, the node either resumes or accepts a new request. Once it is
+/// stamped, it refuses a request with other members.
 #[tokio::test]
 async fn a_crash_at_any_call_to_the_disk_leaves_an_order_that_goes_on_or_never_was() {
     let mut went_on = 0;
@@ -164,7 +164,7 @@ async fn a_crash_at_any_call_to_the_disk_leaves_an_order_that_goes_on_or_never_w
     );
 }
 
-/// Two nodes are ordered at the same time to form one cluster of all three.
+/// Two nodes concurrently receive an init request for the same three members.
 #[tokio::test]
 async fn two_orders_at_once_stop_each_other_or_one_wins_and_they_never_fork() {
     for _ in 0..4 {

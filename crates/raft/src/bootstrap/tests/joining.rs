@@ -1,4 +1,4 @@
-//! Nodes and clusters that exist already.
+//! Tests of nodes that join an existing cluster.
 
 use jeton_core::level::Level;
 
@@ -8,7 +8,7 @@ use crate::peer::join_handler::{Offer, OfferRefused, Purpose};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 
-/// A member of a formed cluster that knows these members, and listens at `address`.
+/// Starts a member of a formed cluster of `members`, listening at `address`.
 async fn formed_member(address: &str, members: &[(NodeId, String)]) -> Node {
     let disk = stamped(Identity { cluster: CLUSTER, node: members[0].0 });
     let node = Node::start(address, &disk, true).await;
@@ -143,7 +143,7 @@ fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
     }
 }
 
-/// An offer was under way when its receiver lost its disk. It must not stamp the new disk.
+/// An offer was in flight when its receiver lost its disk. It must not stamp the new disk.
 #[tokio::test]
 async fn an_offer_to_a_process_that_is_gone_is_refused() {
     let addresses = addresses(2).await;

@@ -1,4 +1,4 @@
-//! One name that resolves to all nodes, instead of a list.
+//! Tests of DNS discovery, where one name resolves to all nodes.
 
 use super::*;
 
