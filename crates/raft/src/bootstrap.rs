@@ -227,7 +227,7 @@ pub enum BootstrapError {
     )]
     LostLog { cluster: ClusterId, address: String },
     /// A node refused the identity that it was offered.
-    #[error("{address} refused to be node {node} of the new cluster {cluster}: {why}")]
+    #[error("{address} refused to be node {node} of the new cluster {cluster}: {reason}")]
     Refused { address: String, node: NodeId, cluster: ClusterId, why: String },
     /// The flags changed while the cluster was being formed.
     #[error(

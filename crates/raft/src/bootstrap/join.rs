@@ -58,7 +58,7 @@ pub enum JoinError {
     )]
     TooOld { address: String, known: Level, in_force: Level },
     /// The node refused the offer.
-    #[error("{address} refused: {why}")]
+    #[error("{address} refused: {reason}")]
     Refused { address: String, why: String },
     /// No id could be committed.
     #[error("no node id could be assigned: {0}")]
