@@ -1,5 +1,4 @@
-//! Work on backups without a running node: checks a backup, and restores it into an empty
-//! directory.
+//! Offline backup operations: verifies a backup, and restores it into an empty directory.
 //!
 //! A restore makes the directory of node 1 of a new cluster. It contains the rows of the backup,
 //! then one change that marks them as restored ([`jeton_core::backup`]), and a log that begins
@@ -15,8 +14,9 @@
 //! | log, owner, incarnation, a vote | the same |
 //! | remove `RESTORE` | a single node that starts |
 //!
-//! So no half-made directory is ever used by a node, and nothing has to be undone: empty it and
-//! begin again. Nodes of the old cluster have another cluster id, which peers compare on each call.
+//! A node therefore never uses a partly restored directory, and no rollback is needed: empty the
+//! directory and retry. Nodes of the old cluster have a different cluster id, which peers compare
+//! on each call.
 
 mod file;
 pub(crate) mod header;
@@ -64,7 +64,7 @@ const NODE: NodeId = 1;
 const TERM: u64 = 1;
 /// The log index of the backup's rows.
 const ROWS_AT: u64 = 1;
-/// The log index of the restore's own change. The log begins behind it.
+/// The log index of the change that marks the rows as restored. The log begins after it.
 const MARKED_AT: u64 = 2;
 
 /// Why a backup can't be read, written or restored.
@@ -82,13 +82,13 @@ pub enum OfflineError {
         key.map(|key| format!("; it needs the key with the id {key}")).unwrap_or_default()
     )]
     Encrypted { path: PathBuf, key: Option<KeyId> },
-    /// The backup names another key than the given one.
+    /// The backup was encrypted with a different key.
     #[error(
         "{} can't be opened: the passphrase is wrong. It needs the node's key with the id {key}: \
          add the keys that the nodes had at that time to --encryption-keys", path.display()
     )]
     WrongKey { path: PathBuf, key: KeyId },
-    /// A passphrase was given for a file in clear, which an attacker could have put there.
+    /// A passphrase was given for a plaintext file, which an attacker could have planted.
     #[error(
         "{} is not encrypted, but a passphrase was given: is it the right file? Omit \
          --passphrase-file to use it as it is", .0.display()
@@ -104,7 +104,7 @@ pub enum OfflineError {
     #[error("the backup's header can't be read")]
     Header(#[source] DecodeError),
     /// A row can't be read. Rows are counted from 1.
-    #[error("row {row} of the backup ({kind}) can't be read: {why}")]
+    #[error("row {row} of the backup ({kind}) can't be read: {reason}")]
     Row { row: u64, kind: &'static str, why: String },
     /// Rows and header contradict each other.
     #[error("the backup is damaged: its rows don't match the checksum in its header")]
@@ -117,7 +117,7 @@ pub enum OfflineError {
     Inspect(#[from] InspectError),
     /// The directory of a lost cluster is damaged.
     #[error(
-        "{} is incomplete ({why}): use the directory of another node, or restore a backup",
+        "{} is incomplete ({reason}): use the directory of another node, or restore a backup",
         dir.display()
     )]
     NotWhole { dir: PathBuf, why: String },
@@ -130,7 +130,7 @@ pub enum OfflineError {
     /// The directory can't be decrypted or encrypted.
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
-    /// The directory can't be marked.
+    /// The directory's ownership markers can't be written.
     #[error(transparent)]
     Ownership(#[from] OwnershipError),
     /// The new state can't be written.
@@ -140,18 +140,18 @@ pub enum OfflineError {
     #[error("the new log can't be written")]
     Log(#[from] LogError),
     /// A file operation failed.
-    #[error("can't {what} {}", path.display())]
+    #[error("can't {action} {}", path.display())]
     Io { what: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl OfflineError {
-    /// Whether the file is encrypted under another passphrase than the given one.
+    /// Returns whether the file is encrypted with a different passphrase.
     #[must_use]
     pub fn is_wrong_passphrase(&self) -> bool {
         matches!(self, Self::WrongKey { .. } | Self::Sealed { source: SealedError::Passphrase, .. })
     }
 
-    /// Whether a data directory needs a key, or another one than the given ones.
+    /// Returns whether the data directory's encryption key is missing or wrong.
     #[must_use]
     pub fn is_about_the_key(&self) -> bool {
         match self {
@@ -167,7 +167,7 @@ impl OfflineError {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// Whether the cause is the file itself or the request: trying again is no use.
+    /// Returns whether the file or the request is at fault, so that a retry can't succeed.
     #[must_use]
     pub fn is_verdict(&self) -> bool {
         match self {
@@ -195,7 +195,7 @@ impl OfflineError {
 pub struct Verified {
     /// The backup's header.
     pub header: Header,
-    /// Numbers and digest of its rows.
+    /// The row counts and the digest of the rows.
     pub survey: Survey,
     /// Length of the file.
     pub bytes: u64,
@@ -205,12 +205,12 @@ pub struct Verified {
     pub key: Option<KeyId>,
 }
 
-/// Opens a backup with its passphrase. Without one, tries the keys of a data directory, too: with
-/// the current one of them, nodes encrypt backups. If the keys are required, no backup in
-/// clear opens.
+/// Opens a backup with its passphrase. Without a passphrase, also tries the data directory's keys,
+/// because nodes encrypt backups with the current key. Rejects a plaintext backup if keys are
+/// required.
 ///
 /// # Errors
-/// Those of `open`.
+/// Propagates the errors of `open`.
 pub fn with_keys<T>(
     passphrase: Option<&Passphrase>,
     keys: &OperatorKeys,
@@ -239,10 +239,10 @@ pub fn with_keys<T>(
     opened
 }
 
-/// Reads all of a backup: every checksum, every row, their number and digest.
+/// Reads a whole backup, and verifies its checksums, rows, row count and digest.
 ///
 /// # Errors
-/// [`OfflineError`] contains what is wrong, and where.
+/// Returns an [`OfflineError`] that describes and locates the problem.
 pub fn verify(file: &Path, passphrase: Option<&Passphrase>) -> Result<Verified, OfflineError> {
     read_all(&Source::open(&RealDisk, file, passphrase)?)
 }
@@ -272,7 +272,7 @@ fn read_all(source: &Source) -> Result<Verified, OfflineError> {
     })
 }
 
-/// The records of one tenant that can return from a backup into a running cluster.
+/// Reads the records of one tenant that can be restored into a running cluster.
 pub struct TenantRecords {
     /// The backup, which was read completely.
     pub backup: Verified,
@@ -298,7 +298,7 @@ impl TenantRecords {
         Ok(Self { backup, tenant: tenant.clone(), reader: source.read()? })
     }
 
-    /// Returns the next records, perhaps none; `None` after the last.
+    /// Returns the next page of records, which may be empty, or `None` at the end.
     ///
     /// # Errors
     /// [`OfflineError`] if the file was changed meanwhile.
@@ -324,13 +324,13 @@ pub struct Restore {
     pub peer_addr: String,
     /// The address at which clients will reach the node, `host:port`.
     pub client_addr: String,
-    /// Tenants for which the operator waives the cut.
+    /// Tenants that the operator exempts from the restore's cutoff.
     pub keep: BTreeSet<TenantId>,
-    /// Whether all credentials of the backup end.
+    /// Whether to revoke all credentials in the backup.
     pub ends_credentials: bool,
     /// The longest lifetime of the proofs that `SeenOnce` checks.
     pub proofs_live: DurationMs,
-    /// Keys that encrypt the directory; none: it is in clear.
+    /// Keys that encrypt the directory. Without keys, it is not encrypted.
     pub encryption_keys: OperatorKeys,
 }
 
@@ -341,9 +341,9 @@ pub struct Restored {
     pub cluster: ClusterId,
     /// The new cluster's only node.
     pub node: u64,
-    /// When it was restored.
+    /// The time of the restore.
     pub at: UnixMs,
-    /// Everything from the backup has an older position.
+    /// The position of the restore. Everything in the backup has a lower position.
     pub position: Position,
     /// The backup that was restored.
     pub backup: Verified,
@@ -363,7 +363,7 @@ pub fn restore(
     restore_on(&Target::default(), &source, restore, &SystemClock)
 }
 
-/// The disk and options with which a directory is made.
+/// The disk and log options for the restored directory.
 struct Target {
     disk: Arc<dyn Disk>,
     log: LogOptions,

@@ -48,10 +48,9 @@ pub(crate) mod pb {
     tonic::include_proto!("jeton.peer.v1");
 }
 
-/// Largest message between peers, in bytes: the log's data for one append request and the largest
-/// entry on top of it, with room to spare.
+/// Maximum size of a peer message: one full append request plus the largest entry, with headroom.
 pub const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Bytes that one stream may have under way before its sender has to wait.
+/// The HTTP/2 flow-control window of one stream.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// Bytes that one connection may have under way.
+/// The HTTP/2 flow-control window of one connection.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;

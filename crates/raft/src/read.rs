@@ -1,4 +1,4 @@
-//! Finds points at which this node may answer reads.
+//! Decides when this node's state is fresh enough to serve a read.
 //!
 //! A linearizable read needs a read index that a quorum confirmed *after* the read began
 //! ([`read_index`]). Then the node waits until it has applied that index, and answers from its own
@@ -6,9 +6,9 @@
 //!
 //! Leases are not used: after a restart a vote carries none, so a lease read could be stale.
 //!
-//! The age of a read is the monotonic time since the latest confirmed round was *sent* whose index
-//! this node has applied. It involves no wall clock. While clients read with a bound, the node
-//! sends five rounds a second, so that such reads don't have to wait.
+//! A read's age is measured from when the latest confirmed and applied round was *sent*, on the
+//! monotonic clock. While clients make bounded-staleness reads, the node sends five rounds a
+//! second, so that those reads don't have to wait.
 
 pub(crate) mod confirm_leader;
 pub(crate) mod local_checks;
@@ -32,12 +32,12 @@ use crate::types::errors::ReadError;
 use crate::types::leadership::ConfirmedIndex;
 use read_index::Counter;
 
-/// Interval of automatic rounds while clients read with a bound on the age.
+/// Interval of background read-index rounds while clients make bounded-staleness reads.
 const REFRESH_EVERY: Duration = Duration::from_millis(200);
-/// These rounds continue for this long after the last such read.
+/// Background rounds continue for this long after the last bounded-staleness read.
 const READERS_LINGER: Duration = Duration::from_secs(1);
 
-/// How often a node proves to itself that it can serve, unless client reads have just proved it.
+/// Interval at which a node proves its readiness with a read, unless a client's read just did.
 const PROVE_EVERY: Duration = Duration::from_millis(500);
 
 /// How fresh a read must be.
@@ -52,41 +52,41 @@ pub enum Consistency {
     Bounded(Duration),
 }
 
-/// A point at which this node may answer a read.
+/// The position and time at which this node may serve a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadPoint {
-    /// The answer reflects at least this position.
+    /// The response reflects at least this position.
     pub position: Position,
-    /// The time by which lifetimes are judged.
+    /// The time against which expiry is checked.
     pub now: UnixMs,
-    /// How old the node's data can be at most; `None` if unknown.
+    /// An upper bound on the staleness of the node's data, if known.
     pub age: Option<Duration>,
 }
 
-/// A confirmed round.
+/// A read-index round that a quorum has confirmed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConfirmedRound {
     pub(crate) index: ConfirmedIndex,
     pub(crate) sent: Instant,
-    /// Whether the leader has reached a majority itself.
+    /// Whether the leader itself reached a quorum, which proves that it can commit.
     pub(crate) is_proof: bool,
 }
 
-/// Finds points for reads. It holds the reads that wait for a round, and the latest rounds.
+/// Provides read points. Tracks the reads that await a read-index round, and the latest rounds.
 pub(crate) struct Reads {
     replica: Arc<Replica>,
-    /// By their [`Counter`].
+    /// The reads that await the next round, indexed by [`VoteCounter`].
     waiting: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
     more: Notify,
-    /// When the newest round was sent in which the leader reached a majority.
+    /// The send time of the newest round in which the leader reached a quorum.
     confirmed: Mutex<Option<Instant>>,
-    /// The same, of the rounds whose index this node has applied.
+    /// The send time of the newest leader-confirmed round whose index this node has applied.
     proven: Mutex<Option<Instant>>,
-    /// When this follower last failed to count a majority by itself.
+    /// When this follower last failed to confirm the leader with a quorum by itself.
     uncounted: Mutex<Option<Instant>>,
     /// The newest confirmed round whose index this node has applied.
     reached: Mutex<Option<ConfirmedRound>>,
-    /// When a client last read with a bound.
+    /// The time of the last bounded-staleness read.
     bounded_at: Mutex<Option<Instant>>,
     bounded: Notify,
     /// This node can't keep up with its leader.
@@ -96,7 +96,7 @@ pub(crate) struct Reads {
 }
 
 impl ConfirmedRound {
-    /// The round's stamp, carried forward to `now`. At most the duration of the round behind.
+    /// Extrapolates the round's timestamp to `now`. The error is at most the round's duration.
     pub(crate) fn stamp_at(&self, now: Instant) -> UnixMs {
         let passed = millis(now.saturating_duration_since(self.sent));
         self.index.stamp.plus(DurationMs(passed))
@@ -120,7 +120,7 @@ impl Reads {
         })
     }
 
-    /// The cluster's time, as its leader reports it. Needs no row of this node.
+    /// Returns the cluster time as the leader reports it, without waiting to apply any entry.
     pub(crate) async fn time(&self, deadline: Instant) -> Result<UnixMs, ReadError> {
         if let Some(why) = self.replica.not_serving() {
             return Err(ReadError::NotServing { why });
@@ -129,7 +129,7 @@ impl Reads {
         Ok(confirmed.index.stamp.max(self.replica.machine_clock()))
     }
 
-    /// Waits for a linearizable point.
+    /// Waits until this node can serve a linearizable read.
     pub(crate) async fn confirmed(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
         let ConfirmedRound { index, sent, .. } = self.confirmed_round(deadline).await?;
         Ok(self.point(index.stamp, Some(sent.elapsed())))
@@ -167,7 +167,7 @@ impl Reads {
         Ok(confirmed)
     }
 
-    /// Keeps this node's data fresh while clients read with a bound on the age.
+    /// Keeps this node's data fresh while clients make bounded-staleness reads.
     pub(crate) async fn run_refreshing(&self) {
         loop {
             self.bounded.notified().await;
@@ -228,9 +228,8 @@ impl Reads {
         proven.is_some_and(|at| at.elapsed() >= self.replica.config().timers.patience())
     }
 
-    /// Proves regularly that this node can serve, by a linearizable read that the leader
-    /// confirms. A new proof begins while others are under way. So the age of the last proof
-    /// shows how far the node lags, not how often it tries.
+    /// Periodically proves readiness with a linearizable read that the leader confirms. Proofs
+    /// overlap, so the age of the last proof measures the node's lag, not the retry interval.
     pub(crate) async fn run_proofs(self: &Arc<Self>) {
         let mut under_way = JoinSet::new();
         let mut ticks = tokio::time::interval(PROVE_EVERY);
@@ -245,7 +244,7 @@ impl Reads {
             }
             let reads = Arc::clone(self);
             under_way.spawn(async move {
-                // A later answer proves nothing.
+                // A response after this deadline is too old to prove readiness.
                 let deadline = Instant::now() + reads.replica.config().timers.patience();
                 if let Err(error) = reads.prove(deadline).await {
                     tracing::debug!(%error, "this node can't answer now");
@@ -274,12 +273,12 @@ impl Reads {
         ReadPoint { position: Position(position), now, age }
     }
 
-    /// Waits until this node has applied a position. `false`: not before the deadline.
+    /// Waits until this node has applied `position`. Returns `false` if the deadline passes first.
     pub(crate) async fn has_applied(&self, position: Position, deadline: Instant) -> bool {
         self.read_point(Consistency::AtLeast(position), deadline).await.is_ok()
     }
 
-    /// Notes a read with a bound.
+    /// Records a bounded-staleness read, and wakes the refresh task if it is idle.
     fn wanted(&self, now: Instant) {
         let before = self.bounded_at.lock().replace(now);
         if before.is_none_or(|before| now.saturating_duration_since(before) >= READERS_LINGER) {
@@ -292,7 +291,7 @@ impl Reads {
         at.is_some_and(|at| now.saturating_duration_since(at) < READERS_LINGER)
     }
 
-    /// Notes that this node has applied the round's index.
+    /// Records that this node has applied the round's index.
     fn reach(&self, confirmed: ConfirmedRound) {
         if confirmed.is_proof {
             let mut proven = self.proven.lock();
@@ -304,13 +303,13 @@ impl Reads {
         }
     }
 
-    /// When this node last proved that it can serve, and when a leader was last confirmed to it.
+    /// Returns the time of the last readiness proof, and of the last confirmation of a leader.
     pub(crate) fn last_proof(&self) -> (Option<Instant>, Option<Instant>) {
         let proven = *self.proven.lock();
         (proven, *self.confirmed.lock())
     }
 
-    /// Drops the waiting reads: they return that the node is stopping.
+    /// Fails all pending reads with [`ReadError::Shutdown`].
     pub(crate) fn close(&self) {
         self.waiting.lock().iter_mut().for_each(Vec::clear);
     }

@@ -56,10 +56,10 @@ use promises::Promises;
 use quorum::Questions;
 use seams::Seams;
 
-/// The running consensus of one node, and the base of all other parts.
+/// A node's running Raft instance, on which all other components build.
 ///
-/// It lends the lower layers that it runs on. Its role changes only when consensus reports a
-/// change, and its health only through the functions in [`serving`].
+/// It provides access to the storage and network layers. Its role changes only when openraft
+/// reports a change, and its health only through the functions in [`serving`].
 pub(crate) struct Replica {
     config: NodeConfig,
     identity: Identity,
@@ -85,7 +85,7 @@ pub(crate) struct Replica {
     chosen: ChosenLeader,
     yielded: Yielded,
     stages: Stages,
-    /// The last marker read, and its decoded counters.
+    /// Caches the last marker read, with its decoded counters.
     seen_meta: Mutex<(Bytes, Arc<Meta>)>,
 }
 
@@ -250,7 +250,7 @@ impl Replica {
         &self.stages
     }
 
-    /// The vote that this node has on disk.
+    /// Returns this node's persisted vote.
     pub(crate) fn held_vote(&self) -> Option<Vote> {
         self.log_store.held_vote()
     }
@@ -265,12 +265,12 @@ impl Replica {
         self.clock.uptime()
     }
 
-    /// The time of the state machine, as far as this node has applied.
+    /// Returns the state machine's time as of the last applied entry.
     pub(crate) fn machine_clock(&self) -> UnixMs {
         UnixMs(self.progress.clock.load(Ordering::Acquire))
     }
 
-    /// The stamp that this node makes now as leader; `None` while it doesn't know the time.
+    /// Returns the leader's current timestamp, or `None` while it doesn't know the cluster time.
     pub(crate) fn stamp(&self, now: Instant) -> Option<UnixMs> {
         let (configs, term) = {
             let leadership = self.leadership.borrow();
@@ -287,7 +287,7 @@ impl Replica {
         self.stamps.stamp(&configs, seen.unwrap_or_else(|| self.machine_clock()), now)
     }
 
-    /// The last jump, if it can still be reverted automatically.
+    /// Returns the last clock jump, if it can still be reverted automatically.
     pub(crate) fn clock_jump(&self) -> Option<Jump> {
         let jump = self.with_view(|view, _| Jump::last(view)).and_then(|jump| jump).ok()??;
         let now = self.machine_clock();
@@ -299,7 +299,7 @@ impl Replica {
         *self.progress.applied.borrow()
     }
 
-    /// Reads rows and counters of one moment.
+    /// Calls `read` with a consistent snapshot of the rows and counters.
     pub(crate) fn with_view<R>(
         &self,
         read: impl FnOnce(&View<'_>, &Meta) -> R,
@@ -309,7 +309,7 @@ impl Replica {
         Ok(read(&view, &meta))
     }
 
-    /// The machine's counters at a view. Decoded once for all reads between two entries.
+    /// Returns the state machine's counters for `view`. They are cached until the next entry.
     fn meta_of(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
         let Some(marker) = view.marker() else { return Ok(Arc::default()) };
         let mut seen = self.seen_meta.lock();

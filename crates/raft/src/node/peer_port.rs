@@ -18,12 +18,12 @@ use crate::peer::member_names::MemberNames;
 use crate::replica::seams::Seams;
 use crate::types::errors::StartError;
 
-/// Pause after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
+/// Backoff after a failed accept (usually out of file descriptors), so that the loop doesn't spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Connections to the peer port whose callers have not identified themselves. As many again may be
-/// closing.
+/// Maximum number of peer connections from unidentified callers. The same number may be closing in
+/// addition.
 const UNIDENTIFIED_MAX: u64 = 32;
-/// Bytes that they may send together.
+/// Maximum number of bytes that all unidentified connections may send in total.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 
 type Accepting = BoxStream<'static, std::io::Result<Accepted>>;
@@ -40,8 +40,8 @@ pub(super) async fn listen(
     }
 }
 
-/// Accepts connections. Each is on probation until it shows a node's certificate or makes a call
-/// that this node accepts, so unknown callers can't take the files that the node needs.
+/// Accepts connections. A connection is on probation until it presents a node's certificate or
+/// makes an accepted call, so unknown callers can't exhaust the file descriptors.
 pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Accepting {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let room = (files / 32).clamp(4, UNIDENTIFIED_MAX) as usize;

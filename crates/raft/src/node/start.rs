@@ -36,7 +36,7 @@ use crate::types::{Member, NodeId};
 use crate::write::Writes;
 use crate::write::disk_space::{self, DiskSpace};
 
-/// Where connections from peers come from.
+/// The source of incoming peer connections.
 enum Port {
     Tcp(TcpListener),
     Simulated(Incoming),
@@ -57,7 +57,7 @@ pub(super) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<Opened
     let flags = Flags { expect: config.bootstrap_expect, join: config.join.clone() };
     let (dir, disk) = open_dir(&config, &seams).await?;
     seams.disk = disk;
-    // A node that has taken part has its place, and ignores the flags that would give it one.
+    // A node that is already a member ignores the bootstrap flags.
     if dir.stamped().is_none_or(|stamp| stamp.incarnation.is_none()) {
         bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
     }
@@ -133,7 +133,7 @@ impl OpenedNode {
     }
 }
 
-/// Whether a directory belongs to a node of a cluster. A start reports what is wrong with it.
+/// Returns whether the directory belongs to a cluster member. Only startup validates it.
 #[must_use]
 pub fn has_place(data_dir: &Path) -> bool {
     data_dir.join("STAMP").exists()
@@ -180,7 +180,7 @@ async fn open_dir(
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?
 }
 
-/// Durably records a new life of the directory: see [`jeton_storage::directory_lives`].
+/// Durably records this boot in the directory: see [`jeton_storage::directory_lives`].
 async fn begin_life(dir: &Arc<DataDir>, life: u64) -> Result<Lives, StartError> {
     let dir = Arc::clone(dir);
     let begin = move || Lives::begin(&dir, life).map_err(boxed(StartError::DataDir));

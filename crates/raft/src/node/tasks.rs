@@ -12,7 +12,7 @@ use crate::maintenance::{clock_jumps, level_upgrade, lock_expiry, revocation_swe
 use crate::membership::certificate_names;
 use crate::peer::join_handler::JoinHandler;
 
-/// The tasks, in the order in which they start. Boxed, they are one kind of task.
+/// The background tasks in start order. Boxing gives all their futures the same type.
 const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 28] = [
     |it| heartbeats::run(&it.replica).boxed(),
     |it| failover::run(&it.replica, &it.monitor).boxed(),

@@ -88,14 +88,14 @@ async fn done(node: &Node, command: Command) -> Reply {
     reply
 }
 
-/// A single node. Returns the time at which the first token of its family was rotated.
+/// Starts a single node and rotates a family's first token. Also returns the rotation time.
 async fn rotated() -> (tempfile::TempDir, Node, Arc<Hand>, UnixMs) {
     let dir = tempfile::TempDir::new().unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
     let mut config = NodeConfig::new(dir.path().join("data"), listen);
     config.sweep_every = Duration::from_millis(10);
     let clock = Arc::new(Hand(AtomicU64::new(1_700_000_000_000)));
-    // At a level that doesn't know jumps of the clock, no sweep waits after one.
+    // This level predates clock jump detection, so a jump doesn't delay sweeps.
     let level = Level::OF_LEVELS;
     let seams = Seams { clock: Arc::clone(&clock) as _, level, ..Seams::default() };
     let node = Node::start(config, seams).await.unwrap();
@@ -150,14 +150,14 @@ async fn after_a_standstill_a_doubtful_token_gets_nothing_and_its_retry_is_judge
         panic!("it may have waited in a socket since the grace");
     };
     tokio::time::sleep(retry_after).await;
-    // Its grace had ended before this standstill began.
+    // The token's grace ended before this stall began.
     clock.0.store(rotated_at.plus(DurationMs(10_000)).0, Ordering::Release);
     let reply = present().await.unwrap();
     assert!(matches!(&reply.outcome, Err(Refusal::Reused(it)) if it.revoked), "{reply:?}");
     node.shutdown().await;
 }
 
-/// Number of remembered replies in the rows.
+/// Counts the rows that store replies for deduplication.
 fn remembered(node: &Node) -> usize {
     let rows = node.view(|view, _| view.scan(&[0x41], &[0x42], 1_000));
     rows.unwrap().len()

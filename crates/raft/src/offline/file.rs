@@ -1,4 +1,4 @@
-//! The file of a backup, in clear or encrypted with a passphrase: written and read.
+//! Reads and writes backup files, either in plaintext or encrypted with a passphrase.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,14 +56,14 @@ impl Source {
     }
 }
 
-/// What encrypts a backup.
+/// The secret that encrypts a backup.
 pub(crate) enum Secret<'a> {
     Passphrase(&'a Passphrase),
-    /// The backup names such a key.
+    /// A node's encryption key. The backup records the key's id.
     NodeKey(&'a Passphrase),
 }
 
-/// Writes a backup into a file, in order. With a passphrase, no data reaches the file in clear.
+/// Writes a backup file sequentially. With a passphrase, no plaintext reaches the file.
 pub(crate) struct Writer {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
@@ -73,7 +73,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// `path` names `file` in errors.
+    /// Creates a writer for `file`. `path` is only used in error messages.
     pub(crate) fn begin(
         path: PathBuf,
         file: Arc<dyn DiskFile>,
@@ -103,7 +103,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the rest. Does not sync.
+    /// Writes the buffered data. Does not fsync.
     pub(crate) fn finish(self) -> Result<PathBuf, OfflineError> {
         if let Some(writer) = self.sealed {
             writer.finish().map_err(io_error("write", &self.path))?;
@@ -143,7 +143,7 @@ impl Incoming {
         Ok(Self { path: path.to_owned(), file, writer, passphrase })
     }
 
-    /// Adds bytes.
+    /// Appends bytes to the backup.
     ///
     /// # Errors
     /// [`OfflineError::Io`].
@@ -157,8 +157,8 @@ impl Incoming {
         self.writer.bytes
     }
 
-    /// Syncs the file, reads all of it again, and gives it its final name. If the node has
-    /// encrypted it, and none of `keys` opens it, it is not read, and `None` is returned.
+    /// Fsyncs the file, verifies it, and renames it to its final name. Returns `None` without
+    /// verifying if the node encrypted the backup with a key that is not in `keys`.
     ///
     /// # Errors
     /// [`OfflineError`]; the unfinished file stays.

@@ -44,7 +44,7 @@ const BEHIND_ALL: [u8; 1] = [0xff];
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InspectError {
-    /// The directory is not that of a node.
+    /// The directory is not a node's data directory.
     #[error("{} is not the data directory of a node: it has no STAMP", .0.display())]
     NoNode(PathBuf),
     /// A running node has locked the directory, or this release can't read it.
@@ -59,13 +59,13 @@ pub enum InspectError {
     /// The state can't be read, for a reason that is not damage.
     #[error("the state can't be read")]
     State(#[source] StateError),
-    /// The files that mark log and state as one node's can't be read.
+    /// The ownership markers of the log and the state can't be read.
     #[error(transparent)]
     Ownership(OwnershipError),
     /// The rows can't be read.
     #[error("the rows can't be read")]
     Rows(#[from] TablesError),
-    /// Another release wrote the data that stands beside log and state.
+    /// The metadata of the log or the state was written by a different release.
     #[error(transparent)]
     Form(#[from] FormError),
     /// The entries after the checkpoint can't be applied.
@@ -77,13 +77,13 @@ pub enum InspectError {
 }
 
 impl InspectError {
-    /// Whether the directory needs a key, or another one than the given ones.
+    /// Returns whether the directory's encryption key is missing or wrong.
     #[must_use]
     pub fn is_about_the_key(&self) -> bool {
         matches!(self, Self::Encryption(error) if error.is_about_the_key())
     }
 
-    /// Whether the directory itself is the cause: trying again is no use.
+    /// Returns whether the directory is at fault, so that a retry can't succeed.
     #[must_use]
     pub fn is_verdict(&self) -> bool {
         match self {
@@ -97,7 +97,7 @@ impl InspectError {
     }
 }
 
-/// What a log holds.
+/// A summary of the Raft log.
 #[derive(Debug)]
 pub struct LogSeen {
     /// Number of files.
@@ -121,7 +121,7 @@ pub struct VoteSeen {
     pub term: u64,
     /// The candidate that received the vote.
     pub node: NodeId,
-    /// Whether a quorum granted the vote: that node led then.
+    /// Whether a quorum granted the vote, which made the candidate leader.
     pub committed: bool,
 }
 
@@ -140,11 +140,11 @@ pub struct EntrySeen {
     pub content: EntryContent,
 }
 
-/// What an entry of a log holds.
+/// The payload of a log entry.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum EntryContent {
-    /// Nothing: the first entry of a leader.
+    /// The no-op entry with which a leader begins its term.
     Blank,
     /// A change of members: the voters and learners from then on.
     Membership { voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId> },
@@ -157,30 +157,31 @@ pub enum EntryContent {
 /// One command of a log.
 #[derive(Debug)]
 pub struct CommandSeen {
-    /// Its id, operation, tenant and size.
+    /// The command's id, operation, tenant and size.
     pub summary: CommandSummary,
-    /// Whether the node skips it.
+    /// Whether the node skips this command.
     pub is_skipped: bool,
-    /// What a revocation names, as JSON.
+    /// The target of the revocation as JSON, if the command is a revocation.
     pub revoked: Option<String>,
 }
 
-/// The position of a state, and what it contains beside its rows.
+/// The applied index and the metadata of a state.
 #[derive(Debug)]
 pub struct StateSeen {
     /// The counters of the state machine.
     pub meta: Meta,
-    /// Index of the newest checkpoint; of the last entry applied, after [`Inspection::replay`].
+    /// The index of the newest checkpoint or, after [`Inspection::replay`], of the last applied
+    /// entry.
     pub applied: Option<u64>,
     /// Index of the newest base file.
     pub base: Option<u64>,
-    /// The members at that index.
+    /// The members as of the applied index.
     pub members: BTreeMap<NodeId, Member>,
-    /// The voters at that index.
+    /// The voters as of the applied index.
     pub voters: BTreeSet<NodeId>,
 }
 
-/// Numbers of rows.
+/// Statistics about the rows of a state.
 #[derive(Debug, Default)]
 pub struct RowsSeen {
     /// Number of rows of each kind.
@@ -191,11 +192,11 @@ pub struct RowsSeen {
     pub tenants: BTreeSet<TenantId>,
     /// Sum of the rows' digests, wrapping.
     pub digest: u128,
-    /// Rows that can't be read, and what is wrong with the first of them.
+    /// The number of unreadable rows, and the error of the first.
     pub damaged: Option<(u64, String)>,
 }
 
-/// A number of rows.
+/// The number and total size of a set of rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Number of rows.
@@ -215,7 +216,7 @@ impl Tally {
 pub struct Inspection {
     stamp: Option<Stamp>,
     format: u32,
-    /// Why the files may be forged, although there is a key.
+    /// A warning that a file is unencrypted although a key is set, and so may be forged.
     pub(super) unprotected: Option<String>,
     disk: Arc<dyn Disk>,
     log: Option<RaftLog>,
@@ -223,17 +224,17 @@ pub struct Inspection {
     state: Option<State>,
     skipped: SkippedCommands,
     problems: Vec<String>,
-    /// How many of the problems the next start repairs, as these copies were.
+    /// The number of problems that were repaired in the copies. The next start repairs them, too.
     repaired: usize,
     notes: Vec<String>,
 }
 
 impl Inspection {
     /// Copies a node's log and state from `dir` into `scratch`, and opens the copies. `scratch`
-    /// must be an empty directory with enough room. `keys` are only used if `dir` is encrypted.
+    /// must be an empty directory with enough space. `keys` are only used if `dir` is encrypted.
     ///
     /// # Errors
-    /// [`InspectError`]. Damage to log or state is no error: it is listed among the problems.
+    /// [`InspectError`]. A damaged log or state is not an error: see [`Self::problems`].
     pub fn open(dir: &Path, scratch: &Path, keys: &OperatorKeys) -> Result<Self, InspectError> {
         if !["STAMP", "RESTORE", "log"].iter().any(|name| dir.join(name).exists()) {
             return Err(InspectError::NoNode(dir.to_owned()));
@@ -315,7 +316,7 @@ impl Inspection {
         for finding in &report.findings {
             self.repaired += usize::from(match finding {
                 Finding::RowsDamaged { .. } => true,
-                // The log was synced up to there before the file was written.
+                // The log was fsynced up to `index` before the file was written.
                 Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
                     last >= Some(*index)
                 }
@@ -342,7 +343,7 @@ impl Inspection {
                 other => self.problems.push(format!("{other:?}")),
             }
         }
-        // Opening a base reads only its head, as long as the rows are whole.
+        // While the rows are intact, opening a base file reads only its header.
         if let Some(base) = state.base()
             && let Err(error) = BaseReader::verify(disk.as_ref(), &base.path)
         {
@@ -367,7 +368,7 @@ impl Inspection {
         Ok(())
     }
 
-    /// The cluster and node that the directory belongs to; `None` if the node never got a place.
+    /// Returns the directory's cluster and node ids, or `None` if the node never joined a cluster.
     #[must_use]
     pub fn stamp(&self) -> Option<Stamp> {
         self.stamp
@@ -384,7 +385,7 @@ impl Inspection {
         &self.disk
     }
 
-    /// Problems in words: damage, loss, and parts that belong to different nodes.
+    /// Describes each problem found: damage, data loss, or files of different nodes.
     #[must_use]
     pub fn problems(&self) -> &[String] {
         &self.problems
@@ -424,7 +425,7 @@ impl Inspection {
         }))
     }
 
-    /// Passes the existing entries of `from..to` to `each`, in order, until it returns `false`.
+    /// Passes the existing entries of `from..to` to `visit`, in order, until it returns `false`.
     ///
     /// # Errors
     /// [`InspectError::Log`] if they can't be read.
@@ -437,7 +438,7 @@ impl Inspection {
         self.records(from, to, &mut |index, record| each(entry_seen(index, record)))
     }
 
-    /// As [`Self::entries`], for each command of those entries that can be read.
+    /// Passes each readable command in the entries `from..to` to `visit`, until it returns `false`.
     ///
     /// # Errors
     /// [`InspectError::Log`] if the log can't be read.
@@ -486,15 +487,15 @@ impl Inspection {
     /// committed. Returns their number.
     ///
     /// # Errors
-    /// [`InspectError::Replay`] if one can't be read or applied.
+    /// [`InspectError::Replay`] if an entry can't be read or applied.
     pub fn replay(&mut self) -> Result<u64, InspectError> {
         self.replay_upto(|log| log.committed)
     }
 
-    /// As [`Self::replay`], with all entries of the log, committed or not.
+    /// Applies all entries after the checkpoint, committed or not, and returns their number.
     ///
     /// # Errors
-    /// [`InspectError::Replay`] if one can't be read or applied.
+    /// [`InspectError::Replay`] if an entry can't be read or applied.
     pub(crate) fn replay_all(&mut self) -> Result<u64, InspectError> {
         self.replay_upto(|log| log.last)
     }
@@ -551,7 +552,7 @@ impl Inspection {
     /// Reads and counts all rows.
     ///
     /// # Errors
-    /// [`InspectError::Rows`] if the store below fails.
+    /// [`InspectError::Rows`] if the storage engine fails.
     pub fn count(&self) -> Result<RowsSeen, InspectError> {
         let mut seen = RowsSeen::default();
         self.scan(&[], &BEHIND_ALL, |key, value| {
@@ -571,11 +572,11 @@ impl Inspection {
         Ok(seen)
     }
 
-    /// Passes the rows of a kind ([`inspect::kinds`]) to `each`, in the order of their keys, until
-    /// it returns `false`.
+    /// Passes the rows of a kind ([`inspect::kinds`]) to `visit` in key order, until it returns
+    /// `false`.
     ///
     /// # Errors
-    /// [`InspectError::Rows`] if the store below fails.
+    /// [`InspectError::Rows`] if the storage engine fails.
     pub fn rows(
         &self,
         kind: &str,
@@ -633,7 +634,7 @@ fn entry_seen(index: u64, record: Bytes) -> EntrySeen {
     EntrySeen { index, term: leader.term, leader: leader.node_id, bytes, content }
 }
 
-/// Returns disk errors as errors, and all others as a problem in words.
+/// Formats a state error for the list of problems. Propagates disk errors instead.
 fn damage(error: StateError) -> Result<String, InspectError> {
     match error {
         StateError::Disk { .. } => Err(InspectError::State(error)),
@@ -641,7 +642,7 @@ fn damage(error: StateError) -> Result<String, InspectError> {
     }
 }
 
-/// As [`damage`], for errors of ownership.
+/// Formats an ownership error for the list of problems. Propagates I/O errors instead.
 fn ownership(error: OwnershipError) -> Result<String, InspectError> {
     match error {
         OwnershipError::Io { .. } => Err(InspectError::Ownership(error)),

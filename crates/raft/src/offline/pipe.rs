@@ -1,9 +1,9 @@
-//! Writes a backup into a pipe as it arrives, and encrypts it if there is a passphrase. A separate
-//! thread reads the same bytes and reports at the end whether the backup was complete. It can't
-//! read one that the node has encrypted.
+//! Streams a backup into a pipe, and encrypts it if there is a passphrase. A separate thread
+//! verifies the same bytes, and reports at the end whether the backup was complete. It can't verify
+//! a backup that the node has encrypted.
 //!
-//! Nothing is stored here. A crash or a broken transfer leaves a part at the other end, which
-//! `verify` never accepts as a backup.
+//! Nothing is stored locally. A crash or a broken transfer leaves a truncated backup at the
+//! receiver, which `verify` always rejects.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use super::file::{Secret, Source, Writer};
 use super::{OfflineError, Verified, io_error, read_all};
 
-/// Number of parts that the reader may lag behind.
+/// Maximum number of chunks that the verifier thread may lag behind.
 const BEHIND_MAX: usize = 64;
 
 /// A backup that is being written into a pipe, and verified as it passes.
@@ -82,10 +82,10 @@ impl Outgoing {
         self.writer.bytes
     }
 
-    /// Writes the rest, and checks that the backup was complete. `None`: the node has encrypted it.
+    /// Flushes the output and verifies the backup. Returns `None` if the node has encrypted it.
     ///
     /// # Errors
-    /// [`OfflineError`]: the written bytes are no backup then.
+    /// Returns an [`OfflineError`] if the output is not a valid backup.
     pub fn finish(self) -> Result<Option<Verified>, OfflineError> {
         let Self { out, writer, parts, reading, is_sealed, verdict } = self;
         let path = writer.finish()?;
@@ -107,7 +107,7 @@ struct Out(Mutex<(Box<dyn Write + Send>, u64)>);
 
 impl fmt::Debug for Out {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Out")
+        f.write_str("PipeOutput")
     }
 }
 
@@ -128,7 +128,7 @@ impl DiskFile for Out {
         unsupported()
     }
 
-    /// In order only.
+    /// Appends `bytes`. Fails unless `offset` is the end of the output.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let (out, at) = &mut *self.0.lock();
         if offset != *at {
@@ -148,16 +148,16 @@ impl DiskFile for Out {
     }
 }
 
-/// The passing bytes, as a file that is read once, in order.
+/// Presents the streamed chunks as a file that can be read once, sequentially.
 struct Passing {
     total: u64,
     parts: Mutex<(Receiver<Bytes>, Bytes)>,
 }
 
 impl fmt::Debug for Passing {
-    /// Without the bytes: they contain tenants' keys.
+    /// Omits the data, which contains tenants' keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Passing").field("total", &self.total).finish_non_exhaustive()
+        f.debug_struct("ChunkReader").field("total", &self.total).finish_non_exhaustive()
     }
 }
 

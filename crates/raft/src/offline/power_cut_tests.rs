@@ -1,5 +1,4 @@
-//! The power fails at every call to the disk while a backup is restored, into a directory in clear
-//! and into an encrypted one.
+//! Injects a power failure at every disk operation of a restore, with and without encryption.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -170,7 +169,7 @@ impl Attempt {
     }
 }
 
-/// What an interrupted restore has left.
+/// The state of the directory after an interrupted restore.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RestoreState {
     Nothing,

@@ -20,7 +20,7 @@
 //! The other nodes can't join the new cluster: it has another cluster id, which peers compare on
 //! each call. Clients that watch revocations notice the new id as well, and fetch a snapshot.
 //! Everything that only the other nodes had acknowledged is missing, including revocations.
-//! [`Recovered::clock`] contains the time from which on this is possible.
+//! [`RecoveryReport::clock`] is the time after which writes may be missing.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -49,21 +49,22 @@ pub struct Recovered {
     pub cluster: ClusterId,
     /// The node whose directory was used.
     pub node: NodeId,
-    /// Index of that node's last entry.
+    /// The index of the surviving node's last entry.
     pub last_index: u64,
-    /// That node's last position.
+    /// The surviving node's last position.
     pub position: Position,
-    /// The cluster's clock at that entry. Everything acknowledged later may be missing.
+    /// The cluster time of the last entry. Writes acknowledged later may be missing.
     pub clock: UnixMs,
     /// Damage that was repaired with other files of the directory.
     pub repaired: Vec<String>,
-    /// A warning if a key was given, and the directory has files in clear.
+    /// A warning, if a key was given but the directory contains unencrypted files.
     pub unprotected: Option<String>,
 }
 
-/// Makes the directory of the first node of a new cluster from that of a stopped node. `scratch` is
-/// an empty directory with room for three times the node's rows. All logins stay active, unless
-/// `cut` is set. Then everything is cut as in a restore, and `restore.keep` is ignored.
+/// Creates the data directory of a new cluster's first node from a stopped node's directory.
+/// `scratch` must be empty, with space for three times the node's rows. All logins stay active
+/// unless `revoke_all` is set, which applies a restore's cutoff to all tenants. `restore.keep` is
+/// ignored.
 ///
 /// # Errors
 /// [`OfflineError`]. The directory `from` is unchanged in every case.
@@ -113,8 +114,8 @@ pub fn recover(
     })
 }
 
-/// As for a backup, but keeps the answers to rotations: a client that did not receive its new token
-/// before the cluster was lost may still ask for it. Nobody else can decrypt it.
+/// Strips a row as for a backup, but keeps sealed successors: a client that did not receive its new
+/// token before the cluster was lost may still retry. Only that client can decrypt it.
 fn keep(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     match inspect::kind_name(key) {
         "family" => Ok(Some(value.clone())),

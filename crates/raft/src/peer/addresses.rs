@@ -1,6 +1,6 @@
 //! The current address of each member. The log contains the address at its last change. A member
 //! that has moved since has reported its new address itself ([`crate::membership::introductions`]).
-//! The later of the two counts.
+//! The more recent address wins.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ struct KnownAddress {
 }
 
 impl Addresses {
-    /// Takes over the members and addresses in the log.
+    /// Updates the members and their addresses from the log.
     pub(crate) fn log_says<'a>(&self, members: impl Iterator<Item = (&'a NodeId, &'a Member)>) {
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
@@ -36,7 +36,7 @@ impl Addresses {
         }
     }
 
-    /// Takes over an address that the member itself has reported. Returns whether it is new.
+    /// Records an address that the member reported. Returns whether the address changed.
     pub(crate) fn moved(&self, node: NodeId, to: &Member) -> bool {
         let mut known = self.0.lock();
         match known.get_mut(&node) {

@@ -55,9 +55,9 @@ use log_recipients::LogRecipients;
 use network::PeerNetwork;
 use vote_stream::{HeldVote, VoteStreams};
 
-/// A report that takes longer is useless for comparing clocks.
+/// Timeout for a health report. A slower report is useless for comparing clocks.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a leader may take to accept the stream of its promises.
+/// Timeout for opening the leader's stream of commit promises.
 const PROMISES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a call to a member, whose error names the member.
@@ -74,12 +74,12 @@ pub struct Peers {
     votes: Arc<VoteStreams>,
     identity: Identity,
     disk: Arc<dyn Disk>,
-    /// Whether anything waits for followers to apply.
+    /// Tracks whether any request is waiting for followers to apply entries.
     waited: Arc<FollowerWaiters>,
     sent_by_resting: rests::SentByResting,
-    /// Why each peer did not answer the last request for its vote.
+    /// The error of the last vote request to each peer, if it failed.
     unasked: Arc<Mutex<BTreeMap<NodeId, String>>>,
-    /// The log that this node sends, if it has one.
+    /// The log that this node replicates, if any.
     log: Option<LogStore>,
 }
 
@@ -101,8 +101,7 @@ impl Peers {
         }
     }
 
-    /// As [`Self::new`], for a node with this log. `waited` is shared with those that wait for
-    /// followers to apply.
+    /// Sets the log to replicate, and the tracker of requests that wait for followers.
     pub(crate) fn sending(self, log: LogStore, waited: Arc<FollowerWaiters>) -> Self {
         Self { waited, log: Some(log), ..self }
     }
@@ -112,14 +111,14 @@ impl Peers {
         self.connections.forget(address);
     }
 
-    /// After a call without an answer: lets the next one to node `to` make a new connection.
-    /// Earlier calls keep theirs.
+    /// Makes the next call to node `to` open a new connection, after a call got no response. Calls
+    /// in flight keep their connection.
     pub(super) fn reconnect(&self, to: NodeId, address: &str, lane: Lane) {
         self.connections.replace(address, to, lane);
     }
 
-    /// Logs once for each reason why a peer could not be asked for its vote: openraft asks several
-    /// times a second.
+    /// Logs a failed vote request, but only if the error changed: openraft retries several times a
+    /// second.
     pub(super) fn note_vote<T>(&self, peer: NodeId, vote: &Result<T, PeerCallError>) {
         let mut unasked = self.unasked.lock();
         let Err(error) = vote else {
@@ -143,8 +142,7 @@ impl Peers {
         &self.admitted
     }
 
-    /// The current address of a member's peer port. `logged` is its address in the log when that
-    /// was last read.
+    /// Returns a member's current peer address. Falls back to `logged`, its address in the log.
     pub(super) fn address(&self, node: NodeId, logged: &str) -> String {
         self.addresses.of(node).map_or_else(|| logged.to_owned(), |member| member.peer_addr)
     }
@@ -217,11 +215,11 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     }
 }
 
-/// A node's calls to its peers, beside openraft's own. `to` is the peer's number, and `at` has its
-/// addresses. Connections are made when first used.
+/// Peer RPCs other than openraft's. `to` is the peer's id, and `member` holds its addresses.
+/// Connections are opened lazily.
 impl Peers {
-    /// Requests a read index from the leader. The leader confirms it with a quorum, unless its
-    /// leadership is the one whose votes the caller has `counted`.
+    /// Requests a read index from the leader. The leader skips its quorum check if `counted`
+    /// matches its leadership, which the caller has then confirmed with a quorum itself.
     pub async fn read_index(
         &self,
         to: NodeId,
@@ -250,7 +248,7 @@ impl Peers {
         }
     }
 
-    /// Listens to the leader's promises. The stream ends when it breaks.
+    /// Subscribes to the leader's commit promises. The stream ends at the first error.
     pub async fn promises(
         &self,
         to: NodeId,
@@ -264,14 +262,14 @@ impl Peers {
         Ok(promises.scan((), move |(), it| std::future::ready(entry(it).map(log_id_from_pb))))
     }
 
-    /// Measures a round trip to a member. `None`: it gives no answer.
+    /// Measures the round-trip time to a member. Returns `None` if it doesn't respond.
     pub async fn round_trip(&self, to: NodeId, at: &Member, until: Instant) -> Option<Duration> {
         let sent = Instant::now();
         let answer = tokio::time::timeout_at(until, self.votes.ask(self, to, &at.peer_addr)).await;
         matches!(answer, Ok(Ok(HeldVote::Vote(_)))).then(|| sent.elapsed())
     }
 
-    /// Sends a client's read to the leader. An empty answer: the leader can't answer it.
+    /// Relays a client's read to the leader. The response is empty if the leader can't serve it.
     pub async fn read(
         &self,
         to: NodeId,
@@ -287,8 +285,8 @@ impl Peers {
         Ok(within(left, address, call).await.map_err(named(to))?.result)
     }
 
-    /// Asks a member whether it follows the leader of this vote.
-    /// The question is a heartbeat, since every release answers those.
+    /// Returns whether a member follows the leader of `vote`. Uses a heartbeat, which every release
+    /// supports.
     pub async fn follows(
         &self,
         to: NodeId,
@@ -303,8 +301,8 @@ impl Peers {
         Ok(!matches!(answer, Err(StreamAppendError::HigherVote(_))))
     }
 
-    /// Tells a member that the leader of this vote, which is this node, no longer leads. A member
-    /// that misses this waits until the lease expires.
+    /// Notifies a member that this node has lost the leadership of the vote `lost`. A member that
+    /// misses the notification waits until the lease expires.
     pub async fn release(&self, to: NodeId, at: &Member, lost: Vote, wait: Duration) {
         let mut network = self.network(to, at, Lane::Liveness);
         // A leader that names itself as its successor transfers nothing, but ends its lease.
@@ -314,8 +312,8 @@ impl Peers {
         }
     }
 
-    /// Asks a member whether it has no newer vote than this one on disk. `None`: its release can't
-    /// answer that. The caller sets the time limit.
+    /// Returns whether `vote` is at least as new as the member's persisted vote, or `None` if its
+    /// release lacks this RPC. The caller must apply a timeout.
     pub async fn upholds(&self, to: NodeId, at: &Member, vote: &Vote) -> CallResult<Option<bool>> {
         match self.votes.ask(self, to, &at.peer_addr).await.map_err(named(to))? {
             HeldVote::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
@@ -370,7 +368,7 @@ impl Peers {
         }
     }
 
-    /// Asks a member whether it has applied a position, and waits for that until the deadline.
+    /// Waits until a member has applied `position`, and returns whether it did before the deadline.
     pub async fn applied(
         &self,
         to: NodeId,
@@ -434,7 +432,7 @@ impl JoinClient {
         introduced_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
     }
 
-    /// Offers a node its place in a cluster.
+    /// Offers a node membership in a cluster.
     pub(crate) async fn offer(&self, offer: &Offer, wait: Duration) -> PeerResult<OfferAnswer> {
         use pb::offer_response::Result as Case;
         let address = &offer.address;
@@ -449,7 +447,7 @@ impl JoinClient {
     }
 }
 
-/// Waits at most this long for the answer to a call.
+/// Awaits the response to `call`, and fails after `rpc_timeout`.
 pub(super) async fn within<T>(
     wait: Duration,
     address: &str,

@@ -24,9 +24,9 @@ use crate::types::{
     StoredMembership, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse, log_id,
 };
 
-/// A message that can't be decoded. Its stream ends with it.
+/// A peer message that can't be decoded. This error ends the stream.
 #[derive(Debug, thiserror::Error)]
-#[error("a peer sent a broken message: {what}")]
+#[error("a peer sent a broken message: {reason}")]
 pub(crate) struct BrokenMessage {
     what: String,
 }
@@ -46,7 +46,7 @@ impl From<BrokenMessage> for tonic::Status {
 /// The result of reading a peer's message.
 pub(crate) type Decoded<T> = Result<T, BrokenMessage>;
 
-/// Returns a field that the message must have. `missing` describes the message without it.
+/// Unwraps a required field, or fails with the message `missing`.
 pub(crate) fn required<T>(field: Option<T>, missing: &str) -> Decoded<T> {
     field.ok_or_else(|| BrokenMessage::new(missing))
 }
@@ -101,7 +101,7 @@ pub(crate) fn append_to_pb(request: &AppendRequest) -> pb::AppendRequest {
     }
 }
 
-/// Checks that the entries follow each other: a gap would be a hole in the receiver's log.
+/// Decodes an append request. Rejects non-consecutive entries, which would leave a gap in the log.
 pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Decoded<AppendRequest> {
     let previous = request.previous.map(log_id_from_pb);
     let first = previous.as_ref().map_or(0, |id| id.index.saturating_add(1));

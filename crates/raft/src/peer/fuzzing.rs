@@ -36,7 +36,8 @@ pub fn peer_message(bytes: &[u8]) -> bool {
     }
 }
 
-/// Good messages of the first two types; `entry` is one of the state machine.
+/// Returns a valid append and snapshot message as fuzzing seeds. `entry` is an encoded state
+/// machine entry.
 #[must_use]
 pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
     let vote = vote(3, 1, true);

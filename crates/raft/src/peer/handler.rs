@@ -1,5 +1,5 @@
-//! The seam between the peer protocol and the node: the calls of the peer server to its node, in
-//! plain types. [`super::client`] is the other direction, the calls from a node to its peers.
+//! The interface through which the peer server calls its node, without protobuf types.
+//! [`super::client`] is the other direction: the calls from a node to its peers.
 //!
 //! ```text
 //!  node: batcher, reads, clock ──► peer::client ══ gRPC ══► peer::server ──► PeerHandler (node)
@@ -34,14 +34,14 @@ use crate::types::{LogId, Member, NodeId, Vote};
 /// The calls of the peer server. Implemented by the node.
 #[tonic::async_trait]
 pub trait PeerHandler: Send + Sync + 'static {
-    /// This node's cluster and number. Every peer RPC is compared with them.
+    /// Returns this node's cluster id and node id. Every peer RPC is checked against them.
     fn identity(&self) -> (ClusterId, NodeId);
 
     /// The consensus module: append, vote, pre-vote, snapshot, transfer of leadership.
     fn raft(&self) -> &Raft;
 
-    /// The vote that this node has on disk. A newer vote is reported here before it can count
-    /// anywhere. A stopping node returns an error.
+    /// Returns this node's persisted vote. A newer vote is visible here before it counts in any
+    /// election. Fails if the node is stopping.
     fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError>;
 
     /// The vote of a healthy leader that openraft no longer protects from pre-votes.
@@ -49,8 +49,8 @@ pub trait PeerHandler: Send + Sync + 'static {
         None
     }
 
-    /// Takes commands that a follower forwards, in its order. Each is answered exactly once through
-    /// `replies`, in any order: [`ProposeError::NotProposed`] if this node does not lead.
+    /// Handles a follower's forwarded commands in order. Each gets exactly one reply through
+    /// `replies`, in any order: [`ProposeError::NotProposed`] if this node is not the leader.
     fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>);
 
     /// Waits for a read index that a quorum confirmed after this call began. Many calls share one
@@ -61,26 +61,26 @@ pub trait PeerHandler: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadIndexError>;
 
-    /// The entries that are committed as soon as the member `to` has synced them, for as long as
-    /// this node leads.
+    /// Streams the ids of entries that commit as soon as member `to` has fsynced them. Ends when
+    /// this node loses leadership.
     fn promises(&self, to: NodeId) -> BoxStream<'static, LogId>;
 
-    /// Answers a client's read for a member that lags, see [`crate::read::relay`]. `None`: this
-    /// node can't.
+    /// Serves a read that a lagging member relays, see [`crate::read::relay`]. Returns `None` if
+    /// this node can't serve it.
     async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes>;
 
-    /// Waits until this node has applied a position. `false`: not before the deadline.
+    /// Waits until this node has applied `position`. Returns `false` if the deadline passes first.
     async fn applied(&self, position: Position, deadline: Instant) -> bool;
 
-    /// Whether the log has room for entries of this many bytes. If not, they are refused before
-    /// openraft receives them: it would wait for the disk, and answer no call meanwhile.
+    /// Returns whether the log has space for `bytes` of entries. If not, they are refused before
+    /// they reach openraft, which would block all calls while it waits for the disk.
     fn has_room(&self, bytes: usize) -> bool;
 
     /// Takes a member's clock and digests, and returns the leader's evaluation.
     fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader>;
 
     /// The directory for snapshots that are being received. It is the state's directory, so that
-    /// installing one takes no more room. Its files survive restarts, so that a transfer can be
+    /// installing one takes no extra space. Its files survive restarts, so that a transfer can be
     /// resumed.
     fn incoming_dir(&self) -> std::path::PathBuf;
 
@@ -95,10 +95,10 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// acknowledged as if its log contained the same, so the log must be durable.
     async fn synced(&self, index: u64) -> Result<(), String>;
 
-    /// All members, including learners, and the leader if known: the answer to a probe.
+    /// Returns all members, including learners, and the leader if known, for a probe response.
     fn known(&self) -> ClusterView;
 
-    /// Takes a member's introduction: its identity and address.
+    /// Handles a member's introduction, which contains its identity and address.
     async fn introduced(&self, caller: Introduction) -> IntroductionAnswer;
 }
 
@@ -107,27 +107,27 @@ pub trait PeerHandler: Send + Sync + 'static {
 pub struct Introduction {
     /// The node's id and its cluster.
     pub identity: Identity,
-    /// The incarnation of its directory.
+    /// The incarnation of the member's data directory.
     pub incarnation: Incarnation,
-    /// The lives of that directory, the present one last.
+    /// The boot ids recorded in the data directory, with the current boot last.
     pub lives: Vec<u64>,
-    /// Its addresses.
+    /// The member's addresses.
     pub place: Member,
 }
 
-/// The answer to an introduction.
+/// The response to an introduction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IntroductionAnswer {
-    /// The result.
+    /// Whether the caller was accepted.
     pub answer: IntroductionResult,
-    /// Peer addresses of all members that the answering node knows.
+    /// Peer addresses of all members that the responding node knows.
     pub members: Vec<String>,
 }
 
 /// The result of an introduction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IntroductionResult {
-    /// The caller is accepted. Contains the introduction of the answering node.
+    /// The caller is accepted. Contains the introduction of the responding node.
     Met(Introduction),
     /// The caller is no longer a member.
     Removed,
@@ -142,7 +142,7 @@ pub enum IntroductionResult {
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The node's number in the cluster.
+    /// The node's id in the cluster.
     pub node: NodeId,
 }
 
@@ -156,11 +156,11 @@ pub struct ClusterView {
     /// Where the cluster's positions begin, see [`crate::health::other_clusters`]. `None` from an
     /// older release, or a node that doesn't run yet.
     pub begins_at: Option<u64>,
-    /// Whether the node serves, so that there is a majority, and has tenants.
+    /// Whether the node has tenants and is serving, which implies a quorum.
     pub serves: bool,
     /// Whether the cluster has a family, a session, a record or a Redis key.
     pub has_logins: bool,
-    /// The older cluster because of which the node refuses all calls.
+    /// The older cluster that this node has yielded to. If set, the node refuses all calls.
     pub yielded_to: Option<ClusterId>,
 }
 
@@ -185,37 +185,37 @@ pub struct HealthReport {
     pub node: NodeId,
     /// The member's wall clock when it sent the report.
     pub wall: UnixMs,
-    /// The cluster's clock at that time, if a leader has sent it since the member's start.
+    /// The cluster time of the report, if the member has received it from a leader since startup.
     pub clock: Option<UnixMs>,
-    /// Index of the last entry that it has applied.
+    /// The member's applied index.
     pub applied: u64,
-    /// Its newest digests, oldest first, at most 16.
+    /// The member's newest digests, oldest first, at most 16.
     pub digests: Vec<(Position, StateDigest)>,
-    /// The highest level that its release knows.
+    /// The highest level that the member's release supports.
     pub level: Level,
-    /// Whether its disk is full.
+    /// Whether the member's disk is full.
     pub disk_full: bool,
-    /// Whether it is a learner that is to vote once it has caught up.
+    /// Whether the member is a learner that should be promoted once it has caught up.
     pub wants_vote: bool,
-    /// The incarnation of its directory. `None` from an older release.
+    /// The incarnation of the member's directory. `None` from an older release.
     pub incarnation: Option<Incarnation>,
     /// The names in the certificate of the connection, if it had one.
     pub certificate: Option<Names>,
-    /// Its release. Empty from older releases.
+    /// The member's release. Empty from older releases.
     pub release: String,
-    /// Troubles that only the member itself can see.
+    /// Problems that only the member itself can detect.
     pub troubles: Vec<Trouble>,
-    /// What it reports about itself to operators: see [`crate::RelayHandler::report`].
+    /// The member's status for operators: see [`crate::RelayHandler::report`].
     pub report: Bytes,
-    /// How well it is suited to lead. `None` from an older release.
+    /// How well the member is suited to lead. `None` from an older release.
     pub candidacy: Option<Candidacy>,
     /// The term whose leader an operator has chosen, as far as the member knows. 0: none.
     pub chosen_term: u64,
-    /// Whether it wants to write a large base file, or is writing one.
+    /// Whether the member wants to write a large base file, or is writing one.
     pub wants_base_turn: bool,
 }
 
-/// The leader's answer to a report.
+/// The leader's response to a health report.
 #[derive(Debug, Clone)]
 pub struct ReportAnswer {
     /// Median of the voters' clocks, if a majority has reported lately.
@@ -239,27 +239,27 @@ pub struct ClusterHealth {
     pub writes_refused: Option<NodeId>,
     /// All members.
     pub members: Vec<MemberHealth>,
-    /// Troubles that members report of themselves.
+    /// Problems that members have reported about themselves.
     pub troubles: Vec<(NodeId, Trouble)>,
 }
 
-/// Receives the answers of a forward stream. Must not block.
+/// Receives the replies of a forward stream. Must not block.
 ///
 /// [`super::ForwardLink`] has
 /// `async fn send(&self, commands: Vec<Forwarded>) -> Result<(), LinkBroken>`. It keeps the order,
-/// and waits while too many bytes are under way. An error means that nothing of this call was sent.
+/// and waits while too many bytes are in flight. An error means that nothing of this call was sent.
 /// Dropping the link closes the stream.
 pub trait ForwardAnswers: Send + Sync {
-    /// Delivers the answer to the command under `tag`. An error says whether the command may have
-    /// entered a log.
+    /// Delivers the reply to the command with `tag`. An error indicates whether the command may
+    /// have been appended to a log.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
 
     /// Reports where the command under `tag` is in the leader's log.
     fn placed(self: Arc<Self>, _tag: u64, _place: CommandPlace) {}
 
-    /// The stream has ended. Called exactly once, and no answer follows: the outcome of all
-    /// commands without an answer is unknown. `sent_anything` is `false` if no byte of any command
-    /// left this node (no connection). Then none of them was proposed.
+    /// Reports that the stream has ended. Called exactly once, after the last reply. The outcome of
+    /// all pending commands is unknown, unless `sent_anything` is `false`: then no command left
+    /// this node, so none was proposed.
     fn broken(&self, sent_anything: bool);
 }
 
@@ -270,12 +270,12 @@ pub enum CallError {
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
     /// The peer can't be reached, or did not answer in time.
-    #[error("peer {node} at {addr} can't be reached: {why}")]
+    #[error("peer {node} at {addr} can't be reached: {reason}")]
     Unreachable { node: NodeId, addr: String, why: String },
-    /// The peer's machine answers, but its port is closed: the node has stopped.
+    /// The peer's host refused the connection, so the node has stopped.
     #[error("peer {node} is down: no process listens at {addr}")]
     Closed { node: NodeId, addr: String },
     /// The peer answered with an error.
-    #[error("peer {node} refused: {why}")]
+    #[error("peer {node} refused: {reason}")]
     Refused { node: NodeId, why: String },
 }

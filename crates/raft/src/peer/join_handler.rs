@@ -1,6 +1,6 @@
-//! Answers probes and offers at the peer port, before the node runs and beside it.
+//! Handles probes and membership offers on the peer port, both before and after the node starts.
 //!
-//! Offers are decided one after the other. An accepted offer is durable before it is answered.
+//! Offers are processed one at a time. An accepted offer is durable before the response is sent.
 
 use std::io;
 use std::sync::Arc;
@@ -17,62 +17,62 @@ use super::handler::{ClusterView, Identity};
 use crate::host::worker;
 use crate::types::{Member, NodeId};
 
-/// A node's answer to a probe.
+/// A node's response to a probe.
 #[derive(Debug, Clone)]
 pub struct ProbeAnswer {
-    /// `None`: the directory belongs to no cluster yet.
+    /// The node's identity, or `None` if it belongs to no cluster yet.
     pub identity: Option<Identity>,
     /// Whether the node has a log or a vote: then its cluster was formed.
     pub formed: bool,
     /// The addresses that the node advertises.
     pub own: Member,
-    /// What the node knows of its cluster.
+    /// The node's view of its cluster.
     pub known: ClusterView,
-    /// Random, new at each start of the process.
+    /// A random id that changes at each process start.
     pub boot_id: u64,
     /// The highest level that the node's release knows.
     pub level: Level,
 }
 
-/// A place in a cluster.
+/// An offer of membership in a cluster.
 #[derive(Debug, Clone)]
 pub struct Offer {
-    /// Why the place is offered.
+    /// Whether the offer bootstraps a cluster or extends one.
     pub purpose: Purpose,
-    /// The node's number and its cluster.
+    /// The cluster id and node id that the receiver is assigned.
     pub identity: Identity,
     /// Peer address of the node that makes the offer.
     pub caller: String,
-    /// Peer address of the node that receives it.
+    /// The receiver's peer address.
     pub address: String,
-    /// Boot id of the node that receives it.
+    /// The receiver's boot id.
     pub boot_id: u64,
 }
 
-/// Why a place is offered.
+/// The purpose of a membership offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
     /// A new cluster of exactly these first members: their peer addresses, sorted.
     Bootstrap { expected: Vec<String> },
-    /// One more node for an existing cluster. `voter`: it is to vote once it has caught up.
+    /// Adds a node to an existing cluster. If `voter` is set, it is promoted once it has caught up.
     Join { voter: bool },
 }
 
-/// The answer to an offer.
+/// The response to an offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OfferAnswer {
     /// The directory is stamped, durably.
     Accepted,
     /// Not decided yet. Contains the reason. Repeat the offer after a new probe.
     Later(String),
-    /// Refused for good. Contains the reason.
+    /// Refused permanently. Contains the reason.
     Refused(String),
 }
 
 /// Why an offer was refused. The operator of the other node reads this.
 #[derive(Debug, thiserror::Error)]
 pub enum OfferRefused {
-    /// The offer was meant for another address than this node's own.
+    /// The offer was addressed to a different peer address.
     #[error("the offer was meant for {meant}, this node is {own}: check the advertised addresses")]
     OtherAddress { meant: String, own: String },
     /// The node was restarted since the probe.
@@ -81,10 +81,10 @@ pub enum OfferRefused {
     /// The node has only just started.
     #[error("this node is still starting: repeat the offer")]
     Starting,
-    /// The node is a member of that cluster.
+    /// The node is already a member of the offering cluster.
     #[error("this node is node {} of that cluster already", .0.node)]
     Member(Identity),
-    /// The node has another place.
+    /// The node already has a different identity.
     #[error(
         "its data directory belongs to node {} of cluster {}: if that cluster was never formed, \
          empty the directory; nothing was stored in it yet", .0.node, .0.cluster
@@ -99,7 +99,7 @@ pub enum OfferRefused {
     /// The list is unsorted, or does not contain the initiator.
     #[error("{0} is missing from its own list of first members, or the list is not sorted")]
     NotListed(String),
-    /// The node id isn't this node's place in the list.
+    /// The node id doesn't match this node's index in the address list.
     #[error("node id {0} is not this node's place in the list of addresses")]
     WrongPlace(NodeId),
     /// The node has found an existing cluster, at this peer address.
@@ -125,7 +125,7 @@ type ViewSource = Arc<dyn Fn() -> ClusterView + Send + Sync>;
 /// Decides offers for one node, and answers probes.
 pub struct JoinHandler {
     own: Member,
-    /// Random, new at each start of the process.
+    /// A random id that changes at each process start.
     boot_id: u64,
     level: Level,
     dir: Arc<DataDir>,
@@ -133,9 +133,9 @@ pub struct JoinHandler {
     wants_vote: Arc<AtomicBool>,
     /// Locked while an offer is decided.
     deciding: Mutex<()>,
-    /// The number and addresses of the first members, from the flags. 0: the node waits to be added
-    /// or to be ordered to form a cluster, and accepts the offer of a node with such an order.
-    /// `None` until the flags are known.
+    /// The number and addresses of the initial members, or `None` until the flags are known. With a
+    /// count of 0, the node waits to be added or initialized by an operator, and accepts the offer
+    /// of a node that an operator has initialized.
     expected: Mutex<Option<(usize, Vec<String>)>>,
     foreign: Mutex<Option<(ClusterId, String)>>,
     known: Mutex<Option<ViewSource>>,
@@ -143,9 +143,10 @@ pub struct JoinHandler {
 }
 
 impl JoinHandler {
-    /// `formed`: the node has a log or a vote. `boot_id`: random.
+    /// Creates a handler. `formed` means that the node has a log or a vote. `boot_id` must be
+    /// random.
     pub fn new(dir: Arc<DataDir>, own: Member, formed: bool, boot_id: u64) -> Self {
-        // Opening the directory reports if it can't be read.
+        // An unreadable directory is already reported when it is opened.
         let wants_vote = dir.wants_vote().unwrap_or(false);
         let stamp = dir.stamped().map(|s| Identity { cluster: s.cluster, node: s.node });
         Self {
@@ -196,13 +197,13 @@ impl JoinHandler {
         self.formed.load(Ordering::Acquire)
     }
 
-    /// Notes that the cluster was formed. Called as soon as consensus is initialised or the first
+    /// Records that the cluster was formed. Called as soon as consensus is initialised or the first
     /// leader is known.
     pub fn set_formed(&self) {
         self.formed.store(true, Ordering::Release);
     }
 
-    /// The node runs: from now on probes are answered with what it knows of its cluster.
+    /// Sets the source of the cluster view for probe responses, once the node is running.
     pub(crate) fn opened(&self, known: ViewSource) {
         *self.known.lock() = Some(known);
     }
@@ -275,7 +276,7 @@ impl JoinHandler {
         if let Purpose::Bootstrap { expected } = &offer.purpose {
             self.check_bootstrap(offer, expected)?;
         }
-        // Before the stamp: once stamped, the node starts.
+        // Record this first, because the node starts as soon as it is stamped.
         self.note_vote_request(offer)
             .and_then(|()| self.stamp(offer.identity))
             .map_err(OfferRefused::Stamp)
@@ -288,7 +289,7 @@ impl JoinHandler {
         Ok(())
     }
 
-    /// Whether this node is a learner that is to vote.
+    /// Returns the flag that marks this node as a learner awaiting promotion.
     pub(crate) fn wants_vote(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.wants_vote)
     }
@@ -331,7 +332,7 @@ impl JoinHandler {
     }
 
     /// Stamps the initiator's own directory, unless it has accepted an offer meanwhile. Returns the
-    /// place that the node has.
+    /// node's resulting identity.
     pub(crate) async fn stamp_own(
         self: Arc<Self>,
         identity: Identity,

@@ -37,18 +37,18 @@ pub(crate) struct MemberNames {
     known: RwLock<StoredNames>,
     /// Names in the certificates of members that have reported to this node as leader.
     shown: Mutex<BTreeMap<NodeId, Names>>,
-    /// Members without a free name that were already logged.
+    /// Members for which the lack of an unused name has already been logged.
     nameless: Mutex<BTreeSet<NodeId>>,
     addresses: OnceLock<Arc<Addresses>>,
 }
 
 impl MemberNames {
-    /// `None`: peers don't speak TLS, and the node accepts every caller.
+    /// Creates an empty registry. If `port` is `None`, TLS is off and every caller is accepted.
     pub(crate) fn new(port: Option<Arc<Port>>) -> Arc<Self> {
         Arc::new(Self { port, ..Self::default() })
     }
 
-    /// Connects to members over TLS, if they speak it.
+    /// Returns a TLS connector for calling members, or `None` if TLS is off.
     pub(crate) fn connector(self: &Arc<Self>) -> Option<Arc<dyn Connector>> {
         let port = Arc::clone(self.port.as_ref()?);
         Some(Arc::new(TlsConnector(Dial::members(port, Arc::clone(self) as Arc<dyn PeerVerifier>))))
@@ -93,7 +93,7 @@ impl MemberNames {
         self.port.as_ref().is_some_and(|port| port.mode() == Mode::Require)
     }
 
-    /// Notes the names in the certificate of a member that has proved its incarnation.
+    /// Records the names in the certificate of a member that has proved its incarnation.
     pub(crate) fn note(&self, node: NodeId, names: Names) {
         self.shown.lock().insert(node, names);
     }
@@ -113,7 +113,7 @@ impl MemberNames {
         self.shown.lock().clear();
     }
 
-    /// Takes over the names that the cluster has stored.
+    /// Replaces the cached names with those that the cluster has stored.
     pub(crate) fn learn(&self, known: StoredNames, own: NodeId) {
         if let Some(port) = &self.port {
             let own = known.get(&own).filter(|_| self.is_required());
@@ -122,10 +122,11 @@ impl MemberNames {
         *self.known.write() = known;
     }
 
-    /// The names to store: for members that have presented a certificate without their stored name.
-    /// They may get the name of a removed member, which then loses it.
+    /// Returns the commands that assign names to members whose certificate lacks their stored name.
+    /// A removed member's name may be reassigned.
     pub(crate) fn missing(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
-        let (all, shown) = (self.known.read().clone(), self.shown.lock());
+        let all = self.known.read().clone();
+        let shown = self.shown.lock();
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
         let (mut known, gone): (StoredNames, StoredNames) =
             all.into_iter().partition(|(node, _)| is_member(node));
@@ -165,7 +166,7 @@ fn host(member: &Member) -> &str {
     member.peer_addr.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']'])
 }
 
-/// The name for a member with this certificate, if a free one is left.
+/// Chooses an unused name from a member's certificate, preferably its host name.
 fn choose(known: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
     let host = host(member);
     let is_free = |name: &str| known.values().all(|taken| &**taken != name);
@@ -221,7 +222,7 @@ fn check_identity(
 
 impl PeerVerifier for MemberNames {
     fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
-        // Any other node has yet to identify itself.
+        // If no specific member was dialed, the node identifies itself later.
         member.map_or(Ok(()), |member| self.check_names(member, names))
     }
 }
@@ -280,7 +281,7 @@ mod tests {
         assert!(judge_at("gone.example:7402", 3, &gone).is_ok(), "it replaces node 4");
         assert!(judge_at("c.example:7402", 3, &gone).is_err(), "node 4 is elsewhere");
         for removed in [&["gone.example"][..], &["gone.example", "all.example"]] {
-            assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 is no new one");
+            assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 was removed");
         }
         assert!(check_identity(&known, 5, &names(&["a.example"])).is_err());
     }

@@ -12,12 +12,12 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
-/// The prefix of a service's name.
+/// The prefix of an SRV name in `--join`.
 pub const SERVICE: &str = "dns+srv://";
-/// A name server that takes longer is asked again next time.
+/// Timeout for one DNS lookup. The next resolution retries the name.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The seam to the name service.
+/// A DNS resolver, which tests can replace.
 pub trait Resolver: Send + Sync + 'static {
     /// Returns all addresses of a host, with that port.
     fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
@@ -41,8 +41,8 @@ impl Resolver for SystemResolver {
     }
 }
 
-/// Whether the name service decides which nodes there are: `join` is a service, or one name for
-/// all.
+/// Returns whether the nodes are discovered through DNS: `join` contains an SRV name, or is a
+/// single host name for all nodes.
 #[must_use]
 pub fn stand_for_all(expect: usize, join: &[String]) -> bool {
     let one_name = |entry: &String| split(entry).is_some_and(|(host, _)| !is_address(host));
@@ -61,17 +61,17 @@ fn is_address(host: &str) -> bool {
     host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok()
 }
 
-/// What is behind the entries of `--join`.
+/// The result of resolving the entries of `--join`.
 #[derive(Debug, Default)]
 pub(crate) struct ResolvedNames {
     pub(crate) addresses: BTreeSet<String>,
-    /// The most nodes that one entry stands for, whether their addresses are known or not.
+    /// The largest number of nodes that one entry resolves to, including nodes without an address.
     pub(crate) nodes: usize,
     /// Each name that can't be resolved now, with the reason. It is tried again next time.
     pub(crate) failures: BTreeSet<String>,
 }
 
-/// Resolves the entries of `--join`. A name without an answer hides no other.
+/// Resolves the entries of `--join`. A failed lookup doesn't affect the other entries.
 pub(crate) async fn all_behind(resolver: &dyn Resolver, join: &[String]) -> ResolvedNames {
     let mut all = ResolvedNames::default();
     let found = join_all(join.iter().map(|entry| behind(resolver, entry))).await;
@@ -96,7 +96,7 @@ pub(crate) async fn all_behind(resolver: &dyn Resolver, join: &[String]) -> Reso
     all
 }
 
-/// The addresses of each host behind an entry.
+/// Resolves one entry to the addresses of each of its hosts.
 async fn behind(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<String>, String>> {
     let hosts = match (entry.strip_prefix(SERVICE), split(entry)) {
         (Some(service), _) => match in_time(service, resolver.service(service.to_owned())).await {
@@ -128,7 +128,7 @@ mod tests {
         stand_for_all(expect, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
     }
 
-    /// Never answers for a name that begins with `stuck`.
+    /// A resolver that hangs on names that begin with `stuck`.
     struct HalfStuck;
 
     impl Resolver for HalfStuck {

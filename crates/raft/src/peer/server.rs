@@ -49,21 +49,20 @@ use forwarded::ForwardedStream;
 use receive_snapshot::receive;
 use routes::Routes;
 
-/// Progress messages that wait for the sender of a base file.
+/// Capacity of the queue of progress messages to the sender of a base file.
 const PROGRESS_QUEUE: usize = 4;
 
-/// The longest time that a peer may wait for any answer.
+/// Upper bound for the timeout that a peer may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// The answer to a peer's call.
+/// The result of a peer RPC.
 type RpcReply<T> = Result<Response<T>, Status>;
 
 /// A running node behind the server.
 pub struct RunningNode<H> {
     handler: Arc<H>,
     raft: Arc<dyn RaftRpc>,
-    /// Locked while a base file arrives. The value: whether the last one was refused, which was
-    /// then logged.
+    /// Locked while a base file is received. Holds whether the last file was refused and logged.
     receiving: Arc<tokio::sync::Mutex<bool>>,
 }
 
@@ -104,14 +103,14 @@ impl<H: PeerHandler> PeerServer<H> {
         Self::knowing(join_handler, Arc::default())
     }
 
-    /// As [`Self::new`], with the certificate names that identify members.
+    /// Creates a server that authenticates members by their certificate names.
     pub(crate) fn knowing(join_handler: Arc<JoinHandler>, names: Arc<MemberNames>) -> Self {
         let running = OnceLock::new();
         let stopping = watch::Sender::new(false);
         Self { shared: Arc::new(Shared { join_handler, running, names, stopping }) }
     }
 
-    /// From now on the server answers calls to the node. Later calls do nothing.
+    /// Starts routing RPCs to `node`. Calling this again has no effect.
     pub fn run(&self, node: RunningNode<H>) {
         let handler = node.handler.clone();
         self.shared.join_handler.opened(Arc::new(move || handler.known()));
@@ -121,7 +120,7 @@ impl<H: PeerHandler> PeerServer<H> {
     /// Serves incoming connections until `stop` resolves, then ends all streams.
     ///
     /// # Errors
-    /// Those of the transport.
+    /// Fails if the transport fails.
     pub async fn serve<I, IO, E>(
         self,
         incoming: I,
@@ -176,8 +175,8 @@ fn shown<T>(request: &Request<T>) -> Option<&Handshake> {
     request.extensions().get::<ConnectionInfo>().map(|connection| &*connection.shown)
 }
 
-/// Keeps the connection of an accepted call open. Where peers need no certificate, any caller may
-/// act as a node, so nothing more can be asked of it.
+/// Keeps the connection of an accepted call open. Without required certificates, any caller may act
+/// as a node, so no stronger check is possible.
 fn end_probation<T>(request: &Request<T>) {
     let connection = request.extensions().get::<ConnectionInfo>();
     if let Some(probation) = connection.and_then(|connection| connection.probation.as_ref()) {
@@ -189,7 +188,7 @@ fn unavailable(stopped: ConsensusStopped) -> Status {
     Status::unavailable(stopped.to_string())
 }
 
-/// The messages up to the first broken one. The second value receives the status of the broken one.
+/// Decodes a stream up to its first error. Also returns the slot that receives that error.
 fn readable<M: Send + 'static, T: Send + 'static>(
     stream: Streaming<M>,
     convert: impl Fn(M) -> Result<T, Status> + Send + Sync + 'static,

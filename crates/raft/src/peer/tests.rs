@@ -48,7 +48,7 @@ use crate::types::{
     Entry, LogId, Member, NodeId, Payload, Proposal, SnapshotMeta, TypeConfig, Vote, log_id,
 };
 
-/// Information about a cluster that sets every field.
+/// Returns a `ClusterHealth` with every field set.
 fn everything(node: NodeId) -> ClusterHealth {
     let full = MemberHealth {
         node_id: node,
@@ -78,25 +78,25 @@ fn everything(node: NodeId) -> ClusterHealth {
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// The node that the tests call.
 const SERVER: NodeId = 2;
-/// The node as which the tests call.
+/// The node id of the caller in these tests.
 const CLIENT: NodeId = 1;
 /// Timeout of every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Commands that the fake node received, and the sink for its answers.
+/// Commands that the fake node received, and the sink for its replies.
 type Batch = (NodeId, Vec<Forwarded>, Arc<dyn ReplySink>);
 
 /// The fake node.
 struct Fake {
     disk: MemDisk,
     batches: mpsc::UnboundedSender<Batch>,
-    /// The result of the verification.
+    /// The result that `verify_snapshot` returns.
     answer: Mutex<Result<(), String>>,
-    /// Bytes of entries that its log has room for.
+    /// Free space in the log, in bytes.
     room: AtomicUsize,
-    /// The vote on its disk.
+    /// The persisted vote.
     vote: Mutex<Option<Vote>>,
-    /// The last index of its log that is on disk.
+    /// The last fsynced log index.
     synced: watch::Sender<u64>,
 }
 
@@ -119,7 +119,7 @@ impl PeerHandler for Fake {
     }
 
     fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>) {
-        // The receiver is gone if the test has seen enough.
+        // The test may already have dropped the receiver.
         let _ = self.batches.send((from, commands, replies));
     }
 
@@ -206,7 +206,7 @@ impl PeerHandler for Fake {
 struct FakeRaft {
     /// Last index of each append request, in order.
     appended: watch::Sender<Vec<u64>>,
-    /// No request is answered before this many have arrived.
+    /// Responses are withheld until this many requests have arrived.
     hold_until: usize,
     installed: Mutex<Vec<(SnapshotMeta, Vec<u8>)>>,
     disk: Option<MemDisk>,

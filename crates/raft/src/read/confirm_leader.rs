@@ -5,11 +5,11 @@
 //! everything acknowledged before the read began was acknowledged by this leader or an earlier one,
 //! and is in its log. This needs no promises and no clocks.
 //!
-//! It doesn't matter who asks, or in which order. So a follower counts the votes itself, while it
-//! asks the leader for the index. With three voters, its own vote and the leader's are enough.
+//! Any node may query the votes, in any order. So a follower counts the votes itself while it
+//! requests the index from the leader. With three voters, its own vote and the leader's suffice.
 //!
-//! A node asks only as many members as it needs, the quickest first. It asks the others only if
-//! those keep the reader waiting.
+//! A node queries only as many members as a quorum needs, fastest first. It sends hedged requests
+//! to the remaining members only if the first responses are late.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,10 +23,9 @@ use super::Reads;
 use crate::replica::quorum::LeaderState;
 use crate::types::{Member, NodeId, Vote};
 
-/// Pause before a member is asked again after a failed request.
+/// Backoff after a failed vote query.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// The others are asked after twice the time that the slowest of the asked members took last, plus
-/// this.
+/// Margin of the hedge delay, which is otherwise twice the slowest queried member's response time.
 const GRACE: Duration = Duration::from_millis(1);
 
 /// A member that can be asked for its vote.
@@ -45,8 +44,8 @@ impl Reads {
         }
     }
 
-    /// Returns the index at which to read, and the term. `None` if this node doesn't lead, or no
-    /// majority confirms it. The caller gives up at `until`.
+    /// Confirms leadership with a quorum, and returns the read index and term. Returns `None` if
+    /// this node is not the leader or no quorum confirms it. The caller enforces `deadline`.
     pub(super) async fn confirm_leader(&self, until: Instant) -> Option<LeaderState> {
         let leading = self.leading().await?;
         if self.is_upheld(&leading).await? {
@@ -56,8 +55,8 @@ impl Reads {
         Box::pin(self.confirm_by_heartbeats(until)).await
     }
 
-    /// Does the same for members whose release answers only heartbeats. A heartbeat binds the
-    /// member that answers it, so a leader that has lost its majority must send none.
+    /// Confirms leadership with heartbeats, for members whose release lacks vote queries. A
+    /// heartbeat renews the lease at its receiver, so a leader without a quorum must send none.
     async fn confirm_by_heartbeats(&self, until: Instant) -> Option<LeaderState> {
         let leading = self.replica.leading().await?;
         if !self.replica.has_lease(&leading) {
@@ -68,10 +67,10 @@ impl Reads {
         led(&answering.await).then_some(leading)
     }
 
-    /// Whether a majority has no newer vote. `None`: no majority has confirmed that. `Some(false)`:
-    /// a member's release can't answer the question.
+    /// Checks that a quorum has no newer vote. Returns `None` if no quorum confirms this, and
+    /// `Some(false)` if a member's release lacks vote queries.
     ///
-    /// The caller checks the votes of this node and of the leader, and sets the time limit.
+    /// The caller checks the votes of this node and of the leader, and applies the timeout.
     pub(super) async fn is_upheld(&self, leading: &LeaderState) -> Option<bool> {
         let own = self.replica.id();
         let leader = leading.vote.leader_id().node_id;
@@ -109,7 +108,8 @@ impl Reads {
                     upholding.push(node);
                     continue;
                 }
-                // The others may be down, and this member's answer is as good as theirs.
+                // Fall back to heartbeats: the others may be down, so the quorum may need this
+                // member.
                 Some((_, None)) => return Some(false),
                 Some((_, Some(false))) => {}
                 None if later.is_empty() => return None,
@@ -119,8 +119,8 @@ impl Reads {
         }
     }
 
-    /// The voters whose vote isn't known, the quickest first, and how many of them complete a
-    /// majority.
+    /// Returns the voters whose vote is unknown, fastest first, and how many of them complete a
+    /// quorum.
     fn whom_to_ask<'a>(
         &self,
         leading: &'a LeaderState,
@@ -142,8 +142,8 @@ impl Reads {
         (others, needed)
     }
 
-    /// Asks one member until it answers whether it has no newer vote. `None`: its release can't
-    /// answer that.
+    /// Queries whether a voter has no newer vote, and retries until it responds. The result is
+    /// `None` if its release lacks vote queries.
     async fn ask(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, Option<bool>) {
         loop {
             let sent = Instant::now();

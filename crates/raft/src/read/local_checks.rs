@@ -1,15 +1,16 @@
-//! Local checks: a node says from its own rows that a token or session is active.
+//! Local checks: a node reports a token or session as active from its own rows, without a quorum.
 //!
-//! It may do so for [`FRESH_FOR`] after it has *sent* a round whose index it has applied. The reply
-//! to an end [waits](ends) until each member has applied it, or until that time has passed:
+//! It may do so for [`LOCAL_CHECK_WINDOW`] after it has *sent* a read-index round whose index it
+//! has applied. The reply to an *end* (a write that ends a token, session or record) [waits](ends)
+//! until each member has applied it, or until that window has passed:
 //!
 //! ```text
 //!  a member    round sent ├───────── answers locally, 1 s ─────────┤
 //!  the leader       end committed ├──────────── waits, at most 1.1 s ────────────┤ replies
 //! ```
 //!
-//! A round that is sent after the commit sees the end, and every earlier one has run out by the
-//! reply. So no node grants or remembers anything, and a new leader has nothing to wait for.
+//! A round sent after the commit sees the end, and all earlier rounds have expired before the
+//! reply. So no node grants or stores a lease, and a new leader has nothing to wait for.
 
 mod ends;
 
@@ -30,51 +31,52 @@ use crate::read::{ReadPoint, Reads};
 use crate::replica::Replica;
 use crate::types::NodeId;
 
-/// How long a round allows local answers.
+/// How long after sending a read-index round a node may serve checks locally.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// Several rounds may be late or lost before checks notice it.
+/// Interval of read-index rounds. Several may be late or lost before local checks stop.
 const ROUND_EVERY: Duration = Duration::from_millis(200);
 
-/// Decides when this node may answer checks by itself, and how long ends wait for the other nodes.
+/// Decides when this node may serve checks locally, and how long revocations wait for other nodes.
 pub struct LocalChecks {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     /// The uptime at which the newest applied round was sent, and the cluster's time in it.
     round: Mutex<Option<(Duration, UnixMs)>>,
-    /// The highest position that an end has waited for.
+    /// The highest position that a revocation has waited for.
     wanted: watch::Sender<Position>,
-    /// No local answer of any node misses this position any more.
+    /// The highest position that the local checks of all nodes are guaranteed to see.
     everywhere: watch::Sender<Position>,
     answered_locally: AtomicU64,
     answered_by_round: AtomicU64,
     waits: Mutex<MemberWaits>,
 }
 
-/// The setting for local checks, and what it has done at this node since its start.
+/// The local check setting, and this node's statistics since startup.
 #[derive(Debug, Clone, Default)]
 pub struct LocalCheckStatus {
-    /// As far as this node has applied.
+    /// The setting that this node has applied.
     pub setting: LocalCheckSetting,
     /// Checks that this node has answered from its own rows.
     pub answered_locally: u64,
-    /// Checks that took a round although the setting covers them.
+    /// Checks that needed a read-index round although the setting covers them.
     pub answered_by_round: u64,
-    /// The members that ends have waited for.
+    /// The members that revocations have waited for.
     pub waits: MemberWaits,
 }
 
-/// Each wait counts for its slowest member. Simultaneous ends share a wait.
+/// Wait times of revocations, attributed to the slowest member. Concurrent revocations share a
+/// wait.
 #[derive(Debug, Clone, Default)]
 pub struct MemberWaits {
     /// The number and the total time of the waits for each member.
     pub by_member: BTreeMap<NodeId, (u64, Duration)>,
-    /// The member and the time of the latest one.
+    /// The slowest member and the duration of the latest wait.
     pub latest: Option<(NodeId, Duration)>,
 }
 
 impl LocalChecks {
-    /// The cluster's time may be ahead of a local point's. So what expires within this time of the
-    /// point must take a round.
+    /// Anything that expires within this margin needs a read-index round, because the cluster time
+    /// may be ahead of a local read point.
     pub const NEAR_END: DurationMs = DurationMs::from_secs(2);
 
     pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>) -> Arc<Self> {
@@ -90,16 +92,16 @@ impl LocalChecks {
         })
     }
 
-    /// Looks at the setting that this node has applied.
+    /// Calls `read` with the setting that this node has applied.
     pub fn setting<T>(&self, look: impl FnOnce(&LocalCheckSetting) -> T) -> T {
         look(&self.replica.progress().checks.borrow().setting)
     }
 
-    /// Returns a point at which this node may answer "active" now: about a record of this kind or,
-    /// without one, about an access token or a session.
+    /// Returns a read point if this node may now report "active" locally: for a record of `kind`,
+    /// or for an access token or session if `kind` is `None`.
     #[must_use]
     pub fn point(&self, kind: Option<&RecordKind>) -> Option<ReadPoint> {
-        // The round comes first, so that the setting and the members are at least as new as it is.
+        // Read the round first, so that the setting and the members are at least as new.
         let (sent, stamp) = (*self.round.lock())?;
         let age = self.replica.uptime().saturating_sub(sent);
         let may_answer = age < FRESH_FOR

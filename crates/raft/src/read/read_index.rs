@@ -19,25 +19,24 @@ use crate::types::leadership::{ConfirmedIndex, Leadership, LeadershipId, Role};
 use crate::types::node_health::Health;
 use crate::types::{Member, NodeId};
 
-/// Rounds under way at once in one data centre: the second is sent while the first is being
-/// answered.
+/// Number of concurrent rounds within one data centre: the second is sent while the first is in
+/// flight.
 const ROUNDS_MIN: usize = 2;
-/// A round without an answer is abandoned after this long, or after `election_max` if that is
-/// longer. Then another one is tried.
+/// Timeout of a round before it is retried. `election_max` applies if it is longer.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause after a failed round: leaders change in milliseconds, not microseconds.
+/// Backoff after a failed round: leaders change in milliseconds, not microseconds.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// The pause once rounds have failed for a second: this is no election.
+/// Backoff once rounds have failed for a second, which is longer than an election takes.
 const LONG_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A follower that has reached no majority lets the leader count for this long.
+/// After failing to reach a quorum, a follower lets the leader count the votes for this long.
 const UNCOUNTED_FOR: Duration = Duration::from_secs(5);
 
-/// Who counts the votes of a follower's round.
+/// The node that counts the votes for a follower's round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Counter {
     /// The follower, which saves a round trip.
     Reader,
-    /// The leader. Only this shows that it reaches a majority, and so can commit.
+    /// The leader, which also proves that it reaches a quorum and can commit.
     Leader,
 }
 
@@ -54,8 +53,8 @@ impl Reads {
         }
     }
 
-    /// Returns a read index for a follower. If that follower has `counted` the votes for this very
-    /// leadership, nobody is asked again.
+    /// Returns a read index for a follower. Skips the quorum check if the follower has `counted`
+    /// the votes for the current leadership.
     pub(crate) async fn index_for_follower(
         &self,
         counted: Option<LeadershipId>,
@@ -70,14 +69,15 @@ impl Reads {
         Ok(self.round(Counter::Leader, deadline).await?.index)
     }
 
-    /// The read index of this leader; `None` while it doesn't know the time. Otherwise tokens that
-    /// expired while there was no leader would look active.
+    /// Returns this leader's read index, or `None` while it doesn't know the cluster time. Without
+    /// that time, tokens that expired while there was no leader would look active.
     fn index_of(&self, leading: &LeaderState) -> Option<ConfirmedIndex> {
         let stamp = self.replica.stamp(Instant::now())?;
         Some(ConfirmedIndex { index: leading.index, term: leading.term(), stamp })
     }
 
-    /// The only voter needs no round, unless its log holds entries that it has not applied.
+    /// Confirms a read without a round if this node is the only voter and has applied its whole
+    /// log.
     fn confirmed_alone(&self) -> Option<ConfirmedRound> {
         if self.replica.has_other_voters() {
             return None;
@@ -112,7 +112,7 @@ impl Reads {
 
     /// Issues rounds for as long as the node runs.
     pub(crate) async fn run_rounds(&self) {
-        // Not as separate tasks: each might have to wake another thread.
+        // Poll the rounds in this task: separate tasks might each have to wake another thread.
         let mut rounds = FuturesUnordered::new();
         let mut last = Instant::now();
         loop {
@@ -188,7 +188,7 @@ impl Reads {
                 self.index_of(&self.confirm_leader(until).await?)
             }
             Role::Follower { leader, member } => {
-                // This reads the own vote, anew for each attempt.
+                // Each attempt must read this node's vote again.
                 let following = self.replica.following(*leader);
                 let can_count = self.uncounted.lock().is_none_or(|at| at.elapsed() > UNCOUNTED_FOR);
                 let counted = following.filter(|_| counter == Counter::Reader && can_count);
@@ -199,7 +199,7 @@ impl Reads {
         }
     }
 
-    /// Asks the leader for its index, and meanwhile counts the votes for this leadership, if any.
+    /// Requests the leader's read index, and concurrently counts the votes for `counted`, if set.
     async fn ask_leader(
         &self,
         leader: NodeId,
@@ -214,7 +214,7 @@ impl Reads {
         };
         let votes = async {
             let Some(leading) = &counted else { return Ok(()) };
-            // In time for a round of the leader's.
+            // Give up early enough to retry with a round that the leader counts.
             let until = until.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
             let upheld = tokio::time::timeout_at(until, self.is_upheld(leading)).await;
             if upheld != Ok(Some(true)) {
@@ -226,7 +226,7 @@ impl Reads {
         tokio::try_join!(index, votes).ok().map(|(index, ())| index)
     }
 
-    /// Notes that the round sent at `sent` was confirmed.
+    /// Records that the round sent at `sent` was confirmed.
     fn confirm(&self, sent: Instant) {
         let mut confirmed = self.confirmed.lock();
         *confirmed = (*confirmed).max(Some(sent));

@@ -1,7 +1,7 @@
 //! Reads that the leader answers for a member that can't keep up, and reports that all members pass
 //! on to operators.
 //!
-//! Such a member still has its connections, but lacks rows: its disk may be full, or it was away.
+//! Such a member still has its connections, but lacks rows: its disk may be full, or it was down.
 //! It knows the leader, so it forwards linearizable reads instead of letting them time out. This
 //! crate doesn't know their content: `jeton_server` encodes and decodes the bytes, and the
 //! receiving node passes them to its [`RelayHandler`](crate::RelayHandler).
@@ -16,8 +16,7 @@ use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::Role;
 
-/// Sends a read to the leader and returns its answer. `None`: the leader can't answer, or there
-/// is none.
+/// Relays a read to the leader. Returns `None` if there is no leader, or it can't serve the read.
 pub(crate) async fn ask_leader(replica: &Replica, read: Bytes, deadline: Instant) -> Option<Bytes> {
     let Role::Follower { leader, member } = replica.leadership().role else { return None };
     let answered = replica.peers().read(leader, &member, read, deadline).await;
@@ -25,7 +24,7 @@ pub(crate) async fn ask_leader(replica: &Replica, read: Bytes, deadline: Instant
     answered.ok().filter(|result| !result.is_empty())
 }
 
-/// Lets the leader run a call that may write. `None`: it has certainly not run it.
+/// Relays a call that may write to the leader. Returns `None` if it certainly did not run.
 pub(crate) async fn run_at_leader(
     replica: &Replica,
     call: Bytes,
@@ -39,8 +38,7 @@ pub(crate) async fn run_at_leader(
     }
 }
 
-/// Sends a read to all other members at once, and returns their answers. `None`: that member
-/// gave none.
+/// Sends a read to all other members concurrently. Returns each member's response, if any.
 pub(crate) async fn ask_others(
     replica: &Replica,
     read: Bytes,

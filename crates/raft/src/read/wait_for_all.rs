@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use super::Reads;
 use crate::types::{Member, NodeId};
 
-/// Pause before an unreachable member is asked again.
+/// Backoff before retrying an unreachable member.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 impl Reads {
-    /// Waits until every member has applied a position. Returns those that have not reported so in
-    /// time.
+    /// Waits until every member has applied `position`. Returns the members that did not confirm it
+    /// before the deadline.
     pub(crate) async fn wait_for_all(
         &self,
         position: Position,
@@ -29,7 +29,7 @@ impl Reads {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Waits until one member has applied a position. `false`: it has not said so in time.
+    /// Waits until one member has applied `position`. Returns whether it confirmed that in time.
     pub(super) async fn applied_at(
         &self,
         node: NodeId,

@@ -1,4 +1,4 @@
-//! How soon each member has lately answered the question for its vote. Reads ask the quickest.
+//! Tracks each member's response time for vote queries, so that reads can query the fastest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,37 +7,36 @@ use parking_lot::Mutex;
 
 use crate::types::NodeId;
 
-/// Upper limit of a member's recorded time. So a member that was away is tried again when the
-/// others are slow.
+/// Cap on a member's estimate, so that a member that was down is retried when the others are slow.
 const SLOWEST: Duration = Duration::from_secs(1);
 
-/// Recent answer times of the members.
+/// Recent response times of the members.
 #[derive(Default)]
 pub(crate) struct AnswerTimes(Mutex<BTreeMap<NodeId, Duration>>);
 
 impl AnswerTimes {
-    /// A member that was never asked counts as the quickest, so that its time becomes known.
+    /// Returns a member's estimated response time. It is zero at first, so that the member is
+    /// queried.
     pub(crate) fn of(&self, node: NodeId) -> Duration {
         self.0.lock().get(&node).copied().unwrap_or_default()
     }
 
-    /// Records an answer time. A single one changes little, since the member may just have been
-    /// busy.
+    /// Adds a sample to a member's moving average, which smooths out brief load spikes.
     pub(crate) fn answered(&self, node: NodeId, took: Duration) {
         let mut known = self.0.lock();
         let old = known.entry(node).or_insert(took);
         *old = (*old * 3 + took) / 4;
     }
 
-    /// Records that a member has not answered within this time.
+    /// Doubles the estimate of a member that has not responded within `waited`.
     pub(crate) fn silent(&self, node: NodeId, since: Duration) {
         let mut known = self.0.lock();
         let old = known.entry(node).or_default();
         *old = (*old).max(since).saturating_mul(2).min(SLOWEST);
     }
 
-    /// Records a regular measurement, and the `shortest` recent one. So a member that was silent
-    /// once is asked again, and none counts as silent before its answer could have arrived.
+    /// Clamps the estimate between the `shortest` recent round trip and the latest. So a member
+    /// that timed out is queried again, and none times out before its response could arrive.
     pub(super) fn measured(&self, node: NodeId, took: Duration, shortest: Duration) {
         let mut known = self.0.lock();
         let old = known.entry(node).or_insert(took);
@@ -53,7 +52,7 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// A member's time after it was silent for so long, and a measurement then took 120 ms.
+    /// Returns the estimate after a timeout of `silence`, followed by a round trip of 120 ms.
     fn after_silence(silence: Duration) -> Duration {
         let times = AnswerTimes::default();
         times.silent(2, silence);

@@ -1,7 +1,7 @@
-//! Which voters should lead: those with the highest priority, and of these the one at the centre.
+//! Ranks voters as leaders: first by priority, then by network latency.
 //!
 //! The *centre* is the leader under which calls at all voters take the least time. It doesn't
-//! depend on where the callers are, so the leadership has no reason to swing.
+//! depend on where the callers are, so the leadership has no reason to flap.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,31 +14,32 @@ use crate::config::PRIORITY_DEFAULT;
 use crate::peer::handler::Candidacy;
 use crate::types::NodeId;
 
-/// Smaller differences between the times of calls don't count.
+/// Latency differences below this threshold are ignored.
 const GAIN_MIN: Duration = Duration::from_millis(5);
 
-/// The voters that answer, and what they have reported of themselves.
+/// The reachable voters and their reported candidacies.
 pub(crate) struct Candidates {
-    /// `None`: the voter runs an older release.
+    /// Each voter's candidacy, or `None` if it runs an older release.
     reports: BTreeMap<NodeId, Option<Candidacy>>,
-    /// The number of all voters, also of those that don't answer.
+    /// The total number of voters, including unreachable voters.
     voters: usize,
 }
 
 impl Candidates {
-    /// The same without a voter that is gone, or is about to go.
+    /// Excludes a voter that is down or about to stop.
     pub(crate) fn without(mut self, node: NodeId) -> Self {
         self.reports.remove(&node);
         self
     }
 
-    /// Sorts voters, the best leader first. Voters in one data centre are equal.
+    /// Returns a sort key that puts the best leader first. Voters in one data centre have equal
+    /// latency.
     pub(crate) fn rank(&self, node: NodeId) -> impl Ord + use<> {
         let call = self.call_under(node).map(|call| call.as_micros() / GAIN_MIN.as_micros());
         (Reverse(self.priority(node)), call.unwrap_or(u128::MAX))
     }
 
-    /// The voters that serve, and would be clearly better leaders than this one.
+    /// Returns the ready voters that would be clearly better leaders than `leader`.
     pub(crate) fn better_than(&self, leader: NodeId) -> impl Iterator<Item = NodeId> {
         let ready = self.reports.iter().filter(|(_, it)| it.as_ref().is_some_and(|it| it.ready));
         ready.map(|(node, _)| *node).filter(move |node| {
@@ -53,7 +54,7 @@ impl Candidates {
         report.map_or(PRIORITY_DEFAULT, |report| report.priority)
     }
 
-    /// What the network adds to a call, on average over all voters, if this one leads.
+    /// Returns the network latency of a call under `leader`, averaged over all voters.
     fn call_under(&self, leader: NodeId) -> Option<Duration> {
         let trips = self.reports.keys().map(|node| self.between(leader, *node));
         let mut trips = trips.collect::<Option<Vec<Duration>>>()?;
@@ -75,8 +76,8 @@ impl Candidates {
 }
 
 impl Replica {
-    /// The voters as the leader knows them. All followers have this from its last answer, so they
-    /// agree on a successor.
+    /// Returns the leader's view of the voters. Followers take it from the leader's last response,
+    /// so they agree on a successor.
     pub(crate) fn candidates(&self) -> Candidates {
         let leadership = self.leadership();
         let mut reports = if leadership.leads() {

@@ -1,6 +1,6 @@
 //! Remembers that an operator has chosen the leader, so that the cluster doesn't undo that.
 //!
-//! The former leader notes the choice, and tells the new one in its reports.
+//! The former leader records the choice, and passes it to the new leader in its health reports.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::types::NodeId;
 use crate::types::leadership::Leadership;
 
-/// How long a choice holds, unless that leader's term ends before.
+/// How long an operator's choice is respected, unless the leader's term ends first.
 const HOLDS_FOR: Duration = Duration::from_secs(3_600);
 
 /// The leader and the term of the latest choice, and when this node learned of it.
@@ -18,19 +18,20 @@ const HOLDS_FOR: Duration = Duration::from_secs(3_600);
 pub(crate) struct ChosenLeader(Mutex<Option<(NodeId, u64, Instant)>>);
 
 impl ChosenLeader {
-    /// Notes an operator's choice.
+    /// Records an operator's choice.
     pub(crate) fn note(&self, leader: NodeId, term: u64) {
         *self.0.lock() = Some((leader, term, Instant::now()));
     }
 
-    /// The present term, if an operator has chosen its leader. `own` is this node.
+    /// Returns the current term if an operator has chosen its leader.
     pub(crate) fn term(&self, own: NodeId, now: &Leadership) -> Option<u64> {
         let (leader, term, at) = (*self.0.lock())?;
         let is_present = now.role.leader(own) == Some(leader) && now.term == term;
         (is_present && at.elapsed() < HOLDS_FOR).then_some(term)
     }
 
-    /// As leader, notes that a member reports the choice of a term. Repeats don't prolong it.
+    /// Records a member's report that an operator chose this node for `term`. Repeated reports
+    /// don't extend the TTL.
     pub(crate) fn note_report(&self, own: NodeId, now: &Leadership, term: u64) {
         let is_known = self.0.lock().is_some_and(|(_, known, _)| known >= term);
         if term == now.term && !is_known {

@@ -59,7 +59,8 @@ impl ReportedDigests {
 }
 
 impl Replica {
-    /// Notes a member's digests. Returns those that a majority shares, and a disputed position.
+    /// Records a member's digests. Returns the digests that a majority shares, and any disputed
+    /// position.
     pub(crate) fn note_digests(
         &self,
         report: &HealthReport,
@@ -102,7 +103,7 @@ mod tests {
     fn a_minority_is_found_out_and_a_majority_is_not() {
         let mut book = ReportedDigests::default();
         book.note(1, &[(Position(10), A)]);
-        assert!(book.agreed(&three()).is_empty(), "one voter is no majority");
+        assert!(book.agreed(&three()).is_empty(), "one voter is not a majority");
         book.note(2, &[(Position(10), A)]);
         book.note(3, &[(Position(10), B)]);
         let agreed = book.agreed(&three());

@@ -1,8 +1,8 @@
-//! The round trips to the other members, and the pace that follows from them.
+//! Measures round-trip times to the other members, and derives pipelining windows from them.
 //!
-//! Work that waits for the network must not wait for earlier work, too. So the more distant the
-//! others are, the more batches, rounds and steps may be under way at once. Safety never
-//! depends on these measurements.
+//! A request that waits for the network should not also queue behind earlier requests. So the
+//! longer the round trip, the more batches, rounds and steps may be in flight. Safety never depends
+//! on these measurements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,48 +17,48 @@ use crate::peer::handler::RoundTrip;
 use crate::types::leadership::{Leadership, is_majority};
 use crate::types::{Member, NodeId};
 
-/// A shorter round trip than this doesn't leave a data centre.
+/// A member with a shorter round trip is assumed to be in the same data centre.
 pub(crate) const FAR: Duration = Duration::from_millis(6);
-/// How often a node measures.
+/// Interval between round-trip measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
-/// The shortest of this many round trips counts: the others have also waited for a processor.
+/// Number of samples kept. Their minimum is used, since the others include scheduling delays.
 const SAMPLES_MAX: usize = 30;
-/// Fewer say nothing, since the first ones include making the connection.
+/// Number of samples required, since the first samples include connection setup.
 const SAMPLES_MIN: usize = 3;
-/// The shortest time between two pieces of work that begin while earlier ones wait.
+/// Minimum interval between pipelined requests.
 pub(crate) const APART_MIN: Duration = Duration::from_millis(2);
-/// The most that is under way at once because of distance.
+/// Maximum number of pipelined requests per round trip.
 const UNDER_WAY_MAX: u32 = 64;
 
-/// What this node has measured.
+/// The measured round-trip times from this node to the other members.
 #[derive(Default)]
 pub(crate) struct Distances {
     samples: Mutex<BTreeMap<NodeId, VecDeque<Duration>>>,
-    /// See [`Self::of_calls`].
+    /// See [`Self::call_latency`].
     of_calls_micros: AtomicU32,
 }
 
-/// How much work may wait for the network at once.
+/// Limits and paces the requests in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Window {
-    /// So many pieces may always begin.
+    /// The number of requests that may be in flight without pacing.
     least: usize,
-    /// So many fill a round trip.
+    /// The maximum number of requests in flight, which fills one round trip.
     pub(crate) most: usize,
-    /// The time between two pieces beyond the least.
+    /// The interval between paced requests.
     pub(crate) apart: Duration,
 }
 
 impl Window {
     fn of(round_trip: Duration, least: usize) -> Self {
         let apart = APART_MIN.max(round_trip / UNDER_WAY_MAX);
-        // One more, since the work also takes time at both ends.
+        // Add one for the processing time at both ends.
         let filling = (round_trip.as_micros() / apart.as_micros()) as usize + 1;
         Self { least, most: if round_trip < FAR { least } else { filling.max(least) }, apart }
     }
 
-    /// Waits until one more piece may begin, if the last one began at `last`. Never returns while
-    /// the window is full.
+    /// Waits until another request may start, given that the previous one started at `last`. Never
+    /// returns if the window is full.
     pub(crate) async fn room(self, under_way: usize, last: Instant) {
         if under_way >= self.most {
             std::future::pending::<()>().await;
@@ -85,18 +85,18 @@ impl Distances {
         samples.iter().filter_map(known).collect()
     }
 
-    /// What the network adds to a call at this node: the round trip to the leader, or to the
-    /// nearest majority if that is longer.
+    /// Returns the network latency of a call at this node: the round trip to the leader, or to the
+    /// nearest quorum if that is longer.
     pub(crate) fn of_calls(&self) -> Duration {
         Duration::from_micros(self.of_calls_micros.load(Ordering::Relaxed).into())
     }
 
-    /// The window for work of which `least` pieces may always be under way.
+    /// Returns a pipelining window that always allows `unpaced` requests in flight.
     pub(crate) fn window(&self, least: usize) -> Window {
         Window::of(self.of_calls(), least)
     }
 
-    /// Notes a round trip. Returns the shortest, if there are enough of them.
+    /// Records a round trip. Returns the minimum once there are enough samples.
     fn note(&self, node: NodeId, took: Duration) -> Option<Duration> {
         let mut all = self.samples.lock();
         let samples = all.entry(node).or_default();
@@ -105,7 +105,7 @@ impl Distances {
         shortest(samples)
     }
 
-    /// Works out [`Self::of_calls`] from the members that answer.
+    /// Recomputes [`Self::call_latency`] from the reachable members.
     fn sum_up(&self, own: NodeId, leadership: &Leadership, answering: BTreeSet<NodeId>) {
         self.samples.lock().retain(|node, _| leadership.has_member(*node));
         let mut trips: BTreeMap<NodeId, Duration> =
@@ -145,7 +145,7 @@ impl Replica {
         }
     }
 
-    /// Returns the member if it answers.
+    /// Measures the round trip to a member. Returns its id if it responds.
     async fn measure(&self, node: NodeId, member: &Member, until: Instant) -> Option<NodeId> {
         loop {
             let took = self.peers.round_trip(node, member, until).await?;

@@ -15,11 +15,10 @@ use crate::peer::handler::{ClusterHealth, HealthReport};
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
 
-/// A member counts as reachable for this long after its last sign of life. The leader's information
-/// is valid for as long.
+/// How long a member counts as reachable after its last contact, and how long reports stay valid.
 const FRESH: Duration = Duration::from_secs(3);
 
-/// The last signs of life and the last reports of the members.
+/// The last contact time and the last health report of each member.
 pub(crate) struct Liveness {
     /// When this node started.
     began: Instant,
@@ -28,17 +27,18 @@ pub(crate) struct Liveness {
 
 #[derive(Default)]
 struct Inner {
-    /// Last sign of life of each member, seen by this node or reported by a leader.
+    /// Last contact with each member, seen by this node or reported by a leader.
     last_seen: BTreeMap<NodeId, Instant>,
     /// Last report of each member to this node, and its time.
     said: BTreeMap<NodeId, (Instant, HealthReport)>,
-    /// Since when each node has been a member, as far as this node knows.
+    /// When this node first saw each member in the membership.
     known: BTreeMap<NodeId, Instant>,
-    /// When a leader answered last. A leader of an older release sends no information.
+    /// When a leader last responded, even a leader of an older release that sends no cluster
+    /// health.
     answered: Option<Instant>,
     /// The last information from a leader, and its time.
     leader_report: Option<(Instant, ClusterHealth)>,
-    /// This node has taken its leader for gone, and has contact with it again.
+    /// Whether the leader is reachable again after this node considered it down.
     leader_is_back: bool,
 }
 
@@ -54,12 +54,12 @@ impl Liveness {
         self.began.elapsed()
     }
 
-    /// Notes a sign of life of a member.
+    /// Records contact with a member.
     pub(crate) fn note_contact(&self, node: NodeId, now: Instant) {
         self.inner.lock().last_seen.insert(node, now);
     }
 
-    /// Notes a member's report to this node as leader.
+    /// Records a health report that this node received as leader.
     pub(crate) fn note(&self, report: HealthReport, now: Instant) {
         let mut inner = self.inner.lock();
         inner.last_seen.insert(report.node, now);
@@ -92,14 +92,14 @@ impl Liveness {
         self.recent_reports(Instant::now(), |report| report.disk_full).remove(&node)
     }
 
-    /// Troubles that members have recently reported of themselves to this node.
+    /// Returns the problems in the members' recent health reports.
     pub(crate) fn troubles(&self) -> Vec<(NodeId, Trouble)> {
         let said =
             self.recent_reports(Instant::now(), |report| report.troubles.clone()).into_iter();
         said.flat_map(|(node, all)| all.into_iter().map(move |it| (node, it))).collect()
     }
 
-    /// Notes a leader's answer. `cluster` is `None` if the leader runs an older release.
+    /// Records a leader's response. `cluster` is `None` if the leader runs an older release.
     pub(crate) fn note_leader(&self, leader: NodeId, cluster: Option<ClusterHealth>, now: Instant) {
         let mut inner = self.inner.lock();
         inner.last_seen.insert(leader, now);
@@ -113,7 +113,7 @@ impl Liveness {
         inner.leader_report = Some((now, cluster));
     }
 
-    /// Whether this node has taken its leader for gone, and has contact with it again.
+    /// Returns whether the leader is reachable again after this node considered it down.
     pub(crate) fn leader_is_back(&self) -> bool {
         self.inner.lock().leader_is_back
     }
@@ -122,7 +122,7 @@ impl Liveness {
         self.inner.lock().leader_is_back = is_back;
     }
 
-    /// Time since a leader answered.
+    /// Returns the time since a leader last responded.
     pub(crate) fn answered_ago(&self) -> Option<Duration> {
         self.inner.lock().answered.map(|at| at.elapsed())
     }
@@ -147,7 +147,7 @@ impl Liveness {
         }
     }
 
-    /// Whether a member is reachable, if this node can know it. Second, for how long it has been
+    /// Returns whether a member is reachable, if known, and how long an unreachable member has been
     /// silent.
     pub(crate) fn reachability(
         &self,

@@ -4,13 +4,13 @@
 //!  follower ── command ──► leader ── entry, then promise ──► follower: syncs, applies, replies
 //! ```
 //!
-//! The leader *promises* an entry to a voter when those that have synced it would be a quorum with
-//! that voter. Once the voter has synced it, too, the entry is committed by Raft's own rule. The
-//! follower then tells its own openraft so, in an append that it makes up. Three rules keep that
-//! safe:
+//! The leader *promises* an entry to a voter when that voter would complete a quorum with the
+//! voters that have fsynced the entry. Once the voter has fsynced it, too, the entry is committed
+//! by Raft's own rule. The follower then informs its local openraft with a synthetic append. Three
+//! rules keep this safe:
 //!
 //! 1. The leader promises only entries that it has made, and nothing while the members change.
-//! 2. It notes a promise before it sends it, and reads wait for everything that was promised.
+//! 2. It records a promise before it sends it, and reads wait for everything that was promised.
 //! 3. The follower counts only what it has synced under that leader's vote. openraft obeys the
 //!    commit index of any append, so it would not notice a mistake.
 //!
@@ -33,16 +33,16 @@ use super::distances::FAR;
 use crate::types::leadership::{Role, is_majority};
 use crate::types::{AppendRequest, LogId, Member, NodeId, TypeConfig, Vote};
 
-/// A voter that lacks more entries gets no promise: reads might have to wait until it catches up.
+/// A voter that lags by more entries gets no promise, since reads might have to wait for it.
 const LAG_MAX: u64 = 256;
-/// Pause before a follower asks again for promises, or checks again whether it needs them.
+/// Interval at which a follower resubscribes to promises, or rechecks whether it needs them.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// What this node has promised as leader.
+/// The commit promises that this node has made as leader.
 #[derive(Default)]
 pub(crate) struct Promises {
     newest: Mutex<Option<LogId>>,
-    /// Each follower that listens holds a clone.
+    /// Counts the subscribed followers, each of which holds a clone.
     listeners: Arc<()>,
 }
 
@@ -74,7 +74,7 @@ fn promisable(now: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
     if *now.membership_config.log_id() > now.local_committed || !voters.contains(&node) {
         return None;
     }
-    // The leader's own entry here is the one that it has synced.
+    // For the leader itself, this map holds the last fsynced entry.
     let synced = now.replication.as_ref()?;
     let makes_quorum = |entry: &LogId| {
         let has = synced.iter().filter(|(_, last)| **last >= Some(*entry)).map(|(node, _)| *node);
@@ -88,7 +88,7 @@ fn promisable(now: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
 }
 
 impl Replica {
-    /// The promises to a follower, for as long as this node leads.
+    /// Streams commit promises to a follower for as long as this node leads.
     pub(crate) fn promises_to(self: &Arc<Self>, node: NodeId) -> BoxStream<'static, LogId> {
         let listening = Arc::clone(&self.promises.listeners);
         let begin = (Arc::clone(self), self.raft.metrics(), None, listening);
@@ -102,7 +102,8 @@ impl Replica {
                         }
                         promisable(&now, node).filter(|next| Some(*next) > last)
                     };
-                    // Reads would wait for a voter that is silent, or has no room for the entry.
+                    // Promise nothing to a voter that is unresponsive or out of disk space: reads
+                    // would wait for it.
                     if let Some(next) =
                         next.filter(|_| replica.liveness.disk_full(node) == Some(false))
                     {
@@ -147,12 +148,12 @@ impl Replica {
         }
     }
 
-    /// Commits promised entries as they reach the disk, until the promises or consensus end.
+    /// Commits promised entries once they are fsynced, until the stream ends or Raft stops.
     async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
         let mut log = self.raft.watch_log_progress();
         let mut promised = promises.next().await?;
         let mut committed = None;
-        // openraft answers an append only after its next sync, which nothing here needs.
+        // Don't wait for the appends: openraft responds only after its next fsync.
         let mut appends = FuturesUnordered::new();
         loop {
             let vote = Vote { leader_id: *promised.committed_leader_id(), committed: true };
@@ -184,7 +185,8 @@ mod tests {
     use super::*;
     use crate::types::{RaftMembership, StoredMembership, log_id, vote};
 
-    /// Node 1 leads in term 2, from entry 10 on. The voters have synced these entries.
+    /// Returns the metrics of node 1, which leads in term 2 from entry 10 on. `synced` holds each
+    /// voter's last fsynced index.
     fn leading(
         synced: &[u64],
         configs: Vec<BTreeSet<NodeId>>,

@@ -1,14 +1,14 @@
-//! Finds out which members follow the leader at this moment, and whether they are enough for a step
-//! that can't be undone.
+//! Determines which members currently follow the leader, and whether they form a quorum for an
+//! irreversible step.
 //!
-//! openraft notes for each answer when its request was sent, but that is not reliable here: a
-//! request without entries counts as answered as soon as the one before it is. A leader that was
-//! paused while another one was elected would take old answers for new ones, and read outdated
-//! data. So this module asks the members anew each time.
+//! openraft records the send time of each acknowledged request, but that is unreliable here: an
+//! empty append counts as acknowledged as soon as the previous append is. A leader that was paused
+//! during an election would mistake old responses for new ones, and read stale data. So this module
+//! queries the members each time.
 //!
-//! A member that is asked votes for no other node for a while. So a leader that lost its quorum
-//! must not ask. openraft's heartbeats, which then stop for long enough for an election, show when
-//! it has a quorum again.
+//! A queried member refuses to vote for other nodes for a while, so a leader that has lost its
+//! quorum must not send queries. openraft's heartbeats, which then pause long enough for an
+//! election, show when the leader has regained its quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,12 +27,12 @@ use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::{Leadership, LeadershipId, is_majority};
 use crate::types::{Member, NodeId, StoredMembership, TypeConfig, Vote};
 
-/// Requests under way to one member at once: the second is sent while the first is being answered.
+/// Maximum number of concurrent leadership queries to one member.
 const QUESTIONS_MAX: usize = 2;
-/// Pause before a member is asked again after a failed request.
+/// Backoff after a failed leadership query.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The requests under way, by member.
+/// Limits the leadership queries in flight to each member.
 #[derive(Default)]
 pub(crate) struct Questions(Mutex<BTreeMap<NodeId, Arc<Semaphore>>>);
 
@@ -43,7 +43,7 @@ impl Questions {
     }
 }
 
-/// A leadership, when a node begins to ask whether it lasts.
+/// A snapshot of a leader's state, taken before its leadership is confirmed.
 pub(crate) struct LeaderState {
     pub(crate) vote: Vote,
     pub(crate) membership: Arc<StoredMembership>,
@@ -86,8 +86,8 @@ impl LeaderState {
         self.voters().iter().any(|voters| voters.contains(&node))
     }
 
-    /// Whether the nodes that count are a majority of the voters; while the voters change, a
-    /// majority of both sets.
+    /// Returns whether the nodes that satisfy `counts` are a majority of the voters. During joint
+    /// consensus, they must be a majority of both sets.
     pub(crate) fn is_quorum(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
         self.voters().iter().all(|voters| is_majority(voters, &counts))
     }
@@ -100,8 +100,8 @@ impl Replica {
         membership.membership().get_joint_config().iter().flatten().any(|node| *node != self.id())
     }
 
-    /// The state of this leadership, without waking the thread of consensus. `None` unless this
-    /// node leads and has applied its whole log. So the membership is the applied one, too.
+    /// Returns the leader state without waking the Raft task. Returns `None` unless this node leads
+    /// and has applied its whole log, so that the applied membership is current.
     pub(crate) fn leading_at_rest(&self) -> Option<LeaderState> {
         let vote = self.log_store.held_vote()?;
         let leads = {
@@ -111,22 +111,23 @@ impl Replica {
         if !leads || !vote.is_committed() || vote.leader_id().node_id != self.id() {
             return None;
         }
-        // The order matters: a committed entry was in the log before.
+        // Read the log before the applied index: an entry is in the log before it is committed.
         let last = self.log.state().last?;
         let index = self.applied_now();
         let membership = Arc::clone(&self.progress.membership.lock());
         (index >= last).then_some(LeaderState { vote, membership, index, elected: None })
     }
 
-    /// The state of this leadership; `None` if this node does not lead.
+    /// Returns the leader state, or `None` if this node is not the leader.
     pub(crate) async fn leading(&self) -> Option<LeaderState> {
         let mut leading = self.raft.with_raft_state(LeaderState::of).await.ok()??;
-        // A follower may have acknowledged what it was promised.
+        // A follower may already have acknowledged a promised entry to its caller.
         leading.index = leading.index.max(self.promises.index(&leading.vote).unwrap_or(0));
         Some(leading)
     }
 
-    /// The leadership of another node, as this one has it on disk. `None` if it has voted since.
+    /// Returns the state of `leader` from this node's persisted vote, or `None` if it has voted
+    /// since.
     pub(crate) fn following(&self, leader: NodeId) -> Option<LeaderState> {
         let vote = self.log_store.held_vote()?;
         let membership = Arc::clone(&self.progress.membership.lock());
@@ -134,23 +135,23 @@ impl Replica {
         follows.then_some(LeaderState { vote, membership, index: 0, elected: None })
     }
 
-    /// Whether a majority of these voters has acknowledged this leader within that time.
+    /// Returns whether a quorum of `voters` has acknowledged this leader within `max_age`.
     pub(crate) fn has_quorum(&self, voters: &[BTreeSet<NodeId>], within: Duration) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
         voters.iter().flatten().all(|voter| *voter == self.id())
             || acked.is_some_and(|acked| acked.elapsed() < within)
     }
 
-    /// Whether a majority has followed this leader recently, so that its promises may still be
-    /// valid.
+    /// Returns whether a quorum has followed this leader recently enough that its lease may still
+    /// be valid.
     pub(crate) fn has_lease(&self, leading: &LeaderState) -> bool {
         let lasting = self.config.timers.election_max;
         self.has_quorum(leading.voters(), lasting)
             || leading.elected.is_some_and(|elected| elected < lasting)
     }
 
-    /// Returns the members that answer requests sent from now on, this node included. Waits until
-    /// they are `enough`, but no longer than `patience`.
+    /// Returns the members that respond to new requests, including this node. Waits until `enough`
+    /// is satisfied or `timeout` elapses.
     pub(crate) async fn answering(
         &self,
         patience: Duration,
@@ -169,7 +170,7 @@ impl Replica {
         BTreeSet::from([self.id()])
     }
 
-    /// Returns the `asked` members that follow this leader, this node included.
+    /// Queries the members selected by `should_query`. Returns this node and those that follow it.
     pub(crate) async fn followers(
         &self,
         leading: &LeaderState,
@@ -199,9 +200,8 @@ impl Replica {
         followers
     }
 
-    /// Refuses a change after which `then` would be the voters, if too few of them answer. Such a
-    /// change would stop the cluster as soon as it is in the leader's log. It could not be
-    /// reverted, since that would need the same majority.
+    /// Refuses a change to `new_voters` if too few of them respond. Such a change would stop the
+    /// cluster as soon as it is in the leader's log, and reverting it would need the same quorum.
     pub(crate) async fn check_quorum(
         &self,
         now: &Leadership,
@@ -213,7 +213,7 @@ impl Replica {
         let can_write = |answering: &BTreeSet<NodeId>| {
             now.configs.iter().chain([then]).all(|voters| has_majority(voters, answering))
         };
-        // There is no hurry: a busy voter must not be mistaken for an unreachable one.
+        // Use a long timeout, so that a busy voter isn't mistaken for unreachable.
         let answering = self.answering(self.config.timers.election_max * 2, can_write).await;
         if can_write(&answering) {
             return Ok(());
@@ -226,7 +226,7 @@ impl Replica {
     }
 }
 
-/// Asks one member whether it follows the leader of a vote.
+/// A query to one member about whether it follows the leader of `vote`.
 struct Question {
     peers: Arc<Peers>,
     under_way: Arc<Semaphore>,
@@ -236,9 +236,9 @@ struct Question {
 }
 
 impl Question {
-    /// Repeats the request until it is answered, or the receiver is gone. A request that was sent
-    /// is always awaited: each one that is cancelled costs the connection a reset, and many resets
-    /// end it.
+    /// Retries the query until it gets a response or the receiver is dropped. Never cancels a
+    /// request in flight: each cancellation resets a stream, and too many resets close the
+    /// connection.
     async fn ask(self, sender: mpsc::UnboundedSender<NodeId>) {
         let (node, member) = &self.to;
         loop {
@@ -251,7 +251,7 @@ impl Question {
             drop(turn);
             match answer {
                 Ok(true) => {
-                    // The receiver may already have enough answers.
+                    // The receiver may already have enough responses.
                     let _ = sender.send(*node);
                     return;
                 }

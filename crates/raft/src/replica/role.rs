@@ -32,7 +32,7 @@ impl Replica {
         self.leads() && self.not_serving().is_none()
     }
 
-    /// The error for an operator who treats this node as the leader.
+    /// Returns the error for an admin request that needs the leader.
     pub(crate) fn not_leader(&self) -> MembersError {
         let leader = self.leadership().role.not_leader().leader;
         MembersError::not_leader(leader.map(|(_, member)| member))

@@ -12,7 +12,7 @@ use crate::peer::{Connector, TcpConnector};
 use crate::store::state_machine::EventSink;
 use crate::time::clock::{Clock, SystemClock};
 
-/// Connections that a simulation accepts.
+/// The incoming peer connections of a simulated node.
 pub type Incoming = mpsc::Receiver<std::io::Result<Accepted>>;
 
 /// The interfaces to the outside world, replaced in tests and simulation.
@@ -29,7 +29,7 @@ pub struct Seams {
     pub peer_connections: Option<Incoming>,
     /// Makes connections to peers, unless they speak TLS.
     pub connector: Arc<dyn Connector>,
-    /// TLS for both directions between peers, if they speak it.
+    /// The TLS configuration for incoming and outgoing peer connections, if TLS is enabled.
     pub tls: Option<Arc<Port>>,
     /// Resolves the names in `join`.
     pub resolver: Arc<dyn Resolver>,

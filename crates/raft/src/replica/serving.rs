@@ -17,7 +17,7 @@ impl Replica {
         self.health.subscribe()
     }
 
-    /// Why this node must not serve; `None` if it may.
+    /// Returns the reason why this node must not serve, or `None` if it may.
     pub(crate) fn not_serving(&self) -> Option<Arc<str>> {
         match &*self.health.borrow() {
             Health::Serving | Health::ClockSkewed { .. } | Health::Stopping => None,
@@ -27,7 +27,7 @@ impl Replica {
         }
     }
 
-    /// Notes that this node stops in an orderly way.
+    /// Marks this node as shutting down gracefully.
     pub(crate) fn begin_to_stop(&self) {
         self.health.send_replace(Health::Stopping);
     }
@@ -37,7 +37,7 @@ impl Replica {
         self.health.send_replace(Health::Failed(why.into()));
     }
 
-    /// Fails, unless this node is stopping or has failed for another reason.
+    /// Marks this node as failed, unless it is stopping or has already failed.
     pub(super) fn note_consensus_stopped(&self, why: &str) {
         self.health.send_if_modified(|health| {
             let failed = !matches!(health, Health::Stopping | Health::Failed(_));
@@ -49,7 +49,8 @@ impl Replica {
         });
     }
 
-    /// Notes how far this node's clock is from the voters' median. If too far, it may not lead.
+    /// Records this node's clock skew from the voters' median. A node with excessive skew may not
+    /// lead.
     pub(crate) fn note_clock_skew(&self, skew_ms: i64) {
         let skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
         self.health.send_if_modified(|health| {

@@ -1,10 +1,10 @@
-//! What the applied entries say about local checks.
+//! The applied state that local checks depend on.
 
 use jeton_core::local_checks::LocalCheckSetting;
 use tokio::time::Instant;
 
-/// The setting, and the changes that other nodes may not have applied yet. A start or a new base
-/// file counts as both changes, because it hides when they happened.
+/// The local check setting, and the times of changes that other nodes may not have applied yet. A
+/// restart or a snapshot install counts as both changes, because their real times are unknown.
 #[derive(Default)]
 pub(crate) struct AppliedChecks {
     pub(crate) setting: LocalCheckSetting,

@@ -1,20 +1,20 @@
-//! Notes in `<data>/APPLIED` how far this node has ever applied its log. A crash sets the state
-//! back to its last checkpoint, but callers have received the replies of later entries. So an
-//! operator must not [skip](super::skipped_commands) their commands by mistake.
+//! Records in `<data>/APPLIED` the highest index that this node has ever applied. A crash resets
+//! the state to its last checkpoint, but callers have received the replies of later entries. The
+//! file keeps an operator from [skipping](super::skipped_commands) their commands by mistake.
 //!
-//! A serving node never waits for this file: another thread writes it, a little later and without
-//! a sync. Such a note *lags*. It is *exact* while a command is named in the node's log, and after
-//! a clean stop. A replay of the log keeps it as it was: until the replay ends, a note that lagged
-//! may still lack entries that the run before has answered. If such a replay names a command,
-//! the note records its entry, and only the commands of that entry may be skipped.
+//! A serving node never waits for this file: another thread writes it slightly later, without
+//! fsync. The record is then *inexact*. It is *exact* while a command is logged as a suspect, and
+//! after a clean shutdown. A log replay preserves this: until the replay ends, an inexact record
+//! may still lack entries that the previous run has acknowledged. If such a replay logs a suspect,
+//! the file records its entry, and only the commands of that entry may be skipped.
 //!
 //! | a crash | leaves |
 //! |---|---|
-//! | while the note is exact | that note; after a power cut, perhaps an earlier one |
-//! | while it lags | a note that says so: that change is synced before the next reply |
+//! | while the record is exact | that record; after a power cut, perhaps an earlier one |
+//! | while it is inexact | a record marked inexact: the mark is fsynced before the next reply |
 //!
-//! A damaged file counts as a note that lags. Older releases neither write nor read the file, so a
-//! missing one counts so only until the first start. It contains only numbers, and is never
+//! A damaged file counts as inexact. Older releases neither write nor read the file, so a missing
+//! file counts as inexact only until the first start. The file contains only numbers, and is never
 //! encrypted.
 
 use std::sync::Arc;
@@ -28,14 +28,14 @@ use parking_lot::Mutex;
 const APPLIED: &str = "APPLIED";
 const VERSION: u8 = 1;
 
-/// The content of the file.
+/// The content of the `APPLIED` file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct AppliedIndex {
-    /// The node has applied the entries up to this one.
+    /// The highest index that is known to have been applied.
     pub(crate) index: u64,
-    /// Whether its last run has applied no later entry.
+    /// Whether the node's last run certainly applied no later entry.
     pub(crate) is_exact: bool,
-    /// The entry at which a replay has stopped while the note lagged, or 0.
+    /// The index at which a replay stopped while the record was inexact, or 0.
     pub(crate) stopped_at: u64,
 }
 
@@ -62,14 +62,14 @@ impl AppliedIndex {
     }
 }
 
-/// Writes the file. A failed write stops nothing, because a node must run on a full disk.
+/// Writes the `APPLIED` file. Ignores write errors, because a node must run on a full disk.
 pub(crate) struct AppliedNote {
     index: AtomicU64,
     is_exact: AtomicBool,
     stopped_at: AtomicU64,
-    /// Whether this start has found a note that lags.
+    /// Whether the record was inexact at startup.
     has_lagged: bool,
-    /// The file, with its content. `None`: it can't be opened, or the node has stopped.
+    /// The file and its current content. `None` if it can't be opened, or the node has stopped.
     file: Mutex<Option<(Arc<dyn DiskFile>, AppliedIndex)>>,
 }
 
@@ -97,7 +97,8 @@ impl AppliedNote {
         note
     }
 
-    /// Notes an entry before its replies leave. Waits for the disk only if the note permits a skip.
+    /// Records an entry before its replies are sent. Blocks on disk only if the file permits a
+    /// skip.
     pub(crate) fn advance(&self, index: u64, is_replaying: bool) {
         self.index.fetch_max(index, Ordering::AcqRel);
         if (1..=index).contains(&self.stopped_at.load(Ordering::Acquire)) {
@@ -110,7 +111,7 @@ impl AppliedNote {
         }
     }
 
-    /// Notes that a command of the entry at `index` may stop the node.
+    /// Records that a command of the entry at `index` may stop the node.
     pub(crate) fn stop_at(&self, index: u64, is_replaying: bool) {
         if is_replaying && self.has_lagged {
             self.stopped_at.store(index, Ordering::Release);
@@ -120,13 +121,13 @@ impl AppliedNote {
         }
     }
 
-    /// Makes the note exact until the next entry has been applied.
+    /// Marks the record as exact until the next entry is applied.
     fn make_exact(&self) {
         self.is_exact.store(true, Ordering::Release);
         self.write();
     }
 
-    /// Writes the last note of a node that sends no more replies.
+    /// Writes the final record. The node must send no more replies.
     pub(crate) fn close(&self, is_replaying: bool) {
         if is_replaying {
             self.write();
@@ -185,7 +186,7 @@ mod tests {
 
         let replay = AppliedNote::open(&dir, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was answered, but not noted");
-        // A harmless command is named, and applied.
+        // A harmless command is logged as a suspect, and then applied.
         replay.stop_at(4, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "a crash now must not expose entry 10");
         replay.advance(4, true);
@@ -195,7 +196,7 @@ mod tests {
             AppliedIndex { index: 9, is_exact: false, stopped_at: 0 }
         );
 
-        // Once a command has stopped the node, further starts keep that knowledge.
+        // Later starts preserve the index of the command that stopped the node.
         AppliedNote::open(&dir, true).stop_at(11, true);
         AppliedNote::open(&dir, true).advance(4, true);
         assert_eq!(

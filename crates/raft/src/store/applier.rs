@@ -1,4 +1,4 @@
-//! Applies entries, one after the other, and publishes what came of them: rows first, then replies.
+//! Applies entries in order, and publishes their results: first the rows, then the replies.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,18 +29,19 @@ use crate::time::work::timed_work;
 use crate::types::encoding::encode_membership;
 use crate::types::{Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};
 
-/// Commands of an entry that counts as short, and its bytes.
+/// Maximum number of commands in a short entry, which the Raft task applies inline.
 const SHORT_COMMANDS: usize = 4;
 const SHORT_BYTES: usize = 4 * 1024;
-/// Entries that the applying thread gets after one that had to wait: others will, too.
+/// Number of entries that go to the apply thread after an inline apply was aborted, since they are
+/// likely to block, too.
 const LONG_ENTRIES: u32 = 64;
-/// Digests remembered, by position.
+/// Number of recent state digests to keep.
 const DIGESTS_MAX: usize = 64;
 
 /// Entries to apply, with the callers that wait for their replies.
 pub(crate) type Chunk = VecDeque<EntryResponder<TypeConfig>>;
 
-/// Work for the applying thread.
+/// A job for the apply thread.
 pub(crate) enum Job {
     Apply(Chunk, oneshot::Sender<io::Result<()>>),
     Install(SnapshotFile, oneshot::Sender<io::Result<()>>),
@@ -57,11 +58,12 @@ pub(crate) struct Applier {
     state: State,
     progress: Arc<Progress>,
     events: Option<Arc<dyn EventSink>>,
-    /// The last entry in the log before this start. An entry that replaced it is newer.
+    /// The last log entry at startup. Events up to it count as reported; an entry that replaces it
+    /// has a higher id.
     reported: Option<LogId>,
-    /// A short entry was given up: the fields above are ahead of the state.
+    /// Whether an inline apply was aborted, which leaves the fields above ahead of the state.
     is_ahead: bool,
-    /// Entries that are not tried as short ones.
+    /// The number of upcoming entries that must not be applied inline.
     long: u32,
     /// `None` in offline tools and simulations.
     watch: Option<Arc<ApplyWatch>>,
@@ -77,7 +79,7 @@ pub(crate) fn replay(
 }
 
 impl Applier {
-    /// Continues from the state's marker.
+    /// Creates an applier that resumes at the state's marker.
     pub(crate) fn over(
         state: State,
         progress: Arc<Progress>,
@@ -102,8 +104,8 @@ impl Applier {
         Ok(applier)
     }
 
-    /// The same, with a watch over its commands. No entry of the replay counts as short, since only
-    /// the applying thread is watched.
+    /// Attaches a watchdog. Replayed entries are then never applied inline, since only the apply
+    /// thread is monitored.
     pub(crate) fn watched_by(self, watch: Option<Arc<ApplyWatch>>) -> Self {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
         let replayed = index(self.reported).saturating_sub(index(self.applied));
@@ -113,7 +115,7 @@ impl Applier {
 
     pub(crate) fn work(&mut self, job: Job) {
         let ready = if std::mem::take(&mut self.is_ahead) { self.restore() } else { Ok(()) };
-        // A caller that no longer waits is shutting down, so its answer can be dropped.
+        // A caller that no longer waits is shutting down, so its result can be dropped.
         match job {
             Job::Apply(chunk, done) => {
                 let _ = done.send(ready.and_then(|()| self.apply_chunk(chunk)));
@@ -154,7 +156,7 @@ impl Applier {
         *self.progress.membership.lock() = Arc::new(self.membership.clone());
     }
 
-    /// Publishes the setting for local checks that the visible rows have.
+    /// Publishes the local check setting from the visible rows.
     fn publish_checks(&self) -> io::Result<()> {
         let setting = LocalCheckSetting::of(&self.state.view()).map_err(io::Error::other)?;
         if setting != self.progress.checks.borrow().setting {
@@ -211,10 +213,10 @@ impl Applier {
         Ok(self.publish_entry(entry.log_id, out))
     }
 
-    /// Applies the first entries of a chunk, as long as they take microseconds and wait neither for
-    /// the disk nor for a lock that a reader of the disk holds. Consensus does this itself, since
-    /// waking the applying thread takes longer. What has begun and turns out to be long is given
-    /// up, and the thread applies it from the start.
+    /// Applies a chunk's leading short entries inline on the Raft task, which is faster than waking
+    /// the apply thread. An entry qualifies if it takes microseconds, and blocks neither on the
+    /// disk nor on a lock held during disk reads. If an entry turns out to be slow, it is aborted,
+    /// and the apply thread starts it over.
     pub(crate) fn apply_short(&mut self, chunk: &mut Chunk) -> io::Result<()> {
         while let Some((entry, responder)) = chunk.front_mut() {
             let Some(applied) = self.try_apply(entry, responder.is_some())? else { break };
@@ -235,11 +237,12 @@ impl Applier {
         if !changes.takes_long() && !out.raised && changes.try_commit(marker?) {
             return Ok(Some(self.publish_entry(entry.log_id, out)));
         }
-        (self.is_ahead, self.long) = (true, LONG_ENTRIES);
+        self.is_ahead = true;
+        self.long = LONG_ENTRIES;
         Ok(None)
     }
 
-    /// Calls the rules of an entry. Returns the marker to commit its changes with.
+    /// Runs the state machine on an entry. Returns the marker to commit its changes with.
     fn evaluate(
         &mut self,
         changes: &mut Changes,
@@ -274,7 +277,7 @@ impl Applier {
                 let apply = || self.machine.apply(changes, LogIndex(id.index()), &core, out);
                 match catch_unwind(AssertUnwindSafe(apply)) {
                     Ok(Ok(())) => {}
-                    // The entry is given up as a short one, which is no failure.
+                    // The inline apply is aborted. This is not a failure of the command.
                     Ok(Err(error)) if changes.takes_long() => return Err(io::Error::other(error)),
                     Ok(Err(ApplyError::Beyond(beyond))) => {
                         self.progress.levels.stop(beyond);
@@ -292,7 +295,7 @@ impl Applier {
         Ok(self.marker(&id))
     }
 
-    /// Names the command at which the machine has failed.
+    /// Logs the command at which the state machine failed, and returns the error.
     #[cold]
     fn failure(&self, id: LogId, core: &CoreEntry, why: &str) -> io::Error {
         let meta = self.machine.meta();
@@ -306,14 +309,14 @@ impl Applier {
         })
     }
 
-    /// Publishes what came of an entry whose rows are visible now. Returns the replies.
+    /// Publishes the results of an entry whose rows are now visible. Returns the replies.
     fn publish_entry(&self, id: LogId, out: EntryOutput) -> Applied {
         let EntryOutput { replies, costly, digest, notices, lease_due, raised, .. } = out;
         if let Some(watch) = &self.watch {
             watch.note_applied(id.index());
         }
         self.progress.commands.fetch_add(out.commands as u64, Ordering::Relaxed);
-        if let (true, Some(events)) = (raised, &self.events) {
+        if raised && let Some(events) = &self.events {
             events.visible();
         }
         if let Some(digest) = digest {
@@ -389,7 +392,7 @@ impl Applier {
     }
 }
 
-/// The entry of a proposal. Decodes it only once.
+/// Decodes a proposal's entry, and caches it in the proposal.
 fn decoded(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
     if let Some(entry) = &proposal.entry {
         return Ok(Arc::clone(entry));
@@ -430,13 +433,13 @@ struct EntryOutput {
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
     began: Option<Instant>,
-    /// Whether it may have changed the setting for local checks. No short entry does.
+    /// Whether the entry may have changed the local check setting. Never true for a short entry.
     sets_checks: bool,
-    /// Whether there were events.
+    /// Whether the entry raised any events.
     raised: bool,
     /// Whether the events were reported before.
     reported: bool,
-    /// The entry may be given up, so events are not forwarded.
+    /// Whether the entry is applied inline. It may then be aborted, so events are not forwarded.
     short: bool,
     events: Option<Arc<dyn EventSink>>,
     watch: Option<Arc<ApplyWatch>>,

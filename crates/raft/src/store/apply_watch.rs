@@ -1,22 +1,22 @@
-//! Names the command that stops a node, so that an operator can
+//! A watchdog that logs the command that stops a node, so that an operator can
 //! [skip](crate::store::skipped_commands) it.
 //!
-//! | the command | the log names it |
+//! | the command | is logged as a suspect |
 //! |---|---|
 //! | fails or panics | at once |
-//! | takes much memory or time | while it runs, from a thread that watches |
+//! | takes much memory or time | while it runs, by the watchdog thread |
 //! | ends the process before that thread notices | in a later start, before it is applied again |
 //!
-//! For the last case a start notes in `<data>/APPLYING` which command it applies, as long as it
-//! *replays* entries that were in the log before. A command that has stopped a node is among
-//! those. After the replay the file is removed, and nothing is written for any command. Short
-//! commands are many, so they are noted only if the previous start did not finish its replay.
+//! For the last case, a starting node records its current command in `<data>/APPLYING` while it
+//! *replays* the existing log, which includes any command that has stopped the node. After the
+//! replay the file is removed, and nothing more is written. Short commands are frequent, so they
+//! are recorded only if the previous start did not finish its replay.
 //!
-//! The note is not synced, since it only has to outlive the process. A note that is lost or can't
-//! be written costs one more start. A kill during a replay leaves the note of an innocent command,
-//! so the log also reports when a named command has been applied.
+//! The file is not fsynced, since it only has to outlive the process. A lost or failed write costs
+//! one more restart. A kill during a replay leaves a harmless command in the file, so the node also
+//! logs when a suspect has been applied.
 //!
-//! Short entries that consensus applies itself are not watched, except in a replay.
+//! Short entries that the Raft task applies inline are not monitored, except in a replay.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -38,18 +38,18 @@ use crate::types::command_id::{CommandId, CommandSummary};
 
 const APPLYING: &str = "APPLYING";
 
-/// How often the thread looks at the current command.
+/// Interval at which the watchdog polls the current command.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// The same in a replay: a command can fill the memory within a tenth of a second.
+/// Poll interval during a replay. A command can exhaust memory within a tenth of a second.
 const REPLAY_LOOK_EVERY: Duration = Duration::from_millis(5);
-/// A command is named if the process grows by this much while it runs.
+/// A command is logged if the process grows by this much while it runs.
 const GROWTH_MIB: u64 = 64;
-/// A command is named if it runs for this long.
+/// A command is logged if it runs for this long.
 const LONG: Duration = Duration::from_secs(5);
-/// A command that still runs is named again after this time.
+/// Interval at which a command that is still running is logged again.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
-/// Knows which command the applying thread is at.
+/// Tracks the command that the apply thread is running, and logs it if it may stop the node.
 pub(crate) struct ApplyWatch {
     cluster: ClusterId,
     entry: Mutex<Option<WatchedEntry>>,
@@ -63,13 +63,13 @@ pub(crate) struct ApplyWatch {
 struct WatchedEntry {
     id: LogId,
     core: Arc<CoreEntry>,
-    /// Whether the log has named one of its commands.
+    /// Whether one of the entry's commands has been logged as a suspect.
     is_named: bool,
 }
 
 impl ApplyWatch {
-    /// Starts the thread, which ends with the watch. `replay_upto` is the last entry of the log, if
-    /// the state doesn't contain it.
+    /// Starts the watchdog thread, which exits when the watchdog is dropped. `replay_upto` is the
+    /// last log index, if the state hasn't applied it.
     pub(crate) fn start(
         dir: &DataDir,
         cluster: ClusterId,
@@ -107,7 +107,7 @@ impl ApplyWatch {
         }
     }
 
-    /// The rules of the entry at `index` have returned.
+    /// Records that the state machine has finished the entry at `index`.
     pub(crate) fn end_entry(&self, index: u64) {
         let ended = self.entry.lock().take();
         if ended.is_some_and(|entry| entry.is_named) {
@@ -122,18 +122,18 @@ impl ApplyWatch {
             replay.iter_mut().for_each(|note| note.write(None));
             if let Some(note) = replay.take_if(|note| index >= note.upto) {
                 self.is_replaying.store(false, Ordering::Relaxed);
-                // A file that stays costs the next start a few writes.
+                // If the removal fails, the next start only makes a few extra writes.
                 let _ = note.disk.remove(&note.path);
             }
         }
     }
 
-    /// The entry at `index` has taken effect, and its replies are about to leave.
+    /// Records that the entry at `index` has taken effect. Call this before sending its replies.
     pub(crate) fn note_applied(&self, index: u64) {
         self.applied.advance(index, self.is_replaying.load(Ordering::Relaxed));
     }
 
-    /// The node has stopped, and sends no more replies.
+    /// Records that the node has stopped and sends no more replies.
     pub(crate) fn close(&self) {
         self.applied.close(self.is_replaying.load(Ordering::Relaxed));
     }
@@ -166,7 +166,7 @@ impl ApplyWatch {
         }
     }
 
-    /// Logs a command as one that may stop this node. Returns its id.
+    /// Logs a command that may stop this node, and returns its id.
     pub(crate) fn name(
         &self,
         entry: LogId,
@@ -184,7 +184,7 @@ impl ApplyWatch {
     }
 }
 
-/// The file `APPLYING`: index and place of a command, or zeros.
+/// The `APPLYING` file, which holds the current command's log index and offset, or zeros.
 struct ReplayNote {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -195,7 +195,7 @@ struct ReplayNote {
     earlier: Option<(u64, u64)>,
     /// The command in the file.
     noted: Option<(u64, u64)>,
-    /// Whether short commands are noted, too.
+    /// Whether short commands are recorded, too.
     is_of_all: bool,
 }
 
@@ -204,7 +204,7 @@ impl ReplayNote {
         let disk = Arc::clone(dir.disk());
         let path = dir.path().join(APPLYING);
         let Some(upto) = upto else {
-            // Mostly there is no such file.
+            // The file usually doesn't exist.
             let _ = disk.remove(&path);
             return None;
         };
@@ -219,7 +219,8 @@ impl ReplayNote {
     }
 
     fn write(&mut self, at: Option<(u64, u64)>) {
-        if let (true, Some(file)) = (std::mem::replace(&mut self.noted, at) != at, &self.file) {
+        let changed = std::mem::replace(&mut self.noted, at) != at;
+        if changed && let Some(file) = &self.file {
             // The entry at index 0 has no commands.
             let (index, place) = at.unwrap_or_default();
             // A full disk must not stop the replay.
@@ -228,17 +229,17 @@ impl ReplayNote {
     }
 }
 
-/// What one command has taken since the thread first saw it.
+/// The time and memory that a command has used since the watchdog first saw it.
 struct CommandCost {
     command: (LogId, usize),
     first_mib: u64,
-    /// The sum of the thread's pauses, which omits the time in which the process was suspended.
+    /// The sum of the poll intervals, which excludes time when the process was suspended.
     time: Duration,
     named_at: Option<Duration>,
 }
 
 impl CommandCost {
-    /// Counts one more pause. Returns the growth in MiB if the command must be named now.
+    /// Adds one poll interval. Returns the memory growth in MiB if the command must be logged now.
     fn add(&mut self, pause: Duration, resident_mib: u64) -> Option<u64> {
         self.time += pause;
         let grown = resident_mib.saturating_sub(self.first_mib);
@@ -281,7 +282,7 @@ fn watch_until_dropped(watch: &Weak<ApplyWatch>) {
     }
 }
 
-/// The memory of this process; 0 where the system doesn't report it.
+/// Returns the resident set size of this process, or 0 if the system doesn't report it.
 fn resident_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
@@ -302,8 +303,8 @@ mod tests {
 
     const LAST: u64 = 9;
 
-    /// Replays entries of a short and a long command, until the process ends at `end`. Returns the
-    /// commands from which on an entry was named.
+    /// Replays entries with one short and one long command each, and simulates a crash at `end`.
+    /// Returns the first logged suspect of each entry.
     fn replay(dir: &DataDir, end: Option<(u64, usize)>) -> Vec<(u64, usize)> {
         let short = Operation::Touch(Touch { token: Presented::Opaque(SecretDigest([0; 16])) });
         let command = |operation| Arc::new(Command { tenant: None, request: None, operation });

@@ -1,8 +1,8 @@
 //! The replies that a follower computes for its own callers.
 //!
-//! Applying is pure, so a follower that applies an entry gets the leader's replies, and may get
-//! them earlier. The leader names the place of each forwarded command. If that arrives after the
-//! entry was applied, the caller waits for the leader's reply.
+//! Applying is deterministic, so a follower computes the same replies as the leader, sometimes
+//! earlier. The leader reports the log location of each forwarded command. If the location arrives
+//! after the entry was applied, the caller waits for the leader's reply.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use crate::types::LogId;
 use crate::types::reply_sink::CommandPlace;
 
-/// Entries that may be awaited. A node that is further behind doesn't apply before its leader.
+/// Maximum number of awaited entries. A node that lags further won't apply before its leader.
 const ENTRIES_MAX: usize = 256;
 
-/// Receives a reply, on the thread that applies. Must not block.
+/// Receives a reply on the apply thread. Must not block.
 pub(crate) type Deliver = Box<dyn FnOnce(Reply) + Send>;
 
-/// A command's place in its entry, its request id, and its caller.
+/// A command's offset in its entry, its request id, and its reply callback.
 type Awaited = (usize, RequestId, Deliver);
 
 /// The callers that wait for commands of entries that this node has not applied yet.
@@ -28,7 +28,7 @@ type Awaited = (usize, RequestId, Deliver);
 pub(crate) struct AwaitedReplies(Mutex<BTreeMap<LogId, Vec<Awaited>>>);
 
 impl AwaitedReplies {
-    /// Delivers the reply to the command at this place, if it has this request id.
+    /// Registers a callback for the reply to the command at `location`, if its request id matches.
     pub(crate) fn expect(&self, at: CommandPlace, request: RequestId, deliver: Deliver) {
         let mut awaited = self.0.lock();
         awaited.entry(at.entry).or_default().push((at.place, request, deliver));

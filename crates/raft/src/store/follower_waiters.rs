@@ -1,5 +1,5 @@
-//! Whether anything waits for the followers of this node to apply. While something waits, the
-//! leader delays no notice of a commit.
+//! Tracks whether any request is waiting for followers to apply. If so, the leader sends commit
+//! notices without delay.
 
 use std::task::Waker;
 use std::time::Duration;
@@ -7,23 +7,23 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a notice may be delayed.
+/// Maximum delay of a commit notice or a throttled append.
 pub(crate) const HOLD: Duration = Duration::from_millis(2);
 
-/// Whether anything waits for the followers of this node.
+/// Tracks whether any request is waiting for this node's followers to apply.
 #[derive(Default)]
 pub(crate) struct FollowerWaiters(Mutex<WaitersNow>);
 
 #[derive(Default)]
 struct WaitersNow {
-    /// Until then no notice is delayed: the awaited entry may not be committed yet.
+    /// No notice is delayed before this time, because the awaited entry may not be committed yet.
     until: Option<Instant>,
     /// Replication streams that delay a notice.
     holding: Vec<Waker>,
 }
 
 impl FollowerWaiters {
-    /// Notes that something waits from now on.
+    /// Records that a request has started waiting, and wakes the delayed streams.
     pub(crate) fn begin(&self) {
         let mut now = self.0.lock();
         now.until = Some(Instant::now() + HOLD);
@@ -32,7 +32,7 @@ impl FollowerWaiters {
         holding.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether anything waits. If not, `stream` is woken when that changes.
+    /// Returns whether any request is waiting. If not, `stream` is woken when that changes.
     pub(crate) fn now(&self, stream: &Waker) -> bool {
         let mut now = self.0.lock();
         let waited = now.until.is_some_and(|until| Instant::now() < until);

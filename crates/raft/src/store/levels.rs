@@ -6,7 +6,7 @@ use jeton_core::level::{BeyondLevel, Level};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// This node's information about levels.
+/// The supported and the active feature level of this node.
 pub(crate) struct Levels {
     /// The highest level that this release can read and apply.
     pub(crate) known: Level,
@@ -24,7 +24,7 @@ impl Default for Levels {
 }
 
 impl Levels {
-    /// For a release that knows levels up to `known`.
+    /// Creates the state for a release that supports levels up to `known`.
     pub(crate) fn new(known: Level) -> Self {
         Self {
             known,
@@ -49,7 +49,7 @@ impl Levels {
         *self.beyond.lock() = Some(beyond);
     }
 
-    /// Set if this node had to stop because it doesn't know the level in force.
+    /// Returns the error if this node stopped because it doesn't support the level in force.
     pub(crate) fn beyond(&self) -> Option<BeyondLevel> {
         *self.beyond.lock()
     }

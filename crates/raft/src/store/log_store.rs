@@ -1,4 +1,4 @@
-//! Implements openraft's log with the Raft log of [`jeton_storage`]. It only translates, and holds
+//! Adapts the write-ahead log of [`jeton_storage`] to openraft's log interface. The adapter holds
 //! no data that could be lost.
 //!
 //! After a crash, a vote or an append that was not confirmed may or may not be in the log. What is
@@ -7,8 +7,8 @@
 //! apply. If its last value is lost, these entries are only applied again once the cluster commits
 //! them.
 //!
-//! Beside the log, this store keeps the *decoded* core entries that this node proposed, until they
-//! are applied. So the leader never decodes what it encoded.
+//! This store also caches the *decoded* entries that this node proposed, until they are applied. So
+//! the leader never decodes an entry that it encoded.
 //!
 //! Entries leave this store without their [skipped](crate::store::skipped_commands) commands.
 
@@ -40,17 +40,17 @@ use crate::types::{Entry, LogId, Payload, TypeConfig, Vote};
 /// Largest number of bytes in one append RPC, and in one step of applying.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Largest number of decoded entries kept. Further entries are decoded again when they are applied.
+/// Capacity of the cache of decoded entries. Evicted entries are decoded again when applied.
 const DECODED_MAX: usize = 4_096;
 
-/// The log for openraft. Clones share everything.
+/// openraft's log storage. Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore {
     log: RaftLog,
     shared: Arc<Mutex<Shared>>,
-    /// The time that entries take to reach the disk.
+    /// The latency of appends, including the fsync.
     pub(crate) durations: Arc<Durations>,
-    /// When entries were written, if the node keeps that.
+    /// The write times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<Timeline>>,
     /// The commands that this node skips, if there are any.
     pub(crate) skipped: Option<Arc<SkippedCommands>>,
@@ -108,12 +108,12 @@ impl LogStore {
         Ok(entry)
     }
 
-    /// The vote on disk. openraft sends no vote before it is here.
+    /// Returns the persisted vote. openraft sends no vote before it is visible here.
     pub(crate) fn held_vote(&self) -> Option<Vote> {
         self.shared.lock().vote
     }
 
-    /// The id of the entry that is so many before the newest one, if it can be read.
+    /// Returns the id of the entry `distance` entries before the last, if it can be read.
     pub(crate) fn id_before_last(&self, entries: u64) -> Option<LogId> {
         let state = self.log.state();
         let index = state.last?.checked_sub(entries).filter(|index| Some(*index) >= state.first)?;
@@ -172,8 +172,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         if start < end { self.entries(start, end) } else { Ok(Vec::new()) }
     }
 
-    /// Only the state machine's worker reads in this way, in order. So the decoded entries that it
-    /// takes are not needed again.
+    /// Streams entries and evicts them from the cache. Only the state machine's worker calls this,
+    /// in log order, so they are not needed again.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

@@ -1,4 +1,4 @@
-//! How far this node has applied, and what it has learned from that.
+//! This node's apply progress, and the values derived from the applied entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use super::timeline::Timeline;
 use crate::types::StoredMembership;
 use crate::types::leadership::ConfirmedIndex;
 
-/// How far this node has applied, shared with those that wait for it.
+/// This node's apply progress, shared with the tasks that wait for it.
 #[derive(Default)]
 pub(crate) struct Progress {
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
     /// Term of the last applied entry.
     pub(crate) term: AtomicU64,
-    /// The machine's base: positions are (base + index) × 2¹¹ + place.
+    /// The state machine's base: a position is (base + index) × 2¹¹ + the offset in the entry.
     pub(crate) base: AtomicU64,
-    /// The machine's clock.
+    /// The state machine's clock.
     pub(crate) clock: AtomicU64,
-    /// What that showed before it was set back, until this node's stamps have followed; else 0.
+    /// The value of `clock` before it was set back, or 0 once this node's stamps have followed.
     pub(crate) clock_set_back_from: AtomicU64,
     /// Position of the last applied command.
     pub(crate) position: AtomicU64,
@@ -36,10 +36,10 @@ pub(crate) struct Progress {
     pub(crate) commands: AtomicU64,
     /// Newest digests, oldest first.
     pub(crate) digests: Mutex<VecDeque<(Position, StateDigest)>>,
-    /// The machine's lease time.
+    /// The state machine's lease time.
     pub(crate) lease_clock: AtomicU64,
-    /// Nothing ends before lease time reaches this, according to the entries since the leader last
-    /// looked it up. 0 until this node has led: then it looks first.
+    /// The earliest lease time at which anything may expire, from the leader's last scan and the
+    /// entries since. Starts at 0, so that a new leader scans first.
     pub(crate) lease_due: AtomicU64,
     /// Notified when `lease_due` has become earlier.
     pub(crate) lease_due_earlier: Notify,
@@ -47,20 +47,20 @@ pub(crate) struct Progress {
     pub(crate) levels: Levels,
     /// The members as of the last applied entry.
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
-    /// It changes before `membership` and `applied` do.
+    /// The state for local checks. Updated before `membership` and `applied`.
     pub(crate) checks: watch::Sender<AppliedChecks>,
-    /// Whether anything waits for followers of this node to apply.
+    /// Tracks whether any request is waiting for followers to apply.
     pub(crate) waited: Arc<FollowerWaiters>,
     /// The replies that callers of this node wait for, while another node leads.
     pub(crate) awaited: AwaitedReplies,
-    /// When entries were written and applied, if the node keeps that.
+    /// The write and apply times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<Timeline>>,
 }
 
 impl Progress {
-    /// Whether a node that has applied up to `applied` may answer at a confirmed index. A newly
-    /// elected leader names the last entry of its log, which the next leader may never have had.
-    /// But the entries of that next leader come after everything acknowledged.
+    /// Returns whether a node that has applied up to `applied` may serve a read at `target`. An
+    /// entry of a later term also suffices: a new leader's read index is its last entry, which the
+    /// next leader may lack, but the next leader's entries follow every acknowledged write.
     pub(crate) fn has(&self, wanted: ConfirmedIndex, applied: u64) -> bool {
         let replaced = || wanted.term > 0 && self.term.load(Ordering::Acquire) > wanted.term;
         applied >= wanted.index || replaced()
@@ -71,7 +71,7 @@ impl Progress {
         Arc::clone(&self.membership.lock())
     }
 
-    /// Notes that something ends at `due`.
+    /// Records an expiry at `due`, and wakes the expiry task if it is the earliest.
     pub(crate) fn note_lease_due(&self, due: LeaseMs) {
         if self.lease_due.fetch_min(due.0, Ordering::AcqRel) > due.0 {
             self.lease_due_earlier.notify_one();

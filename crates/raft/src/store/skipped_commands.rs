@@ -1,4 +1,4 @@
-//! Commands that an operator has given up, because applying them stops every node.
+//! Commands that an operator has chosen to skip, because applying them stops every node.
 //!
 //! The log on disk is never changed. Whenever a node reads the entry of a skipped command, it puts
 //! a command that does nothing in its place. So the other commands keep their positions, and a
@@ -16,8 +16,8 @@
 //! A node whose state may contain the command refuses the setting. If such a node runs without the
 //! setting, its digest differs from that of the others ([`crate::replica::digests`]).
 //!
-//! A node that [may have applied](super::applied_note) the command after its last checkpoint could
-//! skip it, but that would undo an acknowledged write. It does so only if the operator insists.
+//! A node that [may have applied](super::applied_file) the command after its last checkpoint could
+//! skip it, but that would undo an acknowledged write. It does so only if the operator forces it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,12 +39,12 @@ use crate::types::{Entry, Payload, Proposal};
 
 const SKIPPED: &str = "SKIPPED";
 
-/// Stands in the place of a skipped command. Levels only rise, so it changes nothing, and no leader
-/// proposes it.
+/// The no-op that replaces a skipped command. Levels only rise, so it changes nothing, and no
+/// leader proposes it.
 const PLACEHOLDER: Command =
     Command { tenant: None, request: None, operation: Operation::RaiseLevel(Level::FIRST) };
 
-/// Whether a command stands in the place of a skipped one.
+/// Returns whether a command is the no-op that replaces a skipped command.
 pub(crate) fn is_placeholder(command: &Command) -> bool {
     matches!(command.operation, Operation::RaiseLevel(Level::FIRST))
 }
@@ -54,7 +54,7 @@ pub(crate) fn is_placeholder(command: &Command) -> bool {
 pub(crate) struct SkippedCommands(BTreeSet<CommandId>);
 
 impl SkippedCommands {
-    /// Reads those of a directory.
+    /// Reads the skipped commands from a data directory.
     pub(crate) fn read(dir: &DataDir) -> io::Result<Self> {
         let file = dir.path().join(SKIPPED);
         let Some(stamp) = dir.stamped() else { return Ok(Self::default()) };
@@ -74,8 +74,8 @@ impl SkippedCommands {
         })
     }
 
-    /// Reads those of a directory, and durably adds the `wanted` ones: all of them or none. The
-    /// state contains the entries up to `applied`.
+    /// Reads a directory's skipped commands, and adds `requested` durably and atomically. `applied`
+    /// is the state's applied index.
     pub(crate) fn open(
         dir: &DataDir,
         cluster: ClusterId,
@@ -146,7 +146,7 @@ impl SkippedCommands {
     }
 }
 
-/// Fails if this node may have answered the command's caller.
+/// Fails if this node may have replied to the command's caller.
 fn check_unanswered(id: &CommandId, noted: AppliedIndex) -> Result<(), StartError> {
     let problem = if noted.index >= id.index {
         "has already applied it, and its caller may have been told so. Check the id"

@@ -1,15 +1,15 @@
 //! Snapshots for openraft. A snapshot is a base file of the storage, which builds, verifies and
 //! installs it. Peers send it as a file. openraft only learns its position.
 //!
-//! openraft never starts a build (policy `Never`). The node builds a base first, and then lets
-//! openraft see it. So a build that gives up (too much changed meanwhile) is no error, and openraft
-//! never receives the `Err` that it would treat as fatal.
+//! openraft never starts a build (policy `Never`). The node builds a base file first, and then
+//! reports it to openraft. So a build that aborts because too much changed is not an error, and
+//! openraft never receives an `Err`, which it would treat as fatal.
 //!
 //! ```text
 //!  build:   state.build_base() durable ──► trigger().snapshot() ──► purge_log(upto)
 //!  crash:   before: nothing            between: base newer than the log's start, harmless
 //!  install: received file verified, read by the state ──► install_full_snapshot ──► log purged
-//!  crash:   before install: file is rubbish, removed at start; during: storage finishes or undoes
+//!  crash:   before install: file is garbage, removed at start; during: storage finishes or undoes
 //!           it at open; before the purge: openraft cleans the hole at start
 //! ```
 //!
@@ -27,18 +27,18 @@ use super::Snapshot;
 use super::state_machine::{MarkerForm, StateMachine};
 use crate::types::{SnapshotMeta, TypeConfig};
 
-/// A base file: one of this node's to send, or a received and verified one to install.
+/// A base file to send to a peer, or a received and verified base file to install.
 pub struct SnapshotFile {
     /// The file's path.
     pub path: PathBuf,
     /// The file's length in bytes.
     pub bytes: u64,
-    /// A received file that the state has already read: installing it takes only a moment.
+    /// The preloaded content of a received file, which makes the install fast.
     pub(crate) received: Mutex<Option<Box<Received>>>,
 }
 
 impl SnapshotFile {
-    /// A file that was not read yet.
+    /// Creates a handle for a file that has not been preloaded.
     pub fn new(path: PathBuf, bytes: u64) -> Self {
         Self { path, bytes, received: Mutex::new(None) }
     }
@@ -58,7 +58,7 @@ pub(crate) fn current(state: &jeton_storage::state::State) -> io::Result<Option<
 /// Gives openraft the base that was built before. Builds one only if openraft requires it.
 pub struct SnapshotBuilder {
     pub(crate) machine: StateMachine,
-    /// openraft requires a snapshot: logs are purged and it found none.
+    /// Whether openraft requires a new snapshot, because the log is purged and it found none.
     pub(crate) force: bool,
 }
 

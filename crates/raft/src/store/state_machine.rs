@@ -34,11 +34,11 @@ use crate::host::worker;
 use crate::types::encoding::{FormError, decode_membership, encode_membership};
 use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeConfig, log_id};
 
-/// Entries handed to the applying thread at once.
+/// Maximum number of entries in one job of the apply thread.
 const CHUNK_ENTRIES: usize = 64;
-/// Chunks up to this size may be applied by consensus itself: see [`Applier::apply_short`].
+/// Maximum size of a chunk that may be applied inline: see [`Applier::apply_short`].
 const SHORT_ENTRIES: usize = 12;
-/// A marker is small: counters, and a membership of at most a few dozen nodes.
+/// Size limit for decoding a marker, which holds only counters and a few dozen members.
 const MARKER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Receives security events, on every node, in order, from the thread that applies. Must not block.
@@ -50,12 +50,12 @@ pub trait EventSink: Send + Sync {
     /// Receives one event. Readers can't see its change yet.
     fn event(&self, event: Event);
 
-    /// Receives an event in the life of a login of this subject.
+    /// Receives a lifecycle event of one of the subject's logins.
     fn login(&self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         let _ = (tenant, subject, event);
     }
 
-    /// All reported events are now visible to readers of this node.
+    /// Called when all reported events have become visible to readers of this node.
     fn visible(&self) {}
 
     /// Reports the outcome for callers that wait for locks. Called when the rows are visible: a
@@ -64,13 +64,13 @@ pub trait EventSink: Send + Sync {
         let _ = notice;
     }
 
-    /// Receives what subscribers get: after its rows are visible, but before reads that wait for
-    /// its entry continue.
+    /// Receives a notification for subscribers. Called after its rows are visible, but before reads
+    /// that wait for its entry resume.
     fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {
         let _ = (tenant, db, notice);
     }
 
-    /// A newer state has replaced the whole state: the events in between were not reported.
+    /// Called when a snapshot has replaced the state. The skipped entries' events are not reported.
     fn jumped(&self) {}
 }
 
@@ -120,7 +120,7 @@ impl MarkerForm {
         self.level
     }
 
-    /// Decodes the marker of a view. An empty state has none.
+    /// Decodes a marker, or returns the default for an empty state, which has none.
     pub fn of(marker: Option<&Marker>) -> Result<Self, FormError> {
         marker.map_or_else(|| Ok(Self::default()), |marker| Self::decode(&marker.opaque))
     }
@@ -182,11 +182,11 @@ fn from_parts(parts: (u64, u64, u64)) -> LogId {
     log_id(parts.0, parts.1, parts.2)
 }
 
-/// What applies entries, and the way to its thread.
+/// The applier and the job queue of its thread.
 #[derive(Clone)]
 struct Jobs {
     applier: Arc<Mutex<Applier>>,
-    /// `None` in a simulation, which does each job as a piece of work.
+    /// The apply thread's queue. `None` in a simulation, which schedules each job separately.
     thread: Option<mpsc::Sender<Job>>,
 }
 
@@ -246,8 +246,8 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Starts the applying thread over an open state. `synced` waits for the log: rows must never
-    /// be ahead of it.
+    /// Starts the apply thread on an open state. `sync_log` waits for the log's fsync, because
+    /// persisted rows must never be ahead of the log.
     ///
     /// # Errors
     /// If no thread can be started.
@@ -276,7 +276,8 @@ impl StateMachine {
             .await?
     }
 
-    /// Builds a base file of everything applied so far. `false`: it gave up, try later.
+    /// Builds a base file of everything applied so far. Returns `false` if the build was aborted
+    /// and should be retried.
     pub(crate) async fn build_base(&self) -> io::Result<bool> {
         self.checkpoint().await?;
         self.build_base_of_checkpoint().await
@@ -286,7 +287,7 @@ impl StateMachine {
     pub(crate) async fn build_base_of_checkpoint(&self) -> io::Result<bool> {
         let state = self.state.clone();
         let build = move || {
-            // Under a load that never ends, the changes would otherwise outrun it.
+            // An overdue build doesn't yield: under constant load, the changes would outrun it.
             if state.base_due_percent() < OVERDUE_PERCENT {
                 let_others_first();
             }

@@ -28,7 +28,7 @@ pub(crate) struct Stores {
     pub(crate) state: State,
 }
 
-/// Stores that belong to this node, with the commands that it skips and the watch over the others.
+/// A log and state marked as this node's, with its skipped commands and apply watchdog.
 pub(crate) struct ClaimedStores {
     pub(crate) stores: Stores,
     pub(crate) skipped: SkippedCommands,
@@ -37,7 +37,7 @@ pub(crate) struct ClaimedStores {
     pub(crate) watch: Option<Arc<ApplyWatch>>,
 }
 
-/// Opens both, and refuses them if they don't belong to this node.
+/// Opens the log and the state. Fails if they don't belong to this node.
 pub(crate) async fn open(
     config: &NodeConfig,
     disk: &Arc<dyn Disk>,
@@ -83,8 +83,8 @@ pub(crate) async fn open(
         let holds = applied.is_some() || base.is_some();
         parts.check(&log, holds).map_err(boxed(StartError::Ownership))?;
         meet(&log.state(), applied, base)?;
-        // After a repair from the older base, the log begins behind that. Consensus needs a base
-        // from which the log continues, for members that are behind.
+        // After a repair from the older base file, there is a gap between it and the log. Lagging
+        // members need a base file from which the log continues.
         if log.state().purged.map(|(index, _)| index) > base
             && let Err(error) = state.build_base()
             && !error.is_disk_full()
@@ -147,9 +147,8 @@ pub(crate) fn meet(
     if purged > applied {
         return Err(StartError::StateLost { applied, purged: purged.unwrap_or(0) });
     }
-    // A received base is durable before the log is set to begin behind it. After a crash in
-    // between, the state is ahead at that base, and the log contains the vote for the base's
-    // sender.
+    // A received base file is durable before the log is purged up to it. After a crash in between,
+    // the state is ahead of the log, which contains the vote for the file's sender.
     let installed = log.vote.is_some() && applied == base;
     match applied {
         Some(applied) if Some(applied) > log.last.max(purged) && !installed => {

@@ -22,10 +22,10 @@ use crate::store::log_store::LogStore;
 use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id};
 
-/// Memory of the state.
+/// Builds test stores. Holds the state's memory budget in bytes.
 struct Builder(usize);
 
-/// So much that all rows fit.
+/// A memory budget in which all rows fit.
 const LARGE: usize = 1 << 30;
 
 /// Objects that must outlive a store.
@@ -58,7 +58,7 @@ async fn log_and_state_machine_keep_openrafts_contract() {
     Suite::test_all(Builder(LARGE)).await.unwrap();
 }
 
-/// An entry of this term with this much lease time.
+/// Returns an entry that advances the lease time by `ms`.
 fn counted(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
     let entry = CoreEntry {
         stamp: UnixMs(1),
@@ -123,7 +123,7 @@ fn proof(number: u64) -> Operation {
     })
 }
 
-/// Consensus begins with a lone proof, and gives it up if an earlier one is only on disk.
+/// A single-command entry is applied inline, which is aborted if a row must be read from disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn lone_entries_do_the_same_wherever_their_rows_are() {
     let mut digests = Vec::new();
@@ -137,7 +137,7 @@ async fn lone_entries_do_the_same_wherever_their_rows_are() {
         );
         machine.apply(futures::stream::iter(entries.into_iter().map(Ok))).await.unwrap();
         assert!(machine.build_base().await.unwrap());
-        // Neighbours are far apart, and every other one is new.
+        // Consecutive keys are far apart, and half of them are new.
         for at in 12..412 {
             let lone = entry(at, vec![proof(2_000 + at * 4_999 % 20_000)]);
             machine.apply(futures::stream::iter([Ok(lone)])).await.unwrap();

@@ -1,5 +1,5 @@
-//! When the newest entries reached the disk of this node, and when they were applied, for traces of
-//! calls. A node that exports no traces keeps none.
+//! Records when recent entries were written and applied, for request tracing. Only used if the node
+//! exports traces.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,15 +7,15 @@ use std::ops::Range;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Entries whose times are known.
+/// Number of recent entries whose times are kept.
 const ENTRIES_MAX: usize = 8_192;
 
-/// When this node handled an entry of the log: begin and end of each step.
+/// The start and end time of each step in processing a log entry.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct EntryTimes {
-    /// Writing it to the log, with the sync.
+    /// The append to the write-ahead log, including the fsync.
     pub written: Option<(Instant, Instant)>,
-    /// Applying it.
+    /// The application to the state machine.
     pub applied: Option<(Instant, Instant)>,
 }
 

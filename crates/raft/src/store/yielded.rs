@@ -28,7 +28,7 @@ pub(crate) struct Yielded {
 }
 
 impl Yielded {
-    /// Reads it from a directory, and forgets it if the operator has `accepted` that cluster.
+    /// Reads the `YIELDED` file, and removes it if the operator has `accepted` the older cluster.
     pub(crate) fn open(dir: &Arc<DataDir>, accepted: &[ClusterId]) -> io::Result<Self> {
         let file = dir.path().join(YIELDED);
         let mut to = OnceLock::new();
@@ -54,7 +54,7 @@ impl Yielded {
         self.to.get().copied()
     }
 
-    /// Yields at once. [`Self::store`] makes that durable.
+    /// Yields to `older` in memory. Call [`Self::store`] to persist this.
     pub(crate) fn begin(&self, older: ClusterId) {
         self.to.get_or_init(|| older);
     }

@@ -7,7 +7,7 @@
 //! even number of reports, the earlier of the middle two counts.
 //!
 //! Stamps come from the [cluster's clock](ClusterClock), which follows the voters' time without its
-//! jumps. The leader sends it in its answers, and members send it in their reports. So a new leader
+//! jumps. The leader sends it in its replies, and members send it in their reports. So a new leader
 //! continues where the last one stopped, even if it has just been started. If no member knows the
 //! cluster's clock, no node has run lately, and the leader accepts the voters' time.
 
@@ -24,14 +24,14 @@ use super::cluster_clock::{ClusterClock, signed_ms};
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 
-/// A report counts for this long.
+/// How long a clock report stays valid.
 const FRESH: Duration = Duration::from_secs(3);
 
-/// A new leader waits this long for its voters' clocks. They report as soon as they know the
-/// leader.
+/// How long a new leader waits for the voters' clock reports, which they send as soon as they learn
+/// of the leader.
 const REPORTS_WAIT: Duration = Duration::from_secs(1);
 
-/// A member that keeps up applies an entry within this time of the stamp before it.
+/// The longest time between an entry's preceding stamp and its application on a healthy member.
 const APPLIED_WITHIN: DurationMs = DurationMs::from_secs(30);
 
 /// The clocks of the machine that the node runs on.
@@ -51,7 +51,7 @@ pub trait Clock: Send + Sync {
 pub struct SystemClock;
 
 impl Clock for SystemClock {
-    // This is the implementation of the seam that the ban points to.
+    // Clippy bans `SystemTime` in favour of `Clock`, which this code implements.
     #[allow(clippy::disallowed_types)]
     fn wall(&self) -> UnixMs {
         let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -64,13 +64,13 @@ impl Clock for SystemClock {
         const COUNTS_SLEEP: ClockId = ClockId::Boottime;
         // On macOS the monotonic clock includes the time asleep.
         #[cfg(not(any(target_os = "linux", target_os = "android")))]
-        const COUNTS_SLEEP: ClockId = ClockId::Monotonic;
+        const UPTIME_CLOCK: ClockId = ClockId::Monotonic;
         // The clock begins at 0 and never runs back.
         clock_gettime(COUNTS_SLEEP).try_into().unwrap_or_default()
     }
 }
 
-/// The voters' reports, and the time made from them.
+/// Collects the voters' clock reports, and derives the cluster's timestamps from them.
 pub(crate) struct Stamps {
     clock: Arc<dyn Clock>,
     inner: Mutex<Inner>,
@@ -82,13 +82,13 @@ struct Inner {
     /// The latest voters' time: computed by this node as leader, received from the leader as
     /// follower.
     median: Option<Reading>,
-    /// `None` if this node has neither received it since it was started, nor made a stamp.
+    /// The cluster's clock. `None` until this node has received it or issued a stamp.
     cluster: Option<ClusterClock>,
-    /// Never runs back while this node leads, except when the clock is set back.
+    /// The last stamp issued. Monotonic while this node leads, unless the clock is set back.
     last_stamp: UnixMs,
-    /// The clock is being set back: applied stamps are later than its time.
+    /// Whether the clock is being set back, so that applied stamps are ahead of it.
     setting_back: bool,
-    /// When this leadership began. `None`: this node doesn't lead.
+    /// When this node became leader, or `None` if it is not the leader.
     begun: Option<Instant>,
     /// When this node made its previous entry in this leadership.
     last_entry: Option<Instant>,
@@ -137,9 +137,8 @@ impl Inner {
         Some(median)
     }
 
-    /// The cluster's clock for a leader that doesn't know it. It comes from the members' recent
-    /// reports. The voters' time replaces it if no member knows it, or if those that may know it
-    /// don't answer.
+    /// Initializes a new leader's cluster clock from the members' recent reports. Falls back to the
+    /// voters' time if no member knows the clock, or the remaining voters don't respond.
     fn begin(
         &self,
         configs: &[BTreeSet<NodeId>],
@@ -160,7 +159,7 @@ impl Inner {
     }
 }
 
-/// The median. Of an even number of times, the earlier of the middle two.
+/// Returns the median, or the lower median for an even number of times.
 fn middle(times: impl Iterator<Item = UnixMs>) -> Option<UnixMs> {
     let mut times: Vec<UnixMs> = times.collect();
     times.sort_unstable();
@@ -189,21 +188,20 @@ impl Stamps {
         self.inner.lock().reports.insert(node, Report { wall, cluster, at: now });
     }
 
-    /// As follower, takes the voters' time from the leader's answer, and the cluster's clock if the
-    /// leader sent it. A leader of an older release doesn't send it, nor does one that may still
-    /// correct it.
+    /// Updates a follower's voters' time and cluster clock from the leader's response. `cluster` is
+    /// `None` if the leader runs an older release, or may still correct its clock.
     pub(crate) fn learn(&self, median: UnixMs, cluster: Option<UnixMs>) {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
-        // The answer may arrive after this node has become leader itself.
+        // The response may arrive after this node has become leader itself.
         if inner.begun.is_none() {
             inner.median = Some(Reading { time: median, uptime });
             inner.cluster = cluster.map(|time| ClusterClock::received(time, median, uptime));
         }
     }
 
-    /// Leadership begins or ends here. Reports stay valid as long as they are fresh: a voter may
-    /// have reported to this leader before the leader itself knew of its election.
+    /// Records that this node gained or lost leadership. Fresh reports stay valid: a voter may have
+    /// reported before the leader learned of its own election.
     pub(crate) fn change_of_leader(&self, begun: Option<Instant>) {
         let mut inner = self.inner.lock();
         inner.begun = begun;
@@ -215,8 +213,8 @@ impl Stamps {
         self.inner.lock().median_of_fresh(configs, self.clock.uptime())
     }
 
-    /// The stamp for an entry or a confirmed read index that the leader makes now. `seen` is the
-    /// latest applied stamp.
+    /// Returns the leader's timestamp for a new entry or read index. `applied` is the latest
+    /// applied stamp.
     ///
     /// A new leader returns `None` until it has a majority's clocks and knows the cluster's clock,
     /// or has waited long enough to continue from the last stamp. `None` also while no majority has
@@ -247,8 +245,8 @@ impl Stamps {
         (stamp > UnixMs(0)).then_some(stamp)
     }
 
-    /// As leader, sets the clock back until the machine's own follows. Returns `false` if it is
-    /// being set back already.
+    /// Sets the leader's clock back, and ignores applied stamps until the state machine's clock
+    /// follows. Returns `false` if this is already in progress.
     pub(crate) fn set_back(&self, to: UnixMs) -> bool {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
@@ -262,8 +260,8 @@ impl Stamps {
         true
     }
 
-    /// Follows an applied entry that has set the machine's clock back. The leader's next answer
-    /// would do that, too, but this node may become leader first, and would repeat the jump.
+    /// Follows an applied entry that set the state machine's clock back. The leader's next response
+    /// would do so, too, but this node may become leader first, and would repeat the jump.
     pub(crate) fn follow_set_back(&self, from: UnixMs, to: UnixMs) {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
@@ -279,7 +277,7 @@ impl Stamps {
         }
     }
 
-    /// Ends setting the clock back: the machine's clock has followed, or never will.
+    /// Ends [`Self::set_back`], once the state machine's clock has followed or never will.
     pub(crate) fn go_on(&self) {
         self.inner.lock().setting_back = false;
     }
@@ -321,7 +319,7 @@ impl Stamps {
         cluster.map(|cluster| cluster.now(uptime))
     }
 
-    /// How far the cluster's clock is ahead of the voters' time, in milliseconds.
+    /// Returns the offset of the cluster's clock from the voters' time, in milliseconds.
     pub(crate) fn cluster_ahead_ms(&self) -> Option<i64> {
         self.cluster_and_walls().map(|(cluster, walls)| signed_ms(cluster, walls))
     }
@@ -333,7 +331,7 @@ impl Stamps {
         Some((inner.cluster?.now(uptime), inner.median?.carried_to(uptime)))
     }
 
-    /// How far this node's clock is ahead of the voters' time, in milliseconds.
+    /// Returns the offset of this node's clock from the voters' time, in milliseconds.
     pub(crate) fn own_skew(&self) -> Option<i64> {
         let wall = self.clock.wall();
         let uptime = self.clock.uptime();
@@ -341,7 +339,7 @@ impl Stamps {
         Some(signed_ms(wall, median))
     }
 
-    /// How far a reporting node's clock is ahead of the voters' time, in milliseconds.
+    /// Returns the offset of a member's reported clock from the voters' time, in milliseconds.
     pub(crate) fn skew(&self, node: NodeId) -> Option<i64> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
@@ -378,12 +376,12 @@ mod tests {
         }
     }
 
-    /// Nodes and their hosts' clocks, which a test can set wrong.
+    /// Simulated nodes whose host clocks a test can skew.
     struct Group {
         passed: Arc<TestClock>,
         began: Instant,
         nodes: BTreeMap<NodeId, Stamps>,
-        /// How far each host is ahead of the right time.
+        /// Each host's clock offset from the true time.
         off_ms: BTreeMap<NodeId, i64>,
         leader: NodeId,
         /// The latest stamp, applied on all nodes.
@@ -417,7 +415,7 @@ mod tests {
                 stamps.change_of_leader((*node == leader).then(|| self.now()));
             }
             self.leader = leader;
-            // They report as soon as they know their leader.
+            // Members report as soon as they learn of the leader.
             self.report();
         }
 
@@ -433,7 +431,7 @@ mod tests {
             vec![self.off_ms.keys().copied().collect()]
         }
 
-        /// Every running node reports and receives the answer.
+        /// Exchanges one report and response between each running node and the leader.
         fn report(&self) {
             let leader = &self.nodes[&self.leader];
             let configs = self.configs();
@@ -469,8 +467,7 @@ mod tests {
             }
         }
 
-        /// Something with a lifetime of three seconds expires after three seconds, within a few
-        /// hundredths.
+        /// Asserts that three real seconds advance the cluster's clock by 3 s ± 100 ms.
         fn three_seconds_last(&mut self, when: &str) {
             let made = self.stamp();
             self.pass(3);
@@ -554,7 +551,7 @@ mod tests {
         assert_eq!(leader.stamp(&configs, group.seen, now), Some(before));
     }
 
-    /// One node, to which the test reports the clocks of others.
+    /// Creates a single node, to which the test reports the other nodes' clocks.
     fn alone() -> (Arc<TestClock>, Stamps) {
         let passed = Arc::new(TestClock(AtomicU64::new(5_000)));
         (Arc::clone(&passed), Stamps::new(passed))

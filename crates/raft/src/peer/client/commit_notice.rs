@@ -1,11 +1,11 @@
 //! Decides when followers learn that entries were committed.
 //!
-//! openraft sends an empty append to each follower for this, and waits for its answer. But the next
-//! append with entries contains the same information, and its answer serves for both. So an empty
-//! append is delayed for a moment, in which another append may come. It is sent at once while
-//! anything waits for a follower to apply: a linearizable read there, a caller that waits for all
-//! nodes, a client that waits for a lock, or receivers of revocations. A read there that waits for
-//! a position doesn't ask the leader, so it may wait for this moment, too.
+//! openraft announces a commit with an empty append to each follower, and awaits the response. The
+//! next append with entries carries the commit index, too, so the empty append is delayed briefly
+//! in case one follows. It is sent immediately while anything waits for a follower to apply: a
+//! linearizable read on the follower, a caller that waits for all nodes, a lock waiter, or
+//! receivers of revocations. A follower read that waits for a position doesn't contact the leader,
+//! so it may incur the delay.
 //!
 //! If a stream breaks, its delayed notice is lost. Heartbeats contain the same information.
 
@@ -17,17 +17,16 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::peer::pb;
 use crate::store::follower_waiters::{FollowerWaiters, HOLD};
 
-/// The notice that one replication stream delays.
+/// The delayed commit notice of one replication stream.
 #[derive(Default)]
 pub(crate) struct HeldNotice {
     append: Option<pb::AppendRequest>,
-    /// When the notice is sent at the latest. The timer may outlast a notice that an append has
-    /// replaced.
+    /// Fires when the notice must be sent. May outlive a notice that an append has replaced.
     leaves: Option<Pin<Box<Sleep>>>,
 }
 
 impl HeldNotice {
-    /// Delays a notice. It replaces an earlier one.
+    /// Delays a notice, and replaces any pending notice.
     pub(crate) fn hold(&mut self, append: pb::AppendRequest) {
         let leaves = self.leaves.get_or_insert_with(|| Box::pin(sleep(HOLD)));
         if self.append.replace(append).is_none() {

@@ -21,7 +21,7 @@ use crate::types::NodeId;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval of pings, also on idle connections.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection whose ping isn't answered for this long is broken.
+/// A connection is considered broken if a ping gets no response within this time.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The kinds of traffic with separate connections, so that a large transfer never delays a
@@ -36,7 +36,7 @@ pub(crate) enum Lane {
     Bulk,
 }
 
-/// The seam to the network: makes connections. TLS and simulation replace it.
+/// Opens connections to peers. Has implementations for TCP, TLS and the simulation.
 pub trait Connector: Send + Sync + 'static {
     /// Returns a channel to the endpoint, which connects when first used.
     fn connect(&self, endpoint: Endpoint) -> Channel;
@@ -52,28 +52,28 @@ impl Connector for TcpConnector {
     }
 }
 
-/// Why a call to a peer failed without an answer.
+/// An error of an RPC to a peer address.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum PeerCallError {
     /// The address is invalid.
     #[error("{address:?} is not host:port")]
     Address { address: String },
-    /// No node answered at the address in time.
-    #[error("{address} can't be reached: {why}")]
+    /// The connection failed or the request timed out.
+    #[error("{address} can't be reached: {reason}")]
     Unreachable { address: String, why: String },
-    /// The machine answered, but the port is closed.
+    /// The host refused the connection.
     #[error("{address} can't be reached: no process listens there")]
     Closed { address: String },
-    /// The node that answered is not the intended one, or is not ready for the call.
-    #[error("{address} refused: {why}")]
+    /// The responding node is not the intended peer, or is not ready for the call.
+    #[error("{address} refused: {reason}")]
     Refused { address: String, why: String },
-    /// The peer's answer can't be decoded.
-    #[error("{address} sent a malformed answer: {why}")]
+    /// The peer's response can't be decoded.
+    #[error("{address} sent a malformed answer: {reason}")]
     Broken { address: String, why: String },
 }
 
 impl PeerCallError {
-    /// Separates the peer's own refusals from failures of the transport.
+    /// Converts a gRPC status, and distinguishes the peer's refusals from transport failures.
     pub(crate) fn from_status(address: &str, status: &tonic::Status) -> Self {
         use tonic::Code;
         let address = address.to_owned();
@@ -90,7 +90,7 @@ impl PeerCallError {
         }
     }
 
-    /// The error for a malformed answer from this address.
+    /// Creates the error for a malformed response from `address`.
     pub(crate) fn broken(address: &str, why: impl ToString) -> Self {
         Self::Broken { address: address.to_owned(), why: why.to_string() }
     }
@@ -125,7 +125,8 @@ impl Connections {
         Self { connector, channels: Mutex::new(BTreeMap::new()) }
     }
 
-    /// The connection to a member at `address` for that lane. `None`: to any node there.
+    /// Returns the cached channel to `address` on `lane`, or creates it. If `member` is `None`, any
+    /// node may respond.
     pub(crate) fn channel(
         &self,
         address: &str,
@@ -143,9 +144,9 @@ impl Connections {
         Ok(channel)
     }
 
-    /// Drops a connection that gave no answer, so that the next call makes a new one: it may have
-    /// been interrupted, and TCP then stays silent long after the network has recovered. A new
-    /// connection gets the time that it needs.
+    /// Drops an unresponsive connection, so that the next call reconnects: after an outage, TCP
+    /// stays silent long after the network has recovered. Keeps a connection that is younger than
+    /// the connect timeout.
     pub(crate) fn replace(&self, address: &str, member: NodeId, lane: Lane) {
         let key = (address.to_owned(), Some(member), lane);
         let mut channels = self.channels.lock();

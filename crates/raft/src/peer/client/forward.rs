@@ -34,12 +34,12 @@ use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::CommandPlace;
 
-/// How long the leader may take to accept the stream.
+/// Timeout for opening the stream to the leader.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Messages that wait for the transport.
+/// Capacity of the send queue, in messages.
 const QUEUE_MESSAGES: usize = 2;
 
-/// The stream is broken, and nothing of the call was sent.
+/// The stream broke before any of the commands was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream to the leader broke before anything was sent")]
 pub struct LinkBroken;
@@ -51,14 +51,14 @@ pub struct ForwardLink {
     gate: Arc<SendGate>,
 }
 
-/// Commands that wait for the transport, and since when.
+/// A batch of commands in the send queue.
 struct HeldCommands {
     since: Instant,
     commands: Vec<Forwarded>,
 }
 
 impl HeldCommands {
-    /// Makes the message, and adds the waiting time to its commands.
+    /// Builds the request, and adds the queueing time to each command's age.
     fn leave(mut self, now: Instant) -> pb::ForwardRequest {
         let waited = millis(now.saturating_duration_since(self.since));
         for command in &mut self.commands {
@@ -70,10 +70,10 @@ impl HeldCommands {
 }
 
 impl ForwardLink {
-    /// Sends commands after those sent before. Waits while the leader doesn't keep up.
+    /// Queues commands in order. Applies backpressure while the leader doesn't keep up.
     ///
     /// # Errors
-    /// [`LinkBroken`]: nothing of this call was sent.
+    /// Returns [`LinkBroken`] if the stream is closed. None of `commands` was sent then.
     pub async fn send(&self, commands: Vec<Forwarded>) -> Result<(), LinkBroken> {
         let since = Instant::now();
         let mut closed = self.gate.closed.subscribe();
@@ -93,8 +93,7 @@ impl ForwardLink {
 
 /// Decides whether a command may have been sent: no message passes once the gate is closed.
 struct SendGate {
-    /// Locked while a message passes, and while the gate is closed. `true`: some message has
-    /// passed.
+    /// Whether any message has reached the transport. The lock serializes sending and closing.
     pass: Mutex<bool>,
     closed: watch::Sender<bool>,
 }
@@ -148,7 +147,7 @@ pub(crate) fn open(
     ForwardLink { requests, gate }
 }
 
-/// Runs the stream to its end, and passes each answer to the node.
+/// Runs the stream until it ends, and passes each reply to `sink`.
 async fn converse(
     peers: &Peers,
     leader: NodeId,
@@ -178,7 +177,7 @@ async fn converse(
     }
 }
 
-/// Decodes the leader's answer to a command, as written by [`crate::peer::server::forwarded`].
+/// Decodes the leader's reply to a command, as written by [`crate::peer::server::forwarded`].
 fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeError>, String> {
     use pb::forwarded_reply::Outcome as Case;
     Ok(Err(match reply.outcome.ok_or("a forwarded reply without an outcome")? {
@@ -211,8 +210,8 @@ mod tests {
 
     use super::*;
 
-    /// The leader doesn't read. Waiting commands must still age. Otherwise their tokens would be
-    /// judged as if they had been presented later.
+    /// Commands must age while the leader doesn't read. Otherwise their tokens would be evaluated
+    /// as if they had been presented later.
     #[tokio::test]
     async fn what_waits_for_the_stream_grows_older() {
         let (requests, queue) = mpsc::channel(1);
@@ -229,7 +228,7 @@ mod tests {
         };
         link.send(vec![command(1)]).await.unwrap();
         let waits = tokio::spawn(async move { link.send(vec![command(2)]).await });
-        // The second command is on its way, and finds no room.
+        // Let the second command block on the full queue.
         tokio::task::yield_now().await;
         tokio::time::sleep(Duration::from_millis(50)).await;
         for tag in [1, 2] {

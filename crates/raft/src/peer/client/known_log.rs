@@ -16,10 +16,10 @@ use crate::peer::convert::append_to_pb;
 use crate::store::log_store::LogStore;
 use crate::types::{AppendRequest, LogId, NodeId, Vote};
 
-/// The leader asks about the entries that are 1, 2, 4 and so on before its last one, so many.
+/// Number of parallel probes, for the entries 1, 2, 4 and so on before the leader's last entry.
 const QUESTIONS: u32 = 11;
 
-/// What a follower has confirmed to be on its disk, to the leader of a vote.
+/// The log prefix that a follower has confirmed as durable to the leader of `vote`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KnownLog {
     vote: Vote,
@@ -27,7 +27,7 @@ pub(super) struct KnownLog {
 }
 
 impl KnownLog {
-    /// Asks a follower, by appends without entries. What it doesn't answer is left to the search.
+    /// Probes a follower with empty appends. openraft's binary search covers any failed probes.
     pub(super) async fn ask(
         peers: &Peers,
         log: &LogStore,
@@ -45,7 +45,7 @@ impl KnownLog {
         Self { vote, last: join_all(confirmed).await.into_iter().flatten().max() }
     }
 
-    /// Whether the follower has confirmed anything.
+    /// Returns whether the follower has confirmed any entry.
     pub(super) fn is_some(&self) -> bool {
         self.last.is_some()
     }

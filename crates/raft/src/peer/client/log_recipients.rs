@@ -1,10 +1,10 @@
 //! Nodes that the log may be sent to.
 //!
 //! openraft sends its log to a new learner as soon as the leader has written the addition. If that
-//! leader loses its place before a majority has the entry, the cluster never had this member, but
+//! leader loses leadership before a majority has the entry, the cluster never had this member, but
 //! the new node has a log and a vote: it looks like a member that was removed, and could not be
 //! added again. So a new node receives nothing until its addition is committed. Then every later
-//! leader knows it. The addition doesn't need its answer, since a learner has no vote.
+//! leader knows it. The addition doesn't need its response, since a learner has no vote.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) struct LogRecipients {
 }
 
 impl LogRecipients {
-    /// Takes over the members. `newest` may not be committed yet.
+    /// Updates the recipients from the memberships. `newest` may not be committed yet.
     pub(crate) fn take_over(&self, newest: &StoredMembership, committed: &StoredMembership) {
         // A voter was a learner before, or is one of the first members.
         let nodes = newest.voter_ids().chain(committed.nodes().map(|(node, _)| *node)).collect();
@@ -36,7 +36,7 @@ impl LogRecipients {
         });
     }
 
-    /// Waits until the log may be sent to `node`, which has this address.
+    /// Waits until the log may be sent to `node`. `address` is only used in the timeout error.
     pub(crate) async fn wait(
         &self,
         node: NodeId,

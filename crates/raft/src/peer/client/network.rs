@@ -3,8 +3,8 @@
 //! Every failure of the transport is reported as `Unreachable`. openraft then waits before it tries
 //! again, whereas it retries `Network` at once in a tight loop.
 //!
-//! Heartbeats and votes may take all the time that openraft allows: answers from distant nodes that
-//! arrive in the last quarter of it are just as valid.
+//! Heartbeats and votes use openraft's hard timeout, not the soft one: a distant node's response is
+//! just as valid in the last quarter of that time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,10 +34,10 @@ use crate::types::{
     VoteRequest, VoteResponse,
 };
 
-/// Opening a pipeline may need a new connection. openraft's timeout is meant for one request, and
+/// Timeout for opening a pipeline, which may need a new connection. openraft's per-request timeout
 /// is too short for that.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this many answer times, a connection that doesn't open the pipeline is replaced, once.
+/// A connection that opens no pipeline within this many RPC timeouts is replaced, once.
 const SILENT_ANSWERS: u32 = 3;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -48,14 +48,14 @@ type AppendAnswers<'s> = BoxStream<'s, RpcResult<AppendResult>>;
 pub struct PeerNetwork {
     peers: Peers,
     target: NodeId,
-    /// The peer's address in the log when this was made.
+    /// The peer's address in the log when this client was created.
     logged: String,
     lane: Lane,
     /// Whether a failed transfer of a base file was logged: openraft tries again twice a second.
     complained: bool,
     /// Whether the connection was replaced, and has opened no pipeline since.
     replaced: bool,
-    /// `None` until the peer was asked.
+    /// The log prefix that the peer has confirmed. `None` until the peer is probed.
     known: Option<KnownLog>,
 }
 
@@ -64,12 +64,12 @@ impl PeerNetwork {
         Self { peers, target, logged, lane, complained: false, replaced: false, known: None }
     }
 
-    /// The peer's current address: it may have moved since.
+    /// Returns the peer's current address, which may differ from the logged address.
     fn address(&self) -> String {
         self.peers.address(self.target, &self.logged)
     }
 
-    /// Waits for the answer to a heartbeat or a vote.
+    /// Awaits a heartbeat or vote response, and reconnects if the peer is unreachable.
     async fn answer<T>(
         &self,
         address: &str,
@@ -105,7 +105,7 @@ impl PeerNetwork {
     async fn is_known(&mut self, first: &AppendRequest, wait: Duration) -> bool {
         if self.known.is_none()
             && let Some(log) = &self.peers.log
-            // Only a search begins so far back.
+            // Only openraft's binary search starts this far back in the log.
             && log.id_before_last(1).is_some_and(|recent| end_of(first) <= Some(recent))
         {
             let address = self.address();
@@ -125,7 +125,7 @@ impl PeerNetwork {
         self.peers.admitted().wait(self.target, address, OPEN_TIMEOUT).await?;
         let mut client = self.peers.raft_client(self.target, address, self.lane)?;
         let (mut requests, body) = mpsc::channel(PIPELINE_REQUESTS);
-        // It leaves with the call, which saves a round trip. A new channel has room for it.
+        // Sending the first request with the call saves a round trip. A new channel is never full.
         let first = append_to_pb(first);
         check_size(address, &first)?;
         let _ = requests.try_send(first);
@@ -138,7 +138,7 @@ impl PeerNetwork {
             self.peers.reconnect(self.target, address, self.lane);
         }
         if answers.is_err() {
-            // A peer that is away is asked when it is back.
+            // Probe an unreachable peer again when it returns.
             self.known = self.known.filter(KnownLog::is_some);
         }
         let answers = answers?;

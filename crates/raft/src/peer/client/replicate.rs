@@ -1,4 +1,4 @@
-//! The append pipeline to one peer. Requests are sent as fast as the window allows, and answers
+//! The append pipeline to one peer. Requests are sent as fast as the window allows, and responses
 //! arrive in order.
 //!
 //! Both directions belong to one stream that only the replication task polls. As soon as that
@@ -6,10 +6,10 @@
 //! stream, it would continue until the connection noticed the end. It could then swallow entries
 //! that belong to the next session.)
 //!
-//! The stream ends after the first answer that is not a success, and at the first error. openraft
+//! The stream ends after the first response that is not a success, and at the first error. openraft
 //! then starts another session from the last acknowledged entry.
 //!
-//! Requests may be delayed: see [`super::commit_notice`] and [`super::rests`].
+//! Requests may be delayed: see [`super::commit_notice`] and [`super::throttle`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,10 +32,10 @@ use crate::types::TypeConfig;
 
 type AppendAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Requests that wait for the transport, in addition to those in its window.
+/// Capacity of the request queue in front of the transport's flow-control window.
 pub(crate) const PIPELINE_REQUESTS: usize = 2;
 
-/// The append pipeline to one peer. It sends requests without waiting for earlier answers.
+/// The append pipeline to one peer. It sends requests without waiting for earlier responses.
 pub(crate) struct Pipeline<S> {
     address: String,
     /// `None` once openraft has no more requests.
@@ -43,9 +43,9 @@ pub(crate) struct Pipeline<S> {
     /// `None` once the last request was passed to the transport.
     requests: Option<mpsc::Sender<pb::AppendRequest>>,
     answers: Streaming<pb::AppendResponse>,
-    /// An error or a refusal was returned: nothing follows.
+    /// Whether the stream has ended with an error or a rejection.
     over: bool,
-    /// Requests that were sent, and have no answer yet.
+    /// The number of requests that await a response.
     unanswered: usize,
     notice: HeldNotice,
     rests: Rests,
@@ -71,7 +71,7 @@ impl<S> Pipeline<S> {
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
-    /// Passes requests to the transport until it or openraft is not ready.
+    /// Passes requests to the transport until the transport is full or openraft has none ready.
     fn feed(&mut self, cx: &mut Context<'_>) -> Result<(), PeerCallError> {
         while let (Some(input), Some(requests)) = (&mut self.input, &mut self.requests) {
             if self.rests.now(&self.waited, cx) {
@@ -80,7 +80,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             match requests.poll_ready(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Ok(())) => {}
-                // The transport has given up. The answers contain the reason.
+                // The transport has failed. The response stream reports the reason.
                 Poll::Ready(Err(_)) => {
                     self.requests = None;
                     return Ok(());
@@ -135,7 +135,7 @@ fn indexes(request: &AppendEntriesRequest<TypeConfig>) -> Append {
     Append { before, last: before + request.entries.len() as u64, committed }
 }
 
-/// Refuses a request that the peer would refuse, with an error instead of a broken connection.
+/// Rejects an oversized request locally, because sending it would break the connection.
 pub(crate) fn check_size(address: &str, request: &pb::AppendRequest) -> Result<(), PeerCallError> {
     let bytes = request.encoded_len();
     if bytes <= MESSAGE_BYTES_MAX {
@@ -156,13 +156,13 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
         if let Err(error) = this.feed(cx) {
             return this.end(Err(error.into()));
         }
-        // The peer's own end of the stream would take another round trip.
+        // Waiting for the peer to close the stream would cost another round trip.
         if this.input.is_none() && this.unanswered == 0 {
             return Poll::Ready(None);
         }
         let address = &this.address;
         let answer = match ready!(Pin::new(&mut this.answers).poll_next(cx)) {
-            // The peer ends its answers after the last request, or when it goes down.
+            // The peer ends the stream after the last request, or when it goes down.
             None if this.input.is_none() => return Poll::Ready(None),
             None => Err(PeerCallError::unreachable(address, "it ended the stream")),
             Some(Err(status)) => Err(PeerCallError::from_status(address, &status)),

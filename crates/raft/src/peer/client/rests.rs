@@ -1,11 +1,11 @@
 //! Sends fewer and larger appends to a follower that the majority doesn't need.
 //!
-//! While writes come one by one, each costs every follower a message, a sync and an answer. But a
-//! commit waits only for the faster half of them. So once an entry was committed without a
-//! follower, its stream rests for a moment after each append, and the next append takes all that
-//! has collected. The stream stops resting when an entry was not committed during a rest.
+//! When writes arrive one at a time, each costs every follower a request, an fsync and a response.
+//! But a commit only waits for the faster half of the followers. So once an entry commits without a
+//! follower, its stream is throttled: it waits briefly after each append, and the next append
+//! batches the accumulated entries. Throttling ends when an entry fails to commit during a delay.
 //!
-//! Nothing but speed depends on this. If a faster follower stalls, writes wait for two rests.
+//! This only affects performance. If a faster follower stalls, writes wait for two delays.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::store::follower_waiters::{FollowerWaiters, HOLD};
 
-/// After this many rests, the follower can show again whether it is the faster one.
+/// Throttling ends after this many delays, in case the follower has become the faster one.
 const RESTS_MAX: u32 = 64;
-/// A follower that takes longer to answer may be in another region, where callers wait for it.
+/// A slower follower is never throttled: it may be in another region, where callers wait for it.
 const NEAR: Duration = HOLD.saturating_mul(3);
-/// A larger append is worth its sync. It may also belong to a follower that catches up.
+/// A larger append is not throttled: it amortizes its fsync, and the follower may be catching up.
 const SMALL_BYTES: usize = 8 << 10;
 const SMALL_ENTRIES: u64 = 32;
 
-/// The last index that any resting stream of this leader has sent.
+/// The highest index that any throttled stream of this leader has sent.
 pub(crate) type SentByResting = Arc<AtomicU64>;
 
-/// An append, by the indexes that it names.
+/// The log indexes in an append request.
 #[derive(Clone, Copy)]
 pub(super) struct Append {
     pub(super) before: u64,
@@ -36,12 +36,12 @@ pub(super) struct Append {
     pub(super) committed: u64,
 }
 
-/// When one replication stream rests.
+/// Decides when one replication stream delays its next append.
 #[derive(Default)]
 pub(super) struct Rests {
     sent_by_resting: SentByResting,
     answered: u64,
-    /// An index that awaits its answer, and when it was sent.
+    /// The index and send time of the append whose round trip is being measured.
     timed: Option<(u64, Instant)>,
     is_near: bool,
     left: u32,
@@ -53,9 +53,9 @@ impl Rests {
         Self { sent_by_resting, ..Self::default() }
     }
 
-    /// Notes an append of this size, or a notice of a commit.
+    /// Records an append of `bytes` bytes, or a commit notice.
     pub(super) fn note_append(&mut self, Append { before, last, committed }: Append, bytes: usize) {
-        // Such an entry was committed by streams that don't rest, so they are still a majority.
+        // Unthrottled streams alone committed this entry, so they still form a majority.
         let is_unneeded =
             committed > self.answered.max(self.sent_by_resting.load(Ordering::Relaxed));
         if last > before {
@@ -71,12 +71,12 @@ impl Rests {
             self.sent_by_resting.fetch_max(last, Ordering::Relaxed);
             self.current = Some(Box::pin(sleep(HOLD)));
         } else if committed > before {
-            // These entries came late, so their commit says nothing about the follower's speed.
+            // These entries were sent late, so their commit doesn't show that the follower is slow.
             self.answered = self.answered.max(last);
         }
     }
 
-    /// Notes that the follower has all entries up to this one.
+    /// Records that the follower has acknowledged all entries up to `index`.
     pub(super) fn note_answer(&mut self, index: u64) {
         self.answered = self.answered.max(index);
         if let Some((_, sent)) = self.timed.take_if(|(timed, _)| *timed <= index) {
@@ -84,8 +84,8 @@ impl Rests {
         }
     }
 
-    /// Whether the stream rests. If so, it is woken at the end, or when anything waits for the
-    /// followers.
+    /// Returns whether the stream must wait. If so, the task is woken when the delay ends or a
+    /// request starts waiting for followers.
     pub(super) fn now(&mut self, waited: &FollowerWaiters, cx: &mut Context<'_>) -> bool {
         self.current.take_if(|rest| waited.now(cx.waker()) || rest.as_mut().poll(cx).is_ready());
         self.current.is_some()
@@ -98,7 +98,7 @@ mod tests {
 
     use super::*;
 
-    /// A stream whose follower has answered entry 1 after this time.
+    /// Returns a throttle whose follower has acknowledged entry 1 after `latency`.
     async fn stream(shared: &SentByResting, answer: Duration) -> Rests {
         let mut stream = Rests::new(Arc::clone(shared));
         assert!(!rests_after(&mut stream, [0, 1, 0]).await);

@@ -1,8 +1,8 @@
 //! Sends a base file to a peer: begin, chunks from the peer's current offset, end.
 //!
-//! A transfer has no time limit in total, only one without progress. Installing ten million rows
-//! takes minutes, during which the peer reports once a second that it is still working. After a
-//! break, openraft calls again, and the peer names the offset at which to continue.
+//! A transfer has no overall timeout, only a stall timeout. Installing ten million rows takes
+//! minutes, during which the peer reports progress once a second. After a disconnect, openraft
+//! retries, and the peer returns the offset at which to resume.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,27 +30,28 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Bytes read from the disk at once.
 const READ_BYTES: usize = 16 * CHUNK_BYTES;
-/// Messages that wait for the transport.
+/// Capacity of the send queue, in messages.
 const QUEUE_MESSAGES: usize = 2;
 
 /// Why a base file was not installed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferError {
-    /// The peer could not be reached, or broke off.
+    /// The peer was unreachable, or aborted the transfer.
     #[error(transparent)]
     Call(#[from] PeerCallError),
     /// The peer made no progress.
     #[error("{address} made no progress for {} s", STALL_TIMEOUT.as_secs())]
     Stalled { address: String },
     /// The peer refused the file.
-    #[error("{address} refused the base file: {why}")]
+    #[error("{address} refused the base file: {reason}")]
     Refused { address: String, why: String },
-    /// The file here can't be read.
+    /// The local base file can't be read.
     #[error("the base file can't be read")]
     Read(#[source] std::io::Error),
 }
 
-/// A name for exactly these bytes: their log position, their length, and the node that wrote them.
+/// Returns a unique name for a snapshot file, from its log id, its length, and the node that wrote
+/// it.
 pub(crate) fn name(snapshot: &Snapshot, node: NodeId) -> String {
     let bytes = snapshot.snapshot.bytes;
     match &snapshot.meta.last_log_id {
@@ -62,7 +63,7 @@ pub(crate) fn name(snapshot: &Snapshot, node: NodeId) -> String {
     }
 }
 
-/// The log index in a file name that begins with a [`name`].
+/// Parses the log index from a file name that begins with a [`snapshot_name`].
 pub(crate) fn index_in(name: &str) -> Option<u64> {
     name.split('-').nth(3)?.parse().ok()
 }
@@ -84,7 +85,7 @@ pub(crate) async fn send(
     let (requests, body) = mpsc::channel(QUEUE_MESSAGES);
     let file_id = name(snapshot, peers.identity.node);
     let begin = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
-    // The queue is empty and open, so there is room.
+    // The queue is empty and open, so this can't fail.
     let _ = requests.try_send(step(Step::Begin(begin)));
     let mut client = peers.raft_client(target, address, Lane::Bulk)?;
     let call = client.snapshot(peers.addressed(ReceiverStream::new(body), target));
@@ -106,8 +107,8 @@ struct Sending {
     answers: Streaming<pb::SnapshotResponse>,
 }
 
-/// Waits for room to send, or for ever once the end was sent. If the queue is closed, the answers
-/// contain the reason.
+/// Waits until the send queue has capacity. Never returns once the end was sent or the queue is
+/// closed; the response stream then reports the outcome.
 async fn wait_for_room(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>) {
     let Some(requests) = requests else { return std::future::pending().await };
     if requests.reserve().await.is_err() {
@@ -117,7 +118,7 @@ async fn wait_for_room(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>) {
 
 impl Sending {
     async fn run(mut self) -> Result<Vote, TransferError> {
-        // `None` until the peer has named its offset.
+        // `None` until the peer has reported its offset.
         let mut offset = None;
         let mut received = 0;
         let mut buffer = Bytes::new();
@@ -167,7 +168,7 @@ impl Sending {
     fn send_chunk(&mut self, offset: u64, buffer: &mut Bytes) -> u64 {
         let Some(requests) = &self.requests else { return 0 };
         if offset >= self.bytes_total {
-            // Only this stream sends, and there was room.
+            // This is the only sender, and the queue had capacity.
             let _ = requests.try_send(step(Step::End(pb::SnapshotEnd {})));
             self.requests = None;
             return 0;

@@ -1,9 +1,8 @@
-//! Asks members for the vote that they have on disk, over one open stream to each. A separate call
-//! for each question would cost both ends several times as much.
+//! Queries members for their persisted vote, over one long-lived stream per member. A separate RPC
+//! per query would cost both ends several times as much.
 //!
-//! Questions are sent and answered in order, so they need no names. A caller that gives up leaves
-//! its place in the queue. If the stream breaks, no question on it is answered, and the next one
-//! opens a new stream.
+//! Responses arrive in request order, so queries need no ids. A cancelled query stays in the queue.
+//! If the stream breaks, all its pending queries fail, and the next query opens a new stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,15 +21,15 @@ use crate::peer::convert::vote_from_pb;
 use crate::peer::pb;
 use crate::types::{NodeId, Vote};
 
-/// How long a member may take to accept the stream.
+/// Timeout for opening the stream to a member.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Largest number of waiting questions to one member. If a member stops answering, it is asked no
-/// more until its connection is found broken.
+/// Maximum number of pending queries per member. At the limit, new queries fail until the member
+/// responds or its connection is found broken.
 const WAITING_MAX: usize = 1_024;
-/// A member of an older release may be upgraded: it is asked again after this long.
+/// Delay before retrying a member whose release lacks this RPC, since it may be upgraded.
 const OLDER_FOR: Duration = Duration::from_secs(5);
 
-/// Receives the answer to a question.
+/// Delivers the response to a query.
 type Asker = oneshot::Sender<Option<Vote>>;
 
 /// The connection to a member.
@@ -39,7 +38,7 @@ enum VoteStream {
         questions: mpsc::UnboundedSender<Asker>,
         waiting: Arc<Mutex<VecDeque<Asker>>>,
     },
-    /// The member's release doesn't know the question. Contains the time when that was found.
+    /// The member's release lacks this RPC. Contains the time of the failed attempt.
     Older(Instant),
 }
 
@@ -47,17 +46,17 @@ enum VoteStream {
 #[derive(Default)]
 pub(crate) struct VoteStreams(Mutex<BTreeMap<NodeId, VoteStream>>);
 
-/// A member's answer.
+/// A member's response to a vote query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeldVote {
     /// The vote that the member has on disk, if any.
     Vote(Option<Vote>),
-    /// The member's release doesn't know the question.
+    /// The member's release lacks this RPC.
     Unknown,
 }
 
 impl VoteStreams {
-    /// Asks a member for its vote, without a time limit. `logged` is its address in the log.
+    /// Queries a member's persisted vote, without a timeout. `logged` is its address in the log.
     pub(crate) async fn ask(
         &self,
         peers: &Peers,
@@ -68,7 +67,7 @@ impl VoteStreams {
             return Ok(HeldVote::Unknown);
         };
         let (asker, answer) = oneshot::channel();
-        // If the stream has just broken, waiting for the answer fails.
+        // If the stream has just broken, waiting for the response fails.
         let _ = questions.send(asker);
         match answer.await {
             Ok(vote) => Ok(HeldVote::Vote(vote)),
@@ -80,8 +79,8 @@ impl VoteStreams {
         }
     }
 
-    /// The queue of questions to a member. `None` if its release doesn't know the question. An
-    /// error if too many questions wait already.
+    /// Returns the query queue of a member, or `None` if its release lacks this RPC. Fails if too
+    /// many queries are pending.
     fn line(
         &self,
         peers: &Peers,
@@ -92,9 +91,10 @@ impl VoteStreams {
         let mut lines = self.0.lock();
         match lines.get(&node) {
             Some(VoteStream::Open { questions, waiting }) if !questions.is_closed() => {
-                return match waiting.lock().len() < WAITING_MAX {
-                    true => Ok(Some(questions.clone())),
-                    false => Err(PeerCallError::unreachable(&address(), "it does not answer")),
+                return if waiting.lock().len() < WAITING_MAX {
+                    Ok(Some(questions.clone()))
+                } else {
+                    Err(PeerCallError::unreachable(&address(), "it does not answer"))
                 };
             }
             Some(VoteStream::Older(found)) if found.elapsed() < OLDER_FOR => return Ok(None),
@@ -113,7 +113,7 @@ impl VoteStreams {
                 tracing::debug!(node, %status, "the stream of questions broke");
             }
             peers.votes.end(node, &waiting, older);
-            // Only now do the waiting callers learn that there is no answer.
+            // Fail the pending queries only after the stream's state is updated.
             waiting.lock().clear();
         });
         Ok(Some(questions))
@@ -144,8 +144,7 @@ async fn converse(
     questions: mpsc::UnboundedReceiver<Asker>,
     waiting: &Arc<Mutex<VecDeque<Asker>>>,
 ) -> Result<(), Status> {
-    // The transport may keep the stream of questions longer than this function runs, so that stream
-    // has to end with it.
+    // The transport may hold the request stream after this function returns, so end it explicitly.
     let (_over, ended) = oneshot::channel::<()>();
     let line = Arc::clone(waiting);
     let outgoing = UnboundedReceiverStream::new(questions).take_until(ended).map(move |asker| {
@@ -161,7 +160,7 @@ async fn converse(
     while let Some(answer) = answers.message().await? {
         let vote = answer.vote.map(|vote| vote_from_pb(Some(vote))).transpose()?;
         if let Some(asker) = waiting.lock().pop_front() {
-            // The caller may already have enough answers from other members.
+            // The caller may already have enough responses from other members.
             let _ = asker.send(vote);
         }
     }

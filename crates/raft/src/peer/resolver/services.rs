@@ -20,7 +20,7 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
 /// Timeout for each name server.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(900);
-/// Longest answer over UDP.
+/// Maximum size of a UDP response.
 const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// The name servers of this machine.
@@ -51,12 +51,12 @@ pub(super) async fn look_up(servers: &[SocketAddr], name: &str) -> io::Result<Ve
     Err(error)
 }
 
-/// The content of a name server's answer.
+/// A parsed DNS response.
 enum DnsAnswer {
     Found(Vec<(String, u16)>),
-    /// The answer was truncated.
+    /// The response was truncated.
     Cut,
-    /// It answers another query.
+    /// The packet is not a response to this query.
     Foreign,
 }
 
@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers a query with three nodes, which don't fit over UDP.
+    /// Builds a response with three nodes, or a truncated response.
     fn reply(question: &[u8], cut: bool) -> Vec<u8> {
         let asked = Packet::parse(question).unwrap();
         let name = asked.questions[0].qname.clone();

@@ -1,9 +1,9 @@
 //! The leader's end of a stream of forwarded commands.
 //!
-//! The stream that the transport polls both reads requests and writes answers. So the leader reads
-//! nothing from a follower that doesn't read its answers. Otherwise it reads on, however many
-//! commands wait: those of one tenant must not block the stream for all. The node's queue refuses
-//! what it has no room for.
+//! One stream, polled by the transport, both reads requests and writes replies. So the leader stops
+//! reading from a follower that doesn't read its replies. Otherwise it keeps reading, however many
+//! commands are pending: one tenant's commands must not block the stream for all. The node's queue
+//! refuses commands when it is full.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -24,12 +24,12 @@ use crate::peer::pb;
 use crate::types::errors::{DISK_FULL_PAUSE, ProposeError};
 use crate::types::reply_sink::{CommandPlace, ReplySink};
 
-/// Largest number of answers in one message.
+/// Maximum number of replies in one message.
 const REPLIES_PER_MESSAGE_MAX: usize = 4096;
-/// Approximate bytes of answers in one message. A larger answer is sent alone.
+/// Approximate size limit of one message. A larger reply is sent alone.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Collects the answers of one stream. Passed to the node with each batch.
+/// Collects the replies of one stream. Passed to the node with each batch.
 #[derive(Default)]
 pub(crate) struct Replies {
     state: Mutex<State>,
@@ -37,11 +37,11 @@ pub(crate) struct Replies {
 
 #[derive(Default)]
 struct State {
-    /// The tags of the commands without an answer.
+    /// The tags of the commands without a reply.
     waiting: BTreeSet<u64>,
     ready: Vec<pb::ForwardedReply>,
     places: Vec<pb::ForwardedPlace>,
-    /// Wakes the transport's task when an answer is ready.
+    /// Wakes the transport's task when a reply is ready.
     waker: Option<Waker>,
 }
 
@@ -52,7 +52,7 @@ impl State {
         }
     }
 
-    /// Takes as many answers as fit into one message, at least one.
+    /// Takes as many replies as fit into one message, at least one.
     fn ready_for_one_message(&mut self) -> Vec<pb::ForwardedReply> {
         let mut bytes = 0;
         let fit = self.ready.iter().take(REPLIES_PER_MESSAGE_MAX).take_while(|reply| {
@@ -80,7 +80,7 @@ impl ReplySink for Replies {
         let entry = Some(log_id_to_pb(&entry));
         let place = place as u32;
         let mut state = self.state.lock();
-        // Without its place, a command only waits for its reply.
+        // Dropping a log position is safe: the follower then waits for the reply.
         if state.places.len() < REPLIES_PER_MESSAGE_MAX {
             state.places.push(pb::ForwardedPlace { tag, entry, place });
             state.wake();
@@ -122,11 +122,11 @@ fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedR
 
 type TakeCommands = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
 
-/// Reads requests and writes answers: the body of the leader's response.
+/// Reads requests and writes replies: the body of the leader's response.
 pub(crate) struct ForwardedStream {
-    /// `None` after the end of the requests, or the first broken message.
+    /// `None` after the last request, or after the first invalid request.
     requests: Option<Streaming<pb::ForwardRequest>>,
-    /// The status with which the stream ends, once all commands are answered.
+    /// The error that ends the stream, once the queued replies are sent.
     fault: Option<Status>,
     take: TakeCommands,
     replies: Arc<Replies>,
@@ -134,7 +134,7 @@ pub(crate) struct ForwardedStream {
 }
 
 impl ForwardedStream {
-    /// Passes each batch of commands to `take`, in order.
+    /// Passes each batch of commands to `submit`, in order.
     pub(crate) fn new(
         requests: Streaming<pb::ForwardRequest>,
         take: impl FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send + 'static,
@@ -159,7 +159,7 @@ impl ForwardedStream {
         }
     }
 
-    /// Registers the commands that must be answered.
+    /// Registers the tags of a request's commands. Fails if a tag is already in use.
     fn admit(&self, request: &pb::ForwardRequest) -> Result<(), Status> {
         let mut state = self.replies.state.lock();
         for command in &request.commands {
@@ -187,7 +187,7 @@ impl Stream for ForwardedStream {
         if this.over {
             return Poll::Ready(None);
         }
-        // Set before reading, so that no answer is missed that arrives meanwhile.
+        // Register the waker before reading, so that no concurrent reply is missed.
         this.replies.state.lock().waker = Some(cx.waker().clone());
         this.read(cx);
         let mut state = this.replies.state.lock();

@@ -1,5 +1,4 @@
-//! Consensus as the peer server sees it: openraft's calls behind a trait, so that tests can replace
-//! it.
+//! Wraps the openraft calls of the peer server in a trait, so that tests can replace them.
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -17,10 +16,10 @@ pub(crate) struct ConsensusStopped(pub(crate) String);
 pub(crate) type RaftResult<T> = Result<T, ConsensusStopped>;
 /// Requests of one append stream, in order.
 pub(crate) type AppendRequests = BoxStream<'static, AppendRequest>;
-/// One answer for each request, in order.
+/// One response for each request, in order.
 pub(crate) type AppendResults = BoxStream<'static, Result<AppendResult, ConsensusStopped>>;
 
-/// The calls of peers to consensus.
+/// The Raft RPCs that this node serves to its peers.
 #[tonic::async_trait]
 pub(crate) trait RaftRpc: Send + Sync + 'static {
     fn append(&self, requests: AppendRequests) -> AppendResults;

@@ -1,16 +1,16 @@
 //! Receives a base file from a peer.
 //!
 //! ```text
-//!  begin ──► <incoming>/<file id>.part, its length is where to go on
+//!  begin ──► <incoming>/<file id>.part, its length is the resume offset
 //!  chunk ──► appended                          crash: the part file stays, the transfer resumes
 //!  end   ──► synced, verified by the state     crash: the same; verified again
 //!        ──► handed to openraft, installed     crash: storage finishes or undoes it at open
 //! ```
 //!
-//! If a part file fails its verification, it is removed and the next transfer starts over. So bytes
-//! lost in the middle by a power failure cost time, not correctness. A part file is also removed if
-//! its sync fails, since a second sync would prove nothing, and if the disk has no room for the
-//! rest. Part files of other transfers are removed at begin.
+//! A part file that fails verification is removed, and the next transfer starts over. So data lost
+//! to a power failure costs time, not correctness. A part file is also removed if its fsync fails,
+//! since a second fsync would prove nothing, or if the disk has no space for the remainder. Each
+//! transfer first removes the part files of other transfers.
 //!
 //! Only one transfer runs at a time. Another one is refused meanwhile.
 
@@ -40,14 +40,14 @@ use crate::types::Vote;
 
 /// The suffix of incomplete files.
 const PART: &str = ".part";
-/// Bytes collected for one write to the disk.
+/// Size of the write buffer.
 const WRITE_BYTES: usize = 4 * 1024 * 1024;
 /// While data arrives, the sender receives the progress at least this often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the sender is notified that the install is still running.
+/// Interval of keepalives to the sender while the snapshot is being installed.
 const INSTALLING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The other end of a transfer: its requests, and the answers to it.
+/// The request and response streams of one snapshot transfer.
 struct Sender {
     requests: Streaming<pb::SnapshotRequest>,
     answers: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
@@ -69,7 +69,7 @@ impl Sender {
         sent.map_err(|_| ReceiveError::Broken(Status::cancelled("the sender has disconnected")))
     }
 
-    /// Runs `work`, and reports once a second to the sender that it is still running.
+    /// Runs `work`, and sends the sender a keepalive once a second meanwhile.
     async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         let mut tick = interval(INSTALLING_INTERVAL);
@@ -84,8 +84,8 @@ impl Sender {
     }
 }
 
-/// Receives one base file and installs it. Sends progress and result to `answers`. `refused`
-/// contains whether the last file was refused, and is set for this one.
+/// Receives and installs one base file, and sends progress and result to `responses`. `refused`
+/// tracks whether the latest file was refused.
 pub(crate) async fn receive<H: PeerHandler>(
     handler: Arc<H>,
     raft: Arc<dyn RaftRpc>,
@@ -116,7 +116,7 @@ pub(crate) async fn receive<H: PeerHandler>(
 enum ReceiveError {
     /// The peer's message or connection was broken.
     Broken(Status),
-    /// This node does not want the file, or can't keep it.
+    /// This node rejects the file, or can't store it.
     Refused(String),
 }
 
@@ -145,11 +145,11 @@ async fn transfer<H: PeerHandler>(
     let path = part.path.clone();
     let received = async {
         let collected = part.collect(sender).await;
-        // Also write the data that arrived before a break: a slow transfer must advance from one
-        // attempt to the next.
+        // Also write the data that arrived before a disconnect, so that each attempt makes
+        // progress.
         part.write().await?;
         collected?;
-        // The sync of a large file takes a while, too.
+        // The fsync of a large file is slow, so it needs keepalives, too.
         let install = async {
             let received = Snapshot { meta, snapshot: part.complete().await? };
             handler.verify_snapshot(&received).await.map_err(ReceiveError::Refused)?;
@@ -208,7 +208,7 @@ impl PartialFile {
                 remove_if_exists(disk.as_ref(), &dir.join(other))?;
             }
             let file = disk.open_or_create(&opened_path)?;
-            // Longer than the offered file, so it is no part of that file.
+            // A part file longer than the offered file can't be a prefix of it.
             if file.len()? > bytes_total {
                 file.set_len(0)?;
             }
@@ -267,7 +267,7 @@ impl PartialFile {
         let len = bytes.len() as u64;
         let write = move || {
             file.write_at(&bytes, at)?;
-            // One sync of gigabytes would stall everything else on this disk.
+            // One fsync of gigabytes would stall everything else on this disk.
             if bytes.len() >= WRITE_BYTES { file.sync() } else { Ok(()) }
         };
         worker::run("base-write", write).await??;

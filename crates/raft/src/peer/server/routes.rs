@@ -1,4 +1,4 @@
-//! Three services on one port. Their paths are known, so they need no router.
+//! Dispatches the peer port's three gRPC services by their fixed paths, without a router.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};

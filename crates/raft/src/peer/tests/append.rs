@@ -30,7 +30,7 @@ fn words(error: &RPCError<TypeConfig>) -> String {
     error.to_string()
 }
 
-/// The server sends no answer until it has received eight requests, so eight must be under way.
+/// The server responds only after eight requests, so all eight must be in flight.
 #[tokio::test]
 async fn requests_are_pipelined_and_answered_in_order() {
     let served = Served::running(8).await;
@@ -125,7 +125,7 @@ async fn a_dropped_session_takes_no_further_request() {
     });
     sender.unbounded_send(append(0, 10)).unwrap();
     let mut answers = network.stream_append(input, option()).await.unwrap();
-    // Polled until the request has arrived. Its answer is delayed.
+    // Poll until the request has arrived. The server withholds the response.
     let mut appended = served.raft.appended.subscribe();
     tokio::select! {
         biased;

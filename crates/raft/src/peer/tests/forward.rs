@@ -1,4 +1,4 @@
-//! Forwarded commands: each is answered with exactly what is certain about it.
+//! Tests that each forwarded command's reply reports exactly what is known about its outcome.
 
 use jeton_core::reply::{Done, Reply};
 
@@ -106,7 +106,7 @@ async fn a_closed_link_is_still_answered() {
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
 }
 
-/// The leader stops with unanswered commands: their outcome is unknown, and no answer follows.
+/// The leader stops with pending commands: their outcome is unknown, and no reply follows.
 #[tokio::test]
 async fn a_broken_stream_is_reported_once_and_takes_nothing_any_more() {
     let mut served = Served::running(0).await;
@@ -118,7 +118,7 @@ async fn a_broken_stream_is_reported_once_and_takes_nothing_any_more() {
     served.stop().await;
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
     assert_eq!(link.send(vec![command(3, 10)]).await, Err(LinkBroken));
-    // An answer that comes too late is dropped.
+    // A late reply is dropped.
     replies.reply(2, NOT_PROPOSED);
     drop(link);
     assert!(next_event(&mut events).await.is_none(), "nothing follows the end");

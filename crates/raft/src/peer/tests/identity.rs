@@ -118,7 +118,7 @@ async fn read_index_and_reports_come_back_as_they_were_answered() {
     let answer = peers.report(SERVER, &member, report(5)).await.unwrap();
     assert_eq!((answer.median, answer.clock), (Some(UnixMs(5)), Some(UnixMs(9))));
     assert_eq!(answer.known_address.as_deref(), Some("first:1"));
-    // The node's number comes from the connection, not from the report.
+    // The node's id comes from the connection, not from the report.
     let agreed =
         vec![(Position(8), StateDigest(9)), (Position(6), StateDigest(u128::from(CLIENT)))];
     assert_eq!(answer.agreed, agreed);

@@ -18,7 +18,7 @@ use crate::types::StoredMembership;
 
 const FILE_BYTES: usize = 9 * 1024 * 1024 + 17;
 
-/// A base file on a disk, and a snapshot that names it.
+/// Writes a base file to `disk`. Returns its snapshot and its content.
 fn base(disk: &MemDisk) -> (Snapshot, Vec<u8>) {
     let path = PathBuf::from("/sender/base-41");
     disk.create_dir_all(Path::new("/sender")).unwrap();
@@ -100,7 +100,7 @@ async fn a_transfer_goes_on_where_it_broke_off() {
     assert!(received[THERE..] == content[THERE..], "the rest must be the sender's");
 }
 
-/// A sender breaks off in the middle. The next one learns how much has arrived.
+/// A sender disconnects midway. The next transfer resumes at the received offset.
 #[tokio::test]
 async fn what_a_broken_transfer_has_written_stays() {
     let served = Served::running(0).await;
@@ -157,7 +157,7 @@ async fn a_file_without_room_is_refused_before_it_is_sent_and_takes_none() {
     assert!(served.raft.installed.lock().first().unwrap().1 == content);
 }
 
-/// After a failed sync, a second sync of the data in memory would report success.
+/// After a failed fsync, a second fsync would falsely report success.
 #[tokio::test]
 async fn a_file_that_could_not_be_synced_is_sent_again_from_the_start() {
     let served = Served::running(0).await;
@@ -170,7 +170,7 @@ async fn a_file_that_could_not_be_synced_is_sent_again_from_the_start() {
     assert!(served.raft.installed.lock().is_empty());
 }
 
-/// The sync of a large file may take longer than a sender waits without news.
+/// The fsync of a large file may take longer than the sender's stall timeout.
 #[tokio::test]
 async fn a_sender_learns_that_its_file_is_still_being_synced() {
     let (held, mut syncs) = mpsc::unbounded_channel::<background::Work>();
@@ -235,7 +235,7 @@ async fn a_chunk_out_of_place_breaks_the_transfer() {
         (vec![begin("../d"), chunk(0, 10)], "no valid name"),
         (vec![chunk(0, 10)], "without a beginning"),
     ];
-    for (messages, words) in cases {
+    for (messages, expected) in cases {
         let deadline = Instant::now() + PATIENCE;
         let error = loop {
             let body = futures::stream::iter(messages.clone());
@@ -251,7 +251,7 @@ async fn a_chunk_out_of_place_breaks_the_transfer() {
             assert!(Instant::now() < deadline);
             tokio::task::yield_now().await;
         };
-        assert!(error.message().contains(words), "{words}: {error}");
+        assert!(error.message().contains(expected), "{expected}: {error}");
     }
     assert!(served.raft.installed.lock().is_empty());
 }

@@ -1,4 +1,4 @@
-//! The stream that asks for the vote on disk.
+//! Tests of the stream that queries a member's persisted vote.
 
 use super::*;
 
@@ -25,7 +25,7 @@ async fn each_question_is_answered_with_the_vote_of_that_moment() {
     assert!(ask().await.is_err(), "nobody is there");
 }
 
-/// A caller that gives up leaves its place in the queue, so that no other caller gets its answer.
+/// A cancelled query stays in the queue, so that no other caller receives its response.
 #[tokio::test]
 async fn a_question_that_was_given_up_takes_nobody_elses_answer() {
     let served = Served::starting(0).await;

@@ -1,4 +1,4 @@
-//! Lets ends wait until no node's local answers can miss them.
+//! Delays the reply to an end, such as a revocation, until the local checks of all nodes see it.
 //!
 //! Only a node that has applied an end may wait for it, because only then does it know the setting
 //! and the members at that position. Usually that is the leader.
@@ -18,9 +18,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{FRESH_FOR, LocalChecks};
 
-/// A clock that runs 5 % slow takes 1.053 s for [`FRESH_FOR`].
+/// Longest wait for the members. A clock that runs 5 % slow takes 1.053 s for
+/// [`LOCAL_CHECK_WINDOW`].
 const WAIT_MAX: Duration = Duration::from_millis(1_100);
-/// Each open question to the members delays the next by this much, so a silent one gets only few.
+/// Delay per query in flight before the next query, which limits the load on an unresponsive
+/// member.
 const QUESTION_PAUSE: Duration = Duration::from_millis(2);
 
 fn wait_max() -> Duration {
@@ -37,14 +39,16 @@ impl LocalChecks {
         self.awaited(|is_local| end_of(operation, reply, is_local))
     }
 
-    /// Waits before a caller hears that there is nothing left to end at this applied position.
+    /// Waits until all local checks see `position`. Call this before reporting that there was
+    /// nothing left to revoke.
     pub async fn wait_for_end(&self, position: Position) {
         if let Some(position) = self.awaited(|_| Some(position)) {
             self.wait(position).await;
         }
     }
 
-    /// `end` returns the position of an end, given the kinds of records that are checked locally.
+    /// Returns the position to wait for, if any. `end` returns the position of the revocation,
+    /// given a predicate for the record kinds that are checked locally.
     fn awaited(
         &self,
         end: impl Fn(&dyn Fn(&RecordKind) -> bool) -> Option<Position>,
@@ -52,23 +56,23 @@ impl LocalChecks {
         let checks = self.replica.progress().checks.borrow();
         let setting = &checks.setting;
         let by_this = setting.is_on.then(|| end(&|kind| setting.covers(Some(kind)))).flatten();
-        // Until other nodes know this setting, they go by an earlier one that may cover anything.
+        // Until other nodes apply this setting, they use an earlier one that may cover any kind.
         let is_new = checks.changed_at.is_some_and(|at| at.elapsed() < wait_max())
             && !Fault::ForgottenSetting.is_planted();
         let by_earlier = (is_new && end(&|_| true).is_some()).then_some(setting.changed);
         by_this.max(by_earlier).filter(|position| *position > *self.everywhere.borrow())
     }
 
-    /// Waits until no node's local answers can miss a position that this node has applied.
+    /// Waits until the local checks of all nodes see `position`, which this node has applied.
     pub(crate) async fn wait(&self, position: Position) {
         raise(&self.wanted, position);
         let mut everywhere = self.everywhere.subscribe();
-        // If the time runs out, so have all earlier rounds.
+        // After the timeout, all earlier rounds have expired.
         let _ = timeout(wait_max(), everywhere.wait_for(|known| *known >= position)).await;
     }
 
-    /// Asks the members for all ends that wait. It goes on when their callers give up, so that a
-    /// retry doesn't wait from the start.
+    /// Queries the members on behalf of all waiting revocations. Queries outlive cancelled callers,
+    /// so that a retry doesn't restart the wait.
     pub(crate) async fn run_questions(&self) {
         let mut wanted = self.wanted.subscribe();
         let mut open = FuturesUnordered::new();
@@ -93,7 +97,8 @@ impl LocalChecks {
         }
     }
 
-    /// A member that joins later needs no question: it answers once it has applied its own entry.
+    /// Waits for all members to apply `position`. A member that joins later needs no query: it
+    /// serves checks only after applying its own membership entry.
     async fn ask_members(&self, position: Position) {
         let progress = self.replica.progress();
         let begun = Instant::now();
@@ -102,7 +107,7 @@ impl LocalChecks {
         let removed_at = progress.checks.borrow().removed_at;
         let others = members.nodes().filter(|(node, _)| **node != self.replica.id());
         let times = others.map(|(node, member)| async move {
-            // Only a yes shortens the wait: a member that this node can't reach may have callers.
+            // Only a confirmation shortens the wait: an unreachable member may still have callers.
             if !self.reads.applied_at(*node, member, position, until).await {
                 sleep_until(until).await;
             }
@@ -114,7 +119,7 @@ impl LocalChecks {
             (*count, *time) = (*count + 1, *time + took);
             waits.latest = Some((slowest, took));
         }
-        // A removed member answers until its last round before the removal has run out.
+        // A removed member serves checks until its last round before the removal has expired.
         if let Some(removed_at) = removed_at.filter(|at| at.elapsed() < wait_max())
             && !Fault::ForgottenMember.is_planted()
         {
