@@ -77,7 +77,7 @@ pub type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 pub type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 /// A leader's request that another node lead.
 pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
-/// Whether that node stands for election.
+/// Whether the target of a leadership transfer starts an election.
 pub type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
 
 /// A member's addresses.
@@ -136,9 +136,9 @@ impl fmt::Display for Proposal {
 pub struct Applied {
     /// Replies in the order of the commands.
     pub replies: Vec<Reply>,
-    /// The places of the costly commands, in order, with their work.
+    /// The index and work of each costly command, in order.
     pub costly: Vec<(usize, jeton_core::budget::Work)>,
-    /// How long its commands took.
+    /// Time spent applying the entry's commands.
     pub took: std::time::Duration,
 }
 

@@ -1,4 +1,4 @@
-//! The way of a command. It is refused at once, decided by a confirmed read ([`rotations`]), or
+//! The write path. A command is refused at once, decided by a confirmed read ([`rotations`]), or
 //! queued ([`command_queue`]). From the queue a leader proposes it ([`batcher`]), and a follower
 //! sends it to the leader ([`forwarding`]).
 
@@ -40,7 +40,7 @@ const OWN_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the commands that it has proposed.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
-/// Takes commands, and answers each of them exactly once.
+/// Accepts commands, and replies to each exactly once.
 pub(crate) struct Writes {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
@@ -53,14 +53,14 @@ pub(crate) struct Writes {
     /// Rotations that wait for a confirmed read.
     settling: Mutex<Vec<PendingCommand>>,
     to_settle: Notify,
-    /// The last proposal or forwarded batch was turned away: the leader is not ready, or has
-    /// changed.
+    /// Whether the last proposed or forwarded batch was rejected because the leader is not ready,
+    /// or has changed.
     turned_away: AtomicBool,
     /// Why this cluster accepts no logins; `None` if it does.
     logins_refused: Mutex<Option<Arc<str>>>,
     /// Cache of the tenants that rotations look up.
     tenants: Mutex<DecodedTenants>,
-    /// Since the start: batches proposed here, their commands, and rotations answered together.
+    /// Counters since startup: proposed batches, proposed commands, and collapsed rotations.
     batches: AtomicU64,
     commands: AtomicU64,
     collapsed: AtomicU64,
@@ -99,7 +99,8 @@ impl Writes {
         &self.local_checks
     }
 
-    /// Routes a command whose request arrived at `received`; `None` if it is the node's own.
+    /// Routes a command. `received` is the arrival time of its request, or `None` if it is
+    /// internal.
     pub(crate) fn submit(
         &self,
         command: Command,
@@ -174,7 +175,7 @@ impl Writes {
         }
     }
 
-    /// Answers a command with this node's own result. An end first waits for local checks.
+    /// Replies with a local result. The reply to a revocation first waits for local checks.
     fn answer(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
         self.release_equals(&waiting, result.is_ok());
         let awaited = |reply| self.local_checks.awaited_by(&waiting.command.operation, reply);
@@ -189,13 +190,13 @@ impl Writes {
         });
     }
 
-    /// Answers a command with the leader's result, which has waited there.
+    /// Relays the leader's result. The leader has already waited for local checks.
     fn pass_on(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
         self.release_equals(&waiting, result.is_ok());
         waiting.answer(result);
     }
 
-    /// Releases the equal rotations that waited for a command.
+    /// Releases the duplicate rotations that waited for this command.
     fn release_equals(&self, waiting: &PendingCommand, has_reply: bool) {
         if let Some(key) = &waiting.group {
             let group = self.queue.group(key);
@@ -217,13 +218,13 @@ impl Writes {
         commands.into_iter().for_each(|waiting| self.answer(waiting, Err(error.clone())));
     }
 
-    /// Queues commands again that the leader, or openraft, has turned away.
+    /// Requeues commands that the leader or openraft has rejected without proposing them.
     fn turn_back(&self, commands: Vec<PendingCommand>) {
         self.turned_away.store(true, Ordering::Release);
         self.queue.give_back(commands);
     }
 
-    /// Queues a command, unless a full disk has no room for it.
+    /// Queues a command, or fails it if a disk is too full.
     fn enqueue(&self, waiting: PendingCommand) {
         match self.space.refused_for_space(&waiting) {
             Some(error) => self.answer(waiting, Err(error)),
@@ -270,12 +271,12 @@ impl Writes {
         self.queue.more.notify_one();
     }
 
-    /// Whether clients' commands wait or are under way.
+    /// Whether client commands are queued or in flight.
     fn clients_write(&self) -> bool {
         self.queue.waiting().0 > 0 || !self.open_batches.is_empty()
     }
 
-    /// Whether clients' commands keep the nodes busy. Those that wait for distant nodes don't.
+    /// Whether client commands keep the nodes busy. Waiting for a distant quorum doesn't count.
     pub(crate) fn is_busy(&self) -> bool {
         if self.queue.is_far.load(Ordering::Relaxed) {
             self.queued() > 0
@@ -284,7 +285,7 @@ impl Writes {
         }
     }
 
-    /// Whether commands of another tenant than this have arrived lately.
+    /// Whether any other tenant has submitted commands recently.
     pub(crate) fn has_other_tenant(&self, tenant: &TenantId) -> bool {
         self.queue.has_other_tenant(tenant)
     }
@@ -294,7 +295,7 @@ impl Writes {
         self.queue.waiting().0
     }
 
-    /// Since the start: batches proposed here, their commands, and rotations answered together.
+    /// Returns the numbers of proposed batches, proposed commands and collapsed rotations.
     pub(crate) fn counts(&self) -> [u64; 3] {
         [&self.batches, &self.commands, &self.collapsed].map(|it| it.load(Ordering::Relaxed))
     }
@@ -308,8 +309,8 @@ impl Writes {
         }
     }
 
-    /// Refuses the commands that are left when the tasks have ended: those that were turned away
-    /// meanwhile, and the rotations that wait for a read.
+    /// Fails the commands that remain after the tasks have ended: requeued commands, and rotations
+    /// that wait for a read.
     pub(crate) fn close(&self) {
         let left = std::mem::take(&mut *self.settling.lock());
         self.answer_all(self.queue.close().into_iter().chain(left), ProposeError::Shutdown);

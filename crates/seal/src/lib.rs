@@ -25,7 +25,7 @@
 //! ```
 //!
 //! If a node mints a family's first token for a caller, it derives the token from the request's id
-//! ([`draw`]), so that a retry gets the same token. The id stored for the request is derived too.
+//! ([`derive_family`]), so that a retry gets the same token. The id stored for the request is derived too.
 //! Neither the token nor the original id can be computed from it.
 //!
 //! Numbers are big endian; lengths are in bytes. `docs/reference/seal.md` has a test vector.
@@ -51,9 +51,9 @@ const INFO: &[u8] = b"jeton/seal/1";
 /// Version and HKDF input for the seals of opaque tokens.
 const TEXT_VERSION: u8 = 2;
 const TEXT_INFO: &[u8] = b"jeton/seal/2";
-/// Bytes of a secret.
+/// Length of a secret in bytes.
 pub const SECRET_BYTES: usize = 32;
-/// Bytes of a whole seal.
+/// Length of a native token's seal in bytes.
 const SEAL_BYTES: usize = OVERHEAD_BYTES + SECRET_BYTES;
 
 /// The context of a seal. Together with the presented secret, it is required to open the seal.
@@ -82,19 +82,19 @@ impl SealContext<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SealError {
-    /// It does not have the length of this version.
+    /// The seal's length is not valid for its version.
     #[error("the seal has {len} bytes instead of {SEAL_BYTES}")]
     Length {
-        /// Its length in bytes.
+        /// The seal's actual length in bytes.
         len: usize,
     },
-    /// A newer client sealed it.
+    /// The seal has an unsupported version, usually because a newer client created it.
     #[error("the seal has version {version}, this client knows {VERSION}: upgrade it")]
     Version {
-        /// Its version.
+        /// The version found in the seal.
         version: u8,
     },
-    /// It was altered, or sealed for another token, family, tenant or client.
+    /// The seal was altered, or created for another token, family, tenant or client.
     #[error(
         "the seal can't be opened with the presented token: it was altered, or belongs to another \
          token"
@@ -177,7 +177,7 @@ pub struct Drawn {
     pub request: RequestId,
     /// The family's id, unless the caller has chosen one.
     pub family: FamilyId,
-    /// The secret of its first token.
+    /// The secret of the family's first token.
     pub secret: Secret,
 }
 

@@ -12,13 +12,13 @@ use zeroize::Zeroizing;
 
 use crate::SealError;
 
-/// Bytes of a nonce of XChaCha20-Poly1305.
+/// Length of an XChaCha20-Poly1305 nonce in bytes.
 pub const NONCE_BYTES: usize = 24;
-/// Bytes of a tag of Poly1305.
+/// Length of a Poly1305 tag in bytes.
 pub const TAG_BYTES: usize = 16;
 /// Bytes of a seal in addition to the message: version, nonce and tag.
 pub const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + TAG_BYTES;
-/// Bytes of a key.
+/// Length of a key in bytes.
 pub const KEY_BYTES: usize = 32;
 
 /// Encodes names, each preceded by its length, so that different lists never have the same
@@ -42,8 +42,8 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Derives the key from `secret`, with `place` as salt. `info` names purpose and layout. The
-    /// tag also authenticates `place` and `bound`.
+    /// Derives the key from `secret` and `salt` with HKDF. `info` identifies purpose and layout.
+    /// The tag also authenticates `salt` and `extra_aad`.
     #[must_use]
     pub fn new(secret: &[u8], info: &[u8], mut place: Vec<u8>, bound: &[u8]) -> Self {
         let mut key = Zeroizing::new([0; KEY_BYTES]);
@@ -69,13 +69,13 @@ impl Sealer {
         [&nonce[..], &sealed.expect("only messages of 256 GiB are too long to seal")].concat()
     }
 
-    /// Seals a message and puts `version`, which names the layout, before it.
+    /// Seals a message, and prefixes it with the layout's `version`.
     #[must_use]
     pub fn seal_as(&self, version: u8, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Bytes {
         [&[version], &self.seal(nonce, message)[..]].concat().into()
     }
 
-    /// Opens a seal made by [`Self::seal_as`], if its message has one of these lengths.
+    /// Opens a seal made by [`Self::seal_versioned`], if its message's length is in `lengths`.
     ///
     /// # Errors
     /// [`SealError`] if it was altered, or has another secret, context or version.

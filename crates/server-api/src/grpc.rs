@@ -1,6 +1,6 @@
-//! The gRPC services. Their methods check the request, call the dispatcher or the node, and answer.
-//! [`routes`] passes the calls of all operations to the dispatcher. Other methods are in the
-//! [`method_table`], and the pipeline and the watch are services of their own.
+//! The gRPC services. Each method validates the request, calls the dispatcher or the node, and
+//! responds. [`routes`] passes all operations to the dispatcher. Other methods are in the
+//! [`method_table`]. The pipeline and the watch are separate services.
 
 pub mod admin;
 pub mod before_start;

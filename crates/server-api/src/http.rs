@@ -8,8 +8,8 @@
 //!          └─ the routers of other protocols, such as OAuth
 //! ```
 //!
-//! This module contains no rule of the state machine, and no request may make it panic. Answers and
-//! log lines never contain what a caller sent as a token or a secret.
+//! This module contains no rule of the state machine, and no request may make it panic. Responses
+//! and log lines never echo a caller's tokens or secrets.
 
 mod batch;
 pub mod body;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, UnixMs, millis};
 
-/// Interval of the corrections. With a shorter one, a hundredth would be lost in rounding.
+/// Interval between corrections. If it were shorter, the 1 % slew would be lost in rounding.
 const CHECK_EVERY: DurationMs = DurationMs::from_secs(1);
-/// A correction changes the speed of the clock by at most one part in this many.
+/// A correction slews the clock by at most the elapsed time divided by this number.
 const APPROACH: u64 = 100;
 /// If more time than this passed between two corrections, the node was suspended, or its clock
 /// jumped. The time counts only as far as the wall clocks show it, too.
@@ -22,7 +22,7 @@ const UNSEEN_MAX: DurationMs = DurationMs::from_secs(60);
 /// If the wall clocks are further behind an applied stamp than this, they are wrong and will be
 /// corrected.
 const BEHIND_MAX: DurationMs = DurationMs::from_secs(60);
-/// For this long after the start, a correction of such clocks is accepted.
+/// For this long after startup, the clock may jump forward when lagging wall clocks are fixed.
 const CORRECTED_WITHIN: Duration = Duration::from_secs(600);
 
 /// The cluster's clock at the last correction, and the other clocks at that time.
@@ -31,18 +31,18 @@ pub(crate) struct ClusterClock {
     time: UnixMs,
     walls: UnixMs,
     uptime: Duration,
-    /// Until then, the wall clocks are accepted as soon as they are no longer behind.
+    /// Until this uptime, the clock jumps to the wall time as soon as the wall clocks stop lagging.
     uncorrected_until: Option<Duration>,
 }
 
 impl ClusterClock {
-    /// A running clock, as received from another node.
+    /// Creates a clock from the time that another node has sent.
     pub(crate) fn received(time: UnixMs, walls: UnixMs, uptime: Duration) -> Self {
         Self { time, walls, uptime, uncorrected_until: None }
     }
 
-    /// The clock after no node was running: the wall clocks' time, unless that is behind an applied
-    /// stamp.
+    /// Creates a clock after the whole cluster was down. It starts at the wall time, or at the last
+    /// applied stamp if that is later.
     pub(crate) fn believing(walls: UnixMs, seen: UnixMs, uptime: Duration) -> Self {
         let behind = walls.plus(BEHIND_MAX) < seen;
         let uncorrected_until = behind.then_some(uptime + CORRECTED_WITHIN);
@@ -60,7 +60,7 @@ impl ClusterClock {
         self.uncorrected_until.is_none()
     }
 
-    /// Returns the clock, set forward to `seen` if it is behind.
+    /// Returns the clock, set forward to `last_stamp` if it is behind.
     pub(crate) fn reaching(self, seen: UnixMs, uptime: Duration) -> Self {
         let behind = seen.since(self.now(uptime));
         Self { time: self.time.plus(behind), ..self }
@@ -204,7 +204,7 @@ mod tests {
         world.run(1);
         assert_eq!(world.clock.now(world.uptime), right.plus(DurationMs::from_secs(1)));
         assert!(world.clock.is_certain());
-        // Only once, not again.
+        // The clock accepts only one such jump.
         world.set_walls(DAYS_40);
         assert!(about(10).contains(&world.run(10)));
     }

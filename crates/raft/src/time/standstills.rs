@@ -1,16 +1,16 @@
-//! Notices that this process did not run for a while: it was stopped, swapped out, or its machine
-//! was suspended. Requests that arrived meanwhile have waited in its sockets, and no clock has
-//! counted that time. This gives only an upper bound for it, so it must never extend a grace.
+//! Detects stalls of this process: it was stopped, swapped out, or its machine was suspended.
+//! Requests that arrived meanwhile have waited in its sockets, and no clock has counted that time.
+//! A stall's length is only an upper bound for the wait, so it must never extend a grace.
 //!
 //! The time counts against the deadline of each write that may have waited:
 //!
 //! ```text
-//!  ──────┤ standstill ├─ sockets are read ─┤──────────────────
+//!  ──────┤   stall    ├─ sockets are read ─┤──────────────────
 //!          a write read by then is charged   later ones are new
 //! ```
 //!
-//! No socket is read during a further standstill, so it prolongs that time. Only long standstills
-//! are added up. Otherwise a busy machine would decline fresh writes.
+//! No socket is read during a further stall, so the window for reading grows. Only long stalls are
+//! added up. Otherwise a busy machine would decline fresh writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,18 +25,18 @@ use tokio::time::Instant;
 use super::clock::Clock;
 use crate::types::errors::ProposeError;
 
-/// A longer time between two looks is a standstill.
+/// A longer gap between two polls counts as a stall.
 const GAP_MAX: Duration = Duration::from_millis(300);
-/// After a standstill, the node has read what waited in its sockets within this time.
+/// Time that the node needs after a stall to read the requests that waited in its sockets.
 pub(crate) const SOCKETS_READ_WITHIN: Duration = Duration::from_millis(outages::RECOVERY.0);
-/// How much of each standstill counts as running time, so that the time for reading always ends.
+/// The part of each stall that counts as running time, so that the drain window always ends.
 const RUNNING_PART: Duration = Duration::from_millis(100);
-/// Standstills of at least this length are added up.
+/// Stalls of at least this length are added up.
 const LONG_STANDSTILL: Duration = Duration::from_secs(1);
-/// Standstills that are remembered. They cover more than a minute.
+/// Maximum number of recorded stalls. Enough to cover more than a minute.
 const REMEMBERED_MAX: usize = 256;
 
-/// The last standstills of this process.
+/// Detects and records the stalls of this process.
 pub(crate) struct Standstills {
     clock: Arc<dyn Clock>,
     inner: Mutex<Looks>,
@@ -59,11 +59,11 @@ struct Look {
 struct Standstill {
     began: Look,
     ended: Look,
-    /// From when the time for reading the sockets counts: its end, plus the standstills since.
+    /// Start of the socket drain window: the end of this stall, postponed by later stalls.
     reading_since: Instant,
 }
 
-/// The standstills that may have delayed some requests. Usually there are none.
+/// The stalls that may have delayed a group of requests. Usually empty.
 pub(crate) struct RecentStandstills(Vec<Standstill>);
 
 impl Standstills {
@@ -72,15 +72,15 @@ impl Standstills {
         Self { clock, inner: Mutex::new(Looks { last, standstills: VecDeque::new() }) }
     }
 
-    /// Records that the process runs now, which must happen much more often than [`GAP_MAX`].
-    /// Returns how long a request that is read now may have waited because of a standstill.
+    /// Records that the process is running. Must be called at intervals well below
+    /// [`STALL_THRESHOLD`]. Returns how long a stall may have delayed a request that is read now.
     pub(crate) fn look(&self) -> DurationMs {
         let looks = self.record_look();
         let began = looks.since(looks.last.at).last().map_or(looks.last, |oldest| oldest.began);
         DurationMs(millis(looks.last.uptime.saturating_sub(began.uptime)))
     }
 
-    /// Returns the standstills that may have delayed requests read at `received` or later.
+    /// Returns the stalls that may have delayed requests read at `received` or later.
     pub(crate) fn since(&self, received: Instant) -> RecentStandstills {
         RecentStandstills(self.record_look().since(received).copied().collect())
     }
@@ -106,10 +106,10 @@ impl Standstills {
 }
 
 impl Looks {
-    /// Newest first.
+    /// Returns the stalls whose drain window ends after `received`, newest first.
     fn since(&self, received: Instant) -> impl Iterator<Item = &Standstill> {
         let is_recent = move |gap: &&Standstill| received < gap.reading_since + SOCKETS_READ_WITHIN;
-        // Usually not even the newest one is recent, and then none is.
+        // Fast path: if the newest stall is not recent, no stall is.
         let count = self.standstills.back().filter(is_recent).map_or(0, |_| REMEMBERED_MAX);
         self.standstills.iter().rev().take(count).filter(is_recent)
     }
@@ -120,12 +120,12 @@ impl Standstill {
         self.ended.uptime.saturating_sub(self.began.uptime)
     }
 
-    /// When the requests that it has delayed have been read. A short one delays only few.
+    /// Returns the time by which all delayed requests have been read. A short stall drains sooner.
     fn read_by(&self) -> Instant {
         self.reading_since + self.length().min(SOCKETS_READ_WITHIN)
     }
 
-    /// The part of it that the deadline of a request read at `received` has not counted.
+    /// Returns the part of this stall not yet charged to a request that was read at `received`.
     fn uncounted(&self, received: Instant) -> Duration {
         let counted = self.ended.at.saturating_duration_since(self.began.at.max(received));
         self.length().saturating_sub(counted)
@@ -166,7 +166,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Follows the paused time of the test, and adds the time asleep.
+    /// Follows tokio's paused time, plus simulated suspensions.
     struct TestClock {
         began: Instant,
         asleep: Mutex<Duration>,
@@ -194,7 +194,7 @@ mod tests {
         }
     }
 
-    /// `None`: the write is declined.
+    /// Returns the time left to propose a write, or `None` if the write is declined.
     fn left(standstills: &Standstills, received: Instant, timeout: Duration) -> Option<Duration> {
         let now = Instant::now();
         let until = standstills.since(received).shorten(received, received + timeout, now);

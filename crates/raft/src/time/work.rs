@@ -6,13 +6,13 @@ use jeton_core::budget::Work;
 
 /// The costly work that a tenant may do in a second: four commands with their whole budget.
 pub(crate) const WORK_PER_SECOND: Work = Work(4 * Work::COMMAND.0);
-/// A tenant's costly work may keep a thread busy for one part of its time in this many.
+/// A tenant's costly work may use 1/N of a thread's time.
 const TIME_PARTS: u128 = 6;
-/// The same for [heavy](Work::HEAVY) work: others notice each such wait.
+/// [Heavy](Work::HEAVY) work gets a smaller share, because it noticeably delays other callers.
 const HEAVY_TIME_PARTS: u128 = 16;
 
-/// What costly work counts as for a pace, if it took this long. Prices can't know whether rows came
-/// from the disk, or how busy the machine is.
+/// Returns the work to charge for pacing: the counted work, or more if it ran slowly. Static costs
+/// can't reflect whether rows came from the disk, or how busy the machine is.
 #[must_use]
 pub fn timed_work(counted: Work, took: Duration) -> Work {
     let parts = if counted > Work::HEAVY { HEAVY_TIME_PARTS } else { TIME_PARTS };

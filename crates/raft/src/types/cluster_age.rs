@@ -15,13 +15,13 @@ use std::ops::Range;
 use jeton_core::ids::{ClusterId, UnixMs};
 
 const TIME_BYTES: Range<usize> = 4..12;
-/// The year 2109. A larger number is no time.
+/// The year 2109. A larger number is not a timestamp.
 const TIME_MS_MAX: u64 = 1 << 42;
 
 /// Orders clusters by age, the oldest first. Between equal times the id decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ClusterAge {
-    /// `None`: an older release has formed it.
+    /// The creation time, or `None` if an older release formed the cluster.
     created: Option<UnixMs>,
     cluster: ClusterId,
 }
@@ -48,7 +48,7 @@ pub(crate) fn formed_at(cluster: ClusterId) -> Option<UnixMs> {
     formed.filter(|ms| *ms < TIME_MS_MAX).map(UnixMs)
 }
 
-/// Puts the time of its forming into the id of a new cluster.
+/// Embeds the creation time in the id of a new cluster.
 pub(crate) fn dated(mut cluster: ClusterId, now: UnixMs) -> ClusterId {
     cluster.0[TIME_BYTES].copy_from_slice(&now.0.min(TIME_MS_MAX - 1).to_be_bytes());
     cluster

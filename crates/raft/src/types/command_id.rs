@@ -1,4 +1,4 @@
-//! How a node's log and an operator name one command of the Raft log.
+//! The id by which log messages and operators refer to one command of the Raft log.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,21 +12,22 @@ use super::{LogId, NodeId, log_id};
 
 /// Names one command of one cluster, as `INDEX-PLACE-TERM-LEADER-CHECK`.
 ///
-/// Index, term and leader identify an entry for ever. The check digits cover these numbers, the
-/// place and the cluster's id. So a mistyped id names no other command, and none of the future.
+/// Index, term and leader uniquely identify an entry. The checksum covers these numbers, the
+/// command's offset (`PLACE`) and the cluster's id. So a mistyped id matches no other command, past
+/// or future.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommandId {
-    /// The index of its entry.
+    /// The log index of the command's entry.
     pub index: u64,
-    /// Its place in the entry, from 0.
+    /// The command's zero-based offset in the entry.
     pub place: usize,
-    /// The term of its entry.
+    /// The term of the command's entry.
     pub term: u64,
     leader: NodeId,
     check: u32,
 }
 
-/// A text that doesn't have the form of a [`CommandId`].
+/// The error returned when a string is not a valid [`CommandId`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "is not the id of a command: copy the value of `command` from a node's log, such as \
@@ -98,16 +99,16 @@ impl FromStr for CommandToSkip {
     }
 }
 
-/// What may be logged about a command: no secrets, no names of keys, no personal data.
+/// A summary of a command that is safe to log: no secrets, key names or personal data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandSummary {
     /// The command's id.
     pub id: CommandId,
-    /// The name of its operation.
+    /// The name of the operation.
     pub operation: &'static str,
-    /// Its tenant; `None` for maintenance and administration.
+    /// The tenant; `None` for maintenance and administration.
     pub tenant: Option<TenantId>,
-    /// Its size in the entry.
+    /// The encoded size of the command.
     pub bytes: usize,
     /// See [`Operation::may_revoke`].
     pub may_revoke: bool,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the cells, in microseconds. Longer durations have a cell of their own.
+/// Upper bounds of the buckets, in microseconds. Longer durations go into an overflow bucket.
 const BOUNDS_MICROS: [u64; 16] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_500_000, 5_000_000, 10_000_000,
@@ -26,7 +26,7 @@ impl Durations {
         self.micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// The number of durations up to each bound.
+    /// Returns each bucket's upper bound and cumulative count.
     pub fn up_to(&self) -> impl Iterator<Item = (Duration, u64)> {
         let bounds = BOUNDS_MICROS.iter().map(|micros| Duration::from_micros(*micros));
         bounds.zip(&self.cells).scan(0, |sum, (bound, cell)| {
@@ -48,10 +48,10 @@ impl Durations {
     }
 }
 
-/// How long the stages of an operation take. Clones share the same counters.
+/// Latency histograms for the stages of an operation. Clones share the same counters.
 #[derive(Debug, Default, Clone)]
 pub struct Stages {
-    /// Time until entries are on disk in this node's log.
+    /// Time to write and fsync entries to this node's write-ahead log.
     pub log: Arc<Durations>,
     /// Time from this node's proposal of a batch until it is applied here.
     pub commit: Arc<Durations>,

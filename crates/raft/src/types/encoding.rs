@@ -1,4 +1,4 @@
-//! The bytes of openraft's types in the log, in markers and between peers.
+//! Encodes openraft's types for the log, for markers and for peers.
 //!
 //! openraft changes its own serialized forms with every alpha, so none of them is stored. Every
 //! byte that outlives the process is written here, with a version in front.

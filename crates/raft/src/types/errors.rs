@@ -1,4 +1,4 @@
-//! Errors for requests without an answer. Refusals are answers, and not among them.
+//! Errors of requests that got no reply. A refusal is a reply, not an error.
 
 use std::error::Error;
 use std::fmt;
@@ -10,7 +10,7 @@ use tokio::time::error::Elapsed;
 
 use super::Member;
 
-/// Retry interval for commands that a full disk has no room for.
+/// Retry delay for commands that were rejected because a disk is full.
 pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a command has no reply.
@@ -47,7 +47,7 @@ pub enum ProposeError {
     /// cluster accepts no logins.
     #[error("{why}")]
     OlderCluster { why: Arc<str> },
-    /// In that state, a logout was applied here, but may be missing in the older cluster.
+    /// A logout was applied here while an older cluster exists, and may be missing in that cluster.
     #[error(
         "this change has reached only one of two clusters: repeat it in the other one, or once \
          only one is left; {why}"
@@ -77,7 +77,7 @@ pub enum ProposeError {
     NotServing { why: Arc<str> },
 }
 
-/// Why there is no point at which to read.
+/// Why a read can't be served at the requested consistency.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -160,10 +160,10 @@ pub enum MembersError {
     /// No such member.
     #[error("node {0} is not a member")]
     Unknown(u64),
-    /// A learner that lacks this many entries can't vote yet.
+    /// The learner is `lag` entries behind, so it can't vote yet.
     #[error("node {node} {}: promote it when it has caught up", behind(*lag))]
     Lagging { node: u64, lag: u64 },
-    /// Too few voters answer for any change to be written. Contains those that don't.
+    /// No quorum is reachable to commit the change. Contains the unreachable voters.
     #[error(
         "{}: without a majority of the voters, members can't change, and nothing was changed. \
          Bring one of them back. If they are lost for good, create a new cluster from this node's \
@@ -171,8 +171,8 @@ pub enum MembersError {
         silent_nodes(silent)
     )]
     NoMajority { silent: Vec<u64> },
-    /// Too few of the voters after the change answer. Contains their number, and those that don't
-    /// answer.
+    /// No quorum would be reachable after the change. Contains the unreachable voters, and the new
+    /// number of voters.
     #[error(
         "{}, and the others would not be a majority of the {voters} voters after this change: the \
          cluster would stop, and the change could not be undone. Nothing was changed. First bring \
@@ -184,10 +184,10 @@ pub enum MembersError {
     /// No other voter can take over.
     #[error("no other voter answers: add one, or wait for one")]
     NoHeir,
-    /// Leadership is handed only to a node that answers.
+    /// The target of a leadership transfer does not respond.
     #[error("node {0} does not answer: leadership stays where it is. Name another node")]
     Silent(u64),
-    /// Leadership would return at once.
+    /// The transfer target's disk is full, so it would hand leadership back at once.
     #[error(
         "the disk of node {0} is full: leadership stays where it is. Make room, or name another \
          node"
@@ -211,7 +211,7 @@ impl MembersError {
         Self::NotLeader { leader }
     }
 
-    /// An error with the reason in words.
+    /// Creates a [`Self::Refused`] error with the given reason.
     pub(crate) fn refused(why: impl fmt::Display) -> Self {
         Self::Refused(why.to_string())
     }
@@ -223,7 +223,7 @@ impl From<Elapsed> for MembersError {
     }
 }
 
-/// A leader doesn't know the lag of a node that has not answered it yet.
+/// Describes a node's lag. `u64::MAX` means that the node has not responded to the leader yet.
 fn behind(lag: u64) -> String {
     match lag {
         u64::MAX => "has not answered the leader yet".to_owned(),
@@ -231,7 +231,7 @@ fn behind(lag: u64) -> String {
     }
 }
 
-/// "node 3 does not answer", "nodes 2, 3 do not answer".
+/// Formats "node 3 does not answer" or "nodes 2, 3 do not answer".
 fn silent_nodes(silent: &[u64]) -> String {
     let names: Vec<_> = silent.iter().map(u64::to_string).collect();
     match silent {
@@ -252,7 +252,7 @@ pub(crate) fn boxed<E: Into<Boxed>>(wrap: fn(Boxed) -> StartError) -> impl FnOnc
 }
 
 impl From<&ReadError> for ProposeError {
-    /// For commands that only a read could settle: none of them was proposed.
+    /// Converts the error of a read that was to decide a command. The command was not proposed.
     fn from(error: &ReadError) -> Self {
         match error {
             ReadError::DeadlineExceeded { .. } => Self::DeadlineExceeded { sent: false },

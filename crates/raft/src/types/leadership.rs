@@ -31,7 +31,7 @@ pub(crate) struct Leadership {
 }
 
 impl Role {
-    /// The leader's number. `own` is this node's.
+    /// Returns the leader's id, if known. `local_id` is the id of this node.
     pub(crate) fn leader(&self, own: NodeId) -> Option<NodeId> {
         match self {
             Self::Leader => Some(own),
@@ -59,12 +59,12 @@ impl Leadership {
         self.members.iter().any(|(member, _)| *member == node)
     }
 
-    /// All voters; while they change, those of both sets.
+    /// Returns all voters, from both sets during joint consensus.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
         self.configs.iter().flatten().copied().collect()
     }
 
-    /// Whether the voters are changing: then majorities of both sets are needed.
+    /// Whether the cluster is in joint consensus, which needs majorities of both voter sets.
     pub(crate) fn is_changing(&self) -> bool {
         self.configs.len() > 1
     }
@@ -83,7 +83,7 @@ impl Leadership {
         self.role == Role::Leader
     }
 
-    /// Whether another node leads than `before`, or the same one in another term.
+    /// Whether the leader or the term differs from `before`.
     pub(crate) fn has_other_leader(&self, before: &Self) -> bool {
         (&self.role, self.term) != (&before.role, before.term)
     }
@@ -113,7 +113,7 @@ pub struct ConfirmedIndex {
     pub stamp: UnixMs,
 }
 
-/// Identifies a leader and its voters. A term alone doesn't: openraft allows it two leaders.
+/// Identifies a leader and its voters. A term is not enough: openraft allows two leaders per term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeadershipId {
     /// The leader's vote.
@@ -122,7 +122,7 @@ pub struct LeadershipId {
     pub membership: Option<LogId>,
 }
 
-/// Whether the `counted` nodes are a majority of these voters.
+/// Whether `is_counted` holds for a majority of the voters.
 pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counted: impl Fn(&NodeId) -> bool) -> bool {
     voters.iter().filter(|node| counted(node)).count() > voters.len() / 2
 }

@@ -1,4 +1,4 @@
-//! Where the answers to submitted commands go.
+//! Sinks that receive the replies to submitted commands.
 
 use std::sync::Arc;
 
@@ -9,18 +9,18 @@ use tokio::sync::oneshot;
 use super::LogId;
 use super::errors::ProposeError;
 
-/// Where a command is in a log.
+/// The location of a command in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandPlace {
     pub(crate) entry: LogId,
-    /// The number of commands before it in that entry.
+    /// The command's zero-based offset in the entry.
     pub(crate) place: usize,
 }
 
-/// Receives the answers to submitted commands. One shared sink per connection, so that an answer
-/// costs no allocation.
+/// Receives the replies to submitted commands. A connection shares one sink, so that a reply costs
+/// no allocation.
 pub trait ReplySink: Send + Sync {
-    /// Delivers the answer to the command submitted under `tag`. Called exactly once; must not
+    /// Delivers the reply to the command submitted under `tag`. Called exactly once; must not
     /// block.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
 
@@ -28,20 +28,20 @@ pub trait ReplySink: Send + Sync {
     /// before the leader does. Must not block.
     fn placed(&self, _tag: u64, _place: CommandPlace) {}
 
-    /// Identifies the caller, the same on all its connections: callers take turns. 0: unknown.
+    /// Returns the caller's id for fair queuing, equal on all its connections, or 0 if unknown.
     fn caller(&self) -> u64 {
         0
     }
 }
 
-/// A sink for the answer to one command.
+/// A sink for the reply to one command.
 pub struct ReplyWaiter {
     sender: Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>,
     caller: u64,
 }
 
 impl ReplyWaiter {
-    /// Returns the sink, and the receiver of its answer. For `caller`, see [`ReplySink::caller`].
+    /// Returns the sink, and the receiver of its reply. For `caller`, see [`ReplySink::caller`].
     pub fn new(caller: u64) -> (Arc<Self>, oneshot::Receiver<Result<Reply, ProposeError>>) {
         let (sender, receiver) = oneshot::channel();
         (Arc::new(Self { sender: Mutex::new(Some(sender)), caller }), receiver)

@@ -1,4 +1,4 @@
-//! Troubles that only the node itself can see: of its host, its disk and its certificates. The node
+//! Problems with a node's host, disk or certificates, which only that node can detect. The node
 //! sends them to its leader with each report, and the leader sends them to all members. So any node
 //! can report them.
 
@@ -6,7 +6,7 @@ use std::fmt;
 
 use super::severity::Severity;
 
-/// The kind of a trouble.
+/// The kind of a node-local problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TroubleKind {
     /// A certificate has expired: no client or peer can connect any more.
@@ -23,7 +23,7 @@ pub enum TroubleKind {
     DiskLow,
     /// The node can't make the backups that its settings ask for.
     BackupFailed,
-    /// The leader knows of no backup that opens.
+    /// The leader knows of no readable backup.
     BackupMissing,
     /// Some backups need a key that the leader doesn't have.
     BackupKeyMissing,
@@ -55,7 +55,7 @@ impl TroubleKind {
         Self::SweepBacklog,
     ];
 
-    /// The name for programs; it never changes.
+    /// Returns the stable, machine-readable name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -83,25 +83,25 @@ impl TroubleKind {
     }
 }
 
-/// A trouble, as described by the node that has it.
+/// A problem, as described by the affected node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trouble {
     /// The kind.
     pub kind: TroubleKind,
-    /// What is wrong.
+    /// A description of the problem.
     pub what: String,
-    /// What an operator can do.
+    /// The recommended action for the operator.
     pub advice: String,
 }
 
 impl Trouble {
-    /// A trouble of this node.
+    /// Creates a problem report for this node.
     #[must_use]
     pub fn new(kind: TroubleKind, what: String, advice: &str) -> Self {
         Self { kind, what, advice: advice.to_owned() }
     }
 
-    /// A trouble received from another node; `None` if this release doesn't know the kind.
+    /// Parses a problem received from a peer. Returns `None` if this release doesn't know the kind.
     pub(crate) fn received(kind: &str, what: String, advice: String) -> Option<Self> {
         let kind = TroubleKind::ALL.into_iter().find(|known| known.name() == kind)?;
         Some(Self { kind, what, advice })

@@ -1,19 +1,19 @@
-//! How fast this leader applies ordinary commands. Whatever is proposed faster only waits in the
-//! log, where no revocation can pass it.
+//! Estimates how fast this leader applies ordinary commands. Proposing faster only builds a backlog
+//! in the log, which revocations can't overtake.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jeton_core::limits::BATCH_COMMANDS_MAX;
 
-/// Smaller entries say little about a flood of commands.
+/// Minimum size of a sampled entry. Smaller entries don't predict the throughput under load.
 const SAMPLE_COMMANDS_MIN: usize = 32;
-/// Assumed for each command until an entry has shown better.
+/// Initial estimate of the apply time per command.
 const FIRST_NANOS: u64 = 20_000;
 /// How long a batch should take to apply while tenants share the cluster.
 const SHARED_BATCH_TIME: Duration = Duration::from_millis(5);
 
-/// Nanoseconds for each command, averaged over the last entries.
+/// Moving average of the apply time per command, in nanoseconds.
 pub(crate) struct ApplySpeed(AtomicU64);
 
 impl Default for ApplySpeed {
@@ -23,7 +23,7 @@ impl Default for ApplySpeed {
 }
 
 impl ApplySpeed {
-    /// Notes an applied entry of ordinary commands.
+    /// Records an applied entry of ordinary commands.
     pub(crate) fn note(&self, commands: usize, took: Duration) {
         if commands >= SAMPLE_COMMANDS_MIN {
             let each = u64::try_from(took.as_nanos() / commands as u128).unwrap_or(u64::MAX);
@@ -31,12 +31,12 @@ impl ApplySpeed {
         }
     }
 
-    /// How long so many commands will take.
+    /// Estimates the time to apply the given number of commands.
     pub(crate) fn time_for(&self, commands: usize) -> Duration {
         Duration::from_nanos(self.0.load(Ordering::Relaxed).saturating_mul(commands as u64))
     }
 
-    /// The size of a batch behind which other tenants don't wait long.
+    /// Returns a batch size small enough not to delay other tenants for long.
     pub(crate) fn shared_batch_commands(&self) -> usize {
         let fitting = SHARED_BATCH_TIME.as_nanos() / self.time_for(1).as_nanos().max(1);
         (fitting as usize).clamp(2 * SAMPLE_COMMANDS_MIN, BATCH_COMMANDS_MAX)

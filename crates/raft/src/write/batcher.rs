@@ -1,15 +1,15 @@
 //! The batcher takes waiting commands from the queue. As leader it proposes them in batches, as
 //! follower it forwards them.
 //!
-//! Only the leader forms batches. A batch starts when fewer than two are in flight. Commands that
-//! arrive meanwhile fill the next one. So the sync and the round trip in progress set the pace, and
-//! a revocation finds little work ahead of it. While applying keeps up, further batches start: up
-//! to 32 full ones, or as many short ones as fill the round trip to a distant majority. Replies go
-//! from the applying thread directly into the callers' sinks.
+//! Only the leader forms batches (group commit). A batch starts when fewer than two are in flight.
+//! Commands that arrive meanwhile fill the next one. So the fsync and the round trip in progress
+//! set the pace, and a revocation finds little work ahead of it. While applying keeps up, further
+//! batches start: up to 32 full ones, or as many short ones as fill the round trip to a distant
+//! quorum. Replies go from the applying thread directly into the callers' sinks.
 //!
 //! What can go wrong with a batch, and the result for its callers:
 //!
-//! | openraft's answer | the batch was | its commands |
+//! | openraft's result | the batch was | its commands |
 //! |---|---|---|
 //! | fewer replies than commands | applied until its budget was spent | that remain wait again |
 //! | `ForwardToLeader` (also a fresh leader before its first quorum) | not proposed | wait again |
@@ -47,16 +47,16 @@ use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
-/// How long a leader may propose nothing.
+/// Interval at which an idle leader proposes an empty entry (a pulse).
 const PULSE: Duration = Duration::from_millis(outages::PULSE.0);
 /// How often deadlines and debts are checked while commands wait.
 const TICK: Duration = Duration::from_millis(20);
-/// How long a caller waits before it repeats a costly command that has waited too long.
+/// Retry delay for a costly command that was shed from the queue.
 const SHED_PAUSE: Duration = Duration::from_secs(1);
-/// Pause after the leader, or openraft, turned commands away.
+/// Backoff after the leader or openraft has rejected a batch.
 const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(5);
 
-/// Batches that were proposed and are not answered yet.
+/// Batches that were proposed and have not completed yet.
 #[derive(Default)]
 pub(crate) struct OpenBatches {
     open: Mutex<HashMap<u64, Arc<Batch>>>,
@@ -70,7 +70,7 @@ struct Batch {
 }
 
 impl Batch {
-    /// Tells the followers where their commands are in the log.
+    /// Notifies followers of the log locations of their forwarded commands.
     fn name_places(&self, entry: LogId) {
         for (place, waiting) in self.waiting.lock().iter().enumerate() {
             if let Some(waiting) = waiting.as_ref().filter(|waiting| waiting.origin.is_some()) {
@@ -187,12 +187,12 @@ impl Drop for Completion {
 struct BatcherState {
     /// The term that this node leads in.
     leading: Option<u64>,
-    /// No further batch starts earlier.
+    /// The earliest time at which an extra batch may start.
     further_at: Option<Instant>,
     /// As leader: when to propose an empty entry, unless a batch starts before.
     pulse_at: Option<Instant>,
     link: Option<Link>,
-    /// Streams to former leaders that still owe answers, and when those leaders were replaced.
+    /// Streams to former leaders with outstanding replies, and when each leader was replaced.
     draining: Vec<(Instant, Link)>,
 }
 
@@ -201,8 +201,8 @@ impl BatcherState {
         self.link.iter().chain(self.draining.iter().map(|(_, link)| link))
     }
 
-    /// Keeps the stream to the old leader for a moment, so that it can still answer. Commands
-    /// without an answer are then sent to the new leader.
+    /// Keeps the stream to the old leader open briefly for outstanding replies. Commands that get
+    /// no reply are then sent to the new leader.
     fn retire_link(&mut self) {
         self.draining.extend(self.link.take().map(|link| (Instant::now(), link)));
     }
@@ -287,7 +287,7 @@ impl Writes {
         !self.clients_write() && batcher.links().all(Link::is_idle)
     }
 
-    /// When to look again if nothing happens: as soon as a batch may start, or after a tick.
+    /// Returns the next wakeup time: when a batch may start, at most one check interval from now.
     fn next_check(&self, batcher: &BatcherState) -> Instant {
         let now = Instant::now();
         let (waiting, full) = self.queue.waiting();
@@ -336,7 +336,7 @@ impl Writes {
             let mut batch = self.with_room(batch);
             self.decline_late(&mut batch);
             if !batch.is_empty() {
-                // Far enough apart to notice that applying falls behind.
+                // Space the batches out, so that an apply backlog is detected in time.
                 let applying = self.queue.speed.time_for(batch.len());
                 batcher.further_at = Some(now + applying.max(window.apart));
                 batcher.pulse_at = Some(now + PULSE);
@@ -356,7 +356,7 @@ impl Writes {
         batcher.pulse_at = Some(now + PULSE);
         let is_needed = self.replica.progress().levels.in_force() >= Level::OF_INTERRUPTED_GRACE
             && !Fault::MissingPulse.is_planted();
-        // An entry that is still open shows that nothing is committed, and that must leave a gap.
+        // An open batch means that commits have stalled, which must leave a gap in the log.
         let serves = self.open_batches.is_empty()
             && self.replica.leads_and_serves()
             && self.replica.health() != Health::Stopping
@@ -394,15 +394,15 @@ impl Writes {
         let completion =
             Completion { writes: Arc::clone(self), proposed: now, number, batch, answered: false };
         let callback = Callback(Box::new(move |result| completion.complete(result)));
-        // An error means that openraft has stopped. It has dropped the callback, which has
-        // answered.
+        // An error means that openraft has stopped. Dropping the callback has already failed the
+        // batch's commands.
         if let Err(error) = self.replica.raft().client_write_ff(proposal, Some(callback)).await {
             tracing::debug!(%error, "nothing can be proposed any more");
         }
     }
 
-    /// Refuses the commands of a batch for which there is no room, since the disk has filled up
-    /// after they arrived. Returns the others.
+    /// Fails the commands that no longer fit because a disk filled up after they were queued.
+    /// Returns the remaining commands.
     fn with_room(&self, batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
         if self.space.short_of_space().is_none() {
             return batch;

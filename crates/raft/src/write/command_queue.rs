@@ -1,11 +1,11 @@
 //! The queue in which a node's commands wait until it proposes or forwards them.
 //!
 //! Commands wait in [lanes](lanes), so no tenant or caller can starve another or get its commands
-//! shed. When the queue is full, a caller that holds less than its share still finds room.
+//! shed. A full queue still admits a caller that uses less than its fair share.
 //!
-//! Equal rotations (same tenant, token, client and bindings) wait for the first of them instead of
-//! entering the queue. Once that one is applied, a read decides the others. A command that was not
-//! proposed returns to the front of the queue. No command is answered twice.
+//! Duplicate rotations (same tenant, token, client and bindings) wait for the first rotation
+//! instead of entering the queue. Once it is applied, a read decides the duplicates. A command that
+//! was not proposed returns to the front of the queue. No command gets two replies.
 
 mod lanes;
 
@@ -33,21 +33,21 @@ use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 use lanes::Lanes;
 
-/// Commands that may wait. Lanes that hold less than their share may exceed it.
+/// Queue capacity in commands. Lanes below their fair share may exceed it.
 const QUEUE_COMMANDS_MAX: usize = 65_536;
-/// Bytes that may wait; on a node with little memory down to half of this.
+/// Queue capacity in bytes. A node with little memory reduces it by up to half.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Lanes below their share are shed only beyond this many times the limits.
+/// Lanes below their fair share are shed only once the queue reaches this multiple of its capacity.
 const RESERVE: usize = 2;
 /// A batch starts whenever fewer than this many are in flight.
 pub(crate) const BATCHES_MIN: usize = 2;
-/// Largest command: the largest value of a record, with some room.
+/// Maximum size of a command: the largest record value, plus headroom.
 const COMMAND_BYTES_MAX: usize = 512 * 1024;
 
-/// Approximate memory of a waiting command beside its bytes.
+/// Approximate memory overhead of a pending command, in addition to its encoded size.
 const WAITING_BYTES: usize = 256;
 
-/// A command that waits for its answer.
+/// A command that waits for its reply.
 pub(crate) struct PendingCommand {
     pub(crate) command: Arc<Command>,
     pub(crate) bytes: usize,
@@ -55,12 +55,12 @@ pub(crate) struct PendingCommand {
     pub(crate) level: Level,
     /// The time up to which the request's age is counted.
     pub(crate) since: Instant,
-    /// How much older than its age the request may be, since this node stood still.
+    /// Upper bound on the delay from stalls of this node, which the request's age does not include.
     pub(crate) uncounted: DurationMs,
-    /// When its request was read from a socket; `None` if it is the node's own.
+    /// When the request was read from a socket; `None` for an internal command.
     pub(crate) received: Option<Instant>,
     pub(crate) deadline: Instant,
-    /// The deadline, less the time that a standstill may have taken of it.
+    /// The deadline, minus any time that the request may have lost in a stall.
     pub(crate) propose_by: Instant,
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
@@ -68,11 +68,11 @@ pub(crate) struct PendingCommand {
     pub(crate) origin: Option<NodeId>,
     /// See [`ReplySink::caller`].
     pub(crate) caller: u64,
-    /// The group of equal rotations that wait for this one.
+    /// The key of the duplicate rotations that wait for this command.
     pub(crate) group: Option<RotationKey>,
     /// The command was sent before, and the outcome is unknown.
     pub(crate) in_doubt: bool,
-    /// The work that its tenant has paid for when it was taken into a batch.
+    /// The estimated work that was charged to the tenant when the command joined a batch.
     pub(crate) prepaid: Work,
 }
 
@@ -110,7 +110,7 @@ impl PendingCommand {
         }
     }
 
-    /// Answers the caller. A command in doubt may have taken effect at an earlier attempt. So a
+    /// Sends the reply. A command in doubt may have taken effect at an earlier attempt. So a
     /// later attempt must not report that it was not proposed, or was refused for a reason that may
     /// not have applied to the first one.
     pub(crate) fn answer(self, result: Result<Reply, ProposeError>) {
@@ -178,7 +178,7 @@ fn bytes_of(group: &[PendingCommand]) -> usize {
     group.iter().map(|waiting| waiting.bytes).sum()
 }
 
-/// Whether a command revokes something: first in every queue, last to be shed.
+/// Whether a command is a revocation. Revocations are proposed first and shed last.
 pub(crate) fn is_urgent(command: &Command) -> bool {
     command.operation.is_revocation()
 }
@@ -193,7 +193,7 @@ struct Queue {
     /// No waiting command has an earlier deadline.
     earliest: Option<Instant>,
     closed: bool,
-    /// Bytes that may wait, if they are fewer than [`QUEUE_BYTES_MAX`].
+    /// Capacity in bytes. Defaults to [`QUEUE_BYTES_MAX`].
     bytes_max: Option<usize>,
 }
 
@@ -201,24 +201,25 @@ struct Queue {
 #[derive(Default)]
 pub(crate) struct CommandQueue {
     queue: Mutex<Queue>,
-    /// Notified when there is more to do.
+    /// Wakes the batcher.
     pub(crate) more: Notify,
-    /// Batches proposed and not yet answered.
+    /// Number of proposed batches that have not completed.
     pub(crate) in_flight: AtomicUsize,
-    /// Whether more than [`BATCHES_MIN`] of them may be short, because the majority is far away.
+    /// Whether the quorum is distant, which allows more than [`BATCHES_MIN`] short batches in
+    /// flight.
     pub(crate) is_far: AtomicBool,
     pub(crate) speed: ApplySpeed,
 }
 
 impl CommandQueue {
-    /// The queue of a node whose state may use this much memory.
+    /// Creates a queue sized in proportion to the state's memory budget.
     pub(crate) fn beside_state(memory_bytes: usize) -> Self {
         let bytes_max = Some((memory_bytes / 8).clamp(QUEUE_BYTES_MAX / 2, QUEUE_BYTES_MAX));
         Self { queue: Mutex::new(Queue { bytes_max, ..Queue::default() }), ..Self::default() }
     }
 
-    /// Queues a command, or answers it at once if it is refused. `collapse`: let it wait for an
-    /// equal rotation.
+    /// Queues a command, or fails it at once if it is not admitted. With `collapse`, a rotation
+    /// waits for an identical pending rotation instead.
     pub(crate) fn push(&self, mut waiting: PendingCommand, collapse: bool) {
         let key = if collapse { RotationKey::of(&waiting.command) } else { None };
         let mut queue = self.queue.lock();
@@ -282,19 +283,18 @@ impl CommandQueue {
         self.queue.lock().lanes.pacer.settle(ticket, work, Instant::now());
     }
 
-    /// Whether commands of another tenant than this have arrived lately.
+    /// Whether any other tenant has submitted commands recently.
     pub(crate) fn has_other_tenant(&self, tenant: &TenantId) -> bool {
         self.queue.lock().lanes.pacer.tenants.has_other_than(tenant, Instant::now())
     }
 
-    /// Number of waiting commands, and whether they fill a batch.
+    /// Returns the number of queued commands, and whether they fill a batch.
     pub(crate) fn waiting(&self) -> (usize, bool) {
         let queue = self.queue.lock();
         (queue.lanes.len, queue.is_full())
     }
 
-    /// Takes out the equal rotations that waited for one that now has an answer, or will never get
-    /// one.
+    /// Removes and returns the duplicates of a rotation that has completed or failed.
     pub(crate) fn group(&self, key: &RotationKey) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         let group = queue.groups.remove(key).unwrap_or_default();
@@ -303,7 +303,7 @@ impl CommandQueue {
         group
     }
 
-    /// Takes out everything whose deadline has passed, also in groups.
+    /// Removes and returns all commands past their deadline, including grouped duplicates.
     pub(crate) fn expired(&self, now: Instant) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         if queue.earliest.is_none_or(|earliest| earliest > now) {
@@ -320,13 +320,13 @@ impl CommandQueue {
             grouped_bytes += bytes_of(group);
             earliest = group.iter().map(|waiting| waiting.deadline).chain(earliest).min();
         }
-        (queue.grouped, queue.grouped_bytes) = (grouped, grouped_bytes);
+        queue.grouped = grouped;
+        queue.grouped_bytes = grouped_bytes;
         queue.earliest = earliest;
         out
     }
 
-    /// Takes out the commands that other nodes forwarded here: this node has to answer that it
-    /// doesn't lead.
+    /// Removes and returns the commands forwarded by other nodes, which a non-leader must reject.
     pub(crate) fn foreign(&self) -> Vec<PendingCommand> {
         self.queue.lock().drain_where(|waiting| waiting.origin.is_some())
     }
@@ -335,10 +335,11 @@ impl CommandQueue {
     pub(crate) fn close(&self) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         queue.closed = true;
-        // Groups first, so that no group waits for a successor to its first rotation.
+        // Drain the groups first, so that `drain_where` requeues none of their rotations.
         let mut out: Vec<PendingCommand> =
             queue.groups.drain().flat_map(|(_, group)| group).collect();
-        (queue.grouped, queue.grouped_bytes) = (0, 0);
+        queue.grouped = 0;
+        queue.grouped_bytes = 0;
         out.extend(queue.drain_where(|_| true));
         out
     }
@@ -363,7 +364,7 @@ impl Queue {
             self.lanes.len + self.grouped >= QUEUE_COMMANDS_MAX * times
                 || self.lanes.bytes + self.grouped_bytes >= bytes_max * times
         };
-        // A rotation that waits for an equal one is in no lane.
+        // A duplicate rotation joins no lane, so it has no fair share.
         let is_spared = || {
             !equals.is_some_and(|key| self.groups.contains_key(key))
                 && self.lanes.has_less_than_share(waiting, QUEUE_COMMANDS_MAX, bytes_max * RESERVE)
@@ -407,7 +408,7 @@ impl Queue {
         for waiting in kept {
             self.put_back(waiting);
         }
-        // The first rotation of a group is taken out: the others must wait for another one.
+        // If a group has lost its first rotation, queue the next duplicate in its place.
         for key in leaderless {
             let mut orphans = self.groups.remove(&key).unwrap_or_default();
             if orphans.is_empty() {
@@ -527,8 +528,8 @@ mod tests {
         assert!(answers.0.lock().is_empty());
     }
 
-    /// A queue in which the rotations of "loud" have just spent a whole budget, with three more.
-    /// The command before them was one of the tenant `before`.
+    /// Returns a queue with three rotations of the tenant "loud", which has just spent a whole
+    /// budget. `previous_tenant` submitted the command before them.
     fn after_costly_rotation(before: &str) -> CommandQueue {
         let queue = CommandQueue::default();
         queue.push(waiting(revocation(before), 0, LONG), true);
@@ -623,7 +624,8 @@ mod tests {
     /// A rotation of the tenant "a", submitted by `caller`.
     fn asked_by(caller: u64, tag: u64, sink: &Arc<Answers>) -> PendingCommand {
         let mut asked = waiting(rotation("a", 0), tag, LONG);
-        (asked.caller, asked.sink) = (caller, sink.clone());
+        asked.caller = caller;
+        asked.sink = sink.clone();
         asked
     }
 
@@ -759,7 +761,8 @@ mod tests {
         let answer = |in_doubt, result: Result<Reply, ProposeError>| {
             let answers = Arc::new(Answers::default());
             let mut again = waiting(rotation("a", 1), 0, LONG);
-            (again.sink, again.in_doubt) = (answers.clone(), in_doubt);
+            again.sink = answers.clone();
+            again.in_doubt = in_doubt;
             again.answer(result);
             answers.0.lock().remove(0).1
         };

@@ -6,10 +6,10 @@
 //! | full disk | effect |
 //! |---|---|
 //! | the leader's | it accepts only revocations, and hands over to a voter that has room |
-//! | so many voters' that the others are no majority | the leader accepts only revocations |
+//! | enough voters' to prevent a quorum | the leader accepts only revocations |
 //! | a follower's | it accepts entries until its log is full except for a reserve; then it lags |
 //!
-//! No node stops for this, and reads continue. All of it ends automatically when there is room.
+//! No node stops, and reads continue. Normal operation resumes once space is available.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use crate::types::errors::ProposeError;
 use crate::types::leadership::is_majority;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// If a disk is full for this long, purging does not help.
+/// How long a disk must stay full before the node concludes that purging the log won't help.
 const FULL_FOR_GOOD: Duration = Duration::from_secs(2);
-/// If a disk alternates between full and not full, this is logged at most this often.
+/// Minimum interval between log messages about a disk that repeatedly fills up.
 const LOG_EVERY: Duration = Duration::from_secs(600);
 /// Free space is low if it is less than twice the next base file plus this many segments of the
 /// log.
@@ -40,11 +40,11 @@ const SEGMENTS_LEFT: u64 = 4;
 pub(crate) struct FullPeriod {
     since: Option<Instant>,
     logged_at: Option<Instant>,
-    /// That the disk is full was logged, but not yet that it no longer is.
+    /// Whether the full disk has been logged, and its recovery has not.
     said: bool,
 }
 
-/// The free space of this node and its members.
+/// Tracks the free disk space of this node and the other members.
 pub(crate) struct DiskSpace {
     replica: Arc<Replica>,
     /// Whether the disk has no room for the next segment of this node's log.
@@ -81,7 +81,7 @@ impl DiskSpace {
         self.full.load(Ordering::Acquire)
     }
 
-    /// Takes the members' recent reports on whether their disks are full.
+    /// Records the members' recent reports on whether their disks are full.
     pub(crate) fn note_reports(&self, full: &BTreeMap<NodeId, bool>, configs: &[BTreeSet<NodeId>]) {
         let lacking = configs.iter().find_map(|config| lacking(config, full));
         self.lacking.store(lacking.unwrap_or(0), Ordering::Release);
@@ -97,7 +97,7 @@ impl DiskSpace {
         refused.then_some(ProposeError::DiskFull { node })
     }
 
-    /// Whether this node has no room for more log.
+    /// Whether this node lacks the disk space to extend its log.
     pub(crate) fn short_of_own_space(&self) -> bool {
         self.replica.log().full() || self.is_full()
     }
@@ -118,7 +118,7 @@ impl DiskSpace {
         self.free.store(free, Ordering::Relaxed);
     }
 
-    /// Logs when the disk stays full, and when it has room again.
+    /// Updates the disk-full flag, and logs its changes.
     pub(crate) fn note_fullness(&self, full: &mut FullPeriod) {
         if !self.replica.log().full() && !self.replica.state().disk_full() {
             full.since = None;
@@ -134,7 +134,8 @@ impl DiskSpace {
                 tracing::info!("the disk has room again");
             }
         } else if full.logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-            (full.logged_at, full.said) = (Some(Instant::now()), true);
+            full.logged_at = Some(Instant::now());
+            full.said = true;
             let config = self.replica.config();
             let left_free = self.replica.state().left_free();
             let dir = config.data_dir.display();
@@ -158,7 +159,7 @@ impl DiskSpace {
         (needed + needed / 4).saturating_sub(self.free.load(Ordering::Relaxed))
     }
 
-    /// The trouble of a disk with little free space.
+    /// Returns a problem report if free space is low.
     pub(crate) fn disk_low(&self) -> Option<Trouble> {
         let free = self.free.load(Ordering::Relaxed);
         let needed = self.needed_space();
@@ -170,9 +171,8 @@ impl DiskSpace {
     }
 }
 
-/// Returns a voter with a full disk if the voters with room are no majority, but would be one
-/// together with those whose disks are full. If too few voters report at all, space is not the
-/// cause.
+/// Returns a voter with a full disk if full disks are what prevents a quorum. Returns `None` if a
+/// majority has space, or if no majority has reported at all.
 fn lacking(config: &BTreeSet<NodeId>, reports: &BTreeMap<NodeId, bool>) -> Option<NodeId> {
     let are_there = is_majority(config, |node| reports.contains_key(node));
     let have_room = is_majority(config, |node| reports.get(node) == Some(&false));

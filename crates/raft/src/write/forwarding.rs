@@ -1,4 +1,4 @@
-//! Forwards commands from a follower to the leader: both ends.
+//! Command forwarding from a follower to the leader, on both the sending and the receiving side.
 //!
 //! A follower sends waiting commands at once, in order, on one stream, and remembers them until
 //! they are answered. When the stream breaks or another node leads, it sends the unanswered ones
@@ -39,7 +39,7 @@ pub(crate) struct Link {
     sent: Arc<PendingForwards>,
 }
 
-/// Commands that were sent and have no answer yet.
+/// Forwarded commands that await their replies.
 struct PendingForwards {
     writes: Weak<Writes>,
     waiting: Mutex<HashMap<u64, PendingCommand>>,
@@ -50,8 +50,8 @@ struct PendingForwards {
 }
 
 impl PendingForwards {
-    /// Answers a command with the reply that this node has computed, unless the leader holds its
-    /// own back for local checks.
+    /// Delivers a reply that this node has computed, unless the leader would delay it for local
+    /// checks.
     fn reply_early(&self, tag: u64, reply: Reply) {
         let Some(writes) = self.writes.upgrade() else { return };
         let is_free = |it: &PendingCommand| {
@@ -78,7 +78,7 @@ impl Link {
         self.sent.waiting.lock().is_empty()
     }
 
-    /// Takes out the commands whose deadline has passed.
+    /// Removes and returns the commands whose deadline has passed.
     pub(crate) fn expired(&self, now: Instant) -> Vec<PendingCommand> {
         let mut waiting = self.sent.waiting.lock();
         waiting.extract_if(|_, waiting| waiting.deadline <= now).map(|(_, late)| late).collect()
@@ -108,7 +108,7 @@ impl Link {
             Ok(Ok(())) => true,
             Ok(Err(_)) => {
                 // Nothing of this batch was sent. If the stream was abandoned meanwhile, its
-                // callers already have their answers.
+                // callers already have their replies.
                 let unsent: Vec<PendingCommand> = {
                     let mut sent = self.sent.waiting.lock();
                     (first..first + count).filter_map(|tag| sent.remove(&tag)).collect()
@@ -170,7 +170,7 @@ impl ForwardAnswers for PendingForwards {
             return;
         }
         let mut rest: Vec<(u64, PendingCommand)> = self.waiting.lock().drain().collect();
-        // In the order of their arrival.
+        // Restore the arrival order.
         rest.sort_unstable_by_key(|(tag, _)| *tag);
         let rest: Vec<PendingCommand> = rest.into_iter().map(|(_, waiting)| waiting).collect();
         let Some(writes) = self.writes.upgrade() else {
@@ -211,8 +211,8 @@ impl Writes {
             let sent = tokio::select! {
                 biased;
                 sent = open.send(batch) => sent,
-                // This leader may never accept the batch. When another one leads, that leader
-                // receives the commands without an answer.
+                // This leader may never accept the batch. After a leader change, the outstanding
+                // commands are sent to the new leader.
                 _ = leadership.wait_for(|now| !now.follows(leader)) => false,
             };
             if !sent {
@@ -254,8 +254,7 @@ impl Writes {
                     operation: Operation::RaiseLevel(_) | Operation::SetClockBack(_),
                     ..
                 }) => {
-                    // Another node's proposal would be based on its knowledge from its own
-                    // leadership.
+                    // A former leader would have based such a proposal on stale state.
                     let why = Arc::from("only the leader itself proposes this");
                     replies.reply(forwarded.tag, Err(ProposeError::Rejected { why }));
                 }

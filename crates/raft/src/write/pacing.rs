@@ -1,14 +1,14 @@
 //! Paces costly work by tenant, so that no tenant keeps the nodes busy for long.
 //!
-//! Work is only known after it was done. So a tenant pays afterwards, with a [`WorkDebt`] that time
-//! pays off, and its costly commands wait while it is in debt. Ordinary commands pass them.
-//! A tenant that has the cluster for itself runs up no debt. Unlike a budget, a pace decides
-//! nothing that replicas must agree on. So work that took longer than its price says counts as
-//! more: see [`crate::time::work`].
+//! The cost of a command is only known after it was applied. So a tenant is charged afterwards,
+//! with a [`WorkDebt`] that drains over time, and its costly commands wait while it is in debt.
+//! Ordinary commands overtake them. The only active tenant of a cluster incurs no debt. Unlike
+//! budgets, pacing decides nothing that replicas must agree on. So work that took longer than its
+//! static cost predicts is charged more: see [`crate::time::work`].
 //!
-//! A command counts as costly if it is large, or if the last ones of the same caller and operation
-//! were. A wrong guess costs little: the state machine ends an entry whose budget is spent, and the
-//! leader knows better when it proposes the rest again.
+//! A command counts as costly if it is large, or if recent commands of the same caller and
+//! operation were costly. A wrong estimate does little harm: the state machine ends an entry whose
+//! budget is spent, and the leader proposes the remaining commands again with a corrected estimate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use tokio::time::Instant;
 use super::command_queue::{PendingCommand, is_urgent};
 use crate::time::work::WORK_PER_SECOND;
 
-/// A tenant that has done nothing may do the work of this much time at once.
+/// Burst allowance: an idle tenant accumulates credit for at most this much time.
 const BURST: Duration = Duration::from_millis(50);
 /// How long the cost of a caller's operation is remembered.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
-/// How long a tenant waits for the real cost of commands that may never be applied.
+/// Timeout for learning the actual cost of proposed commands, which may never be applied.
 const SETTLED_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long a tenant counts as a user of the cluster after its last request.
+/// How long a tenant counts as active after its last request.
 const SHARED_FOR: Duration = Duration::from_secs(600);
 
-/// Work that was done ahead of the pace that a tenant may keep.
+/// Work that a tenant has done in excess of its rate limit. The debt drains over time.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WorkDebt {
     paid_at: Option<Instant>,
@@ -51,34 +51,34 @@ impl WorkDebt {
         self.add_time(time_for(work), now);
     }
 
-    /// Adds as much to the debt as this time pays off.
+    /// Adds a debt that takes `time` to repay.
     pub fn add_time(&mut self, time: Duration, now: Instant) {
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         self.paid_at = Some(self.paid_at.map_or(earliest, |at| at.max(earliest)) + time);
     }
 
-    /// Takes back work that was added in advance.
+    /// Refunds work that was charged in advance.
     fn refund(&mut self, work: Work) {
         self.paid_at = self.paid_at.and_then(|at| at.checked_sub(time_for(work)));
     }
 
-    /// When the debt will be paid; `None` if it is.
+    /// Returns when the debt will be repaid, or `None` if there is no debt.
     #[must_use]
     pub fn paid_at(&self, now: Instant) -> Option<Instant> {
         self.paid_at.filter(|at| *at > now)
     }
 }
 
-/// Who has sent requests lately, as far as it shows whether a tenant is alone.
+/// Tracks the two most recently active tenants, to detect whether the cluster is shared.
 #[derive(Debug, Default)]
 pub struct RecentTenants {
     last: Option<(TenantId, Instant)>,
-    /// When the tenant before that one sent its last request.
+    /// The time of the last request from a tenant other than `last`.
     other_at: Option<Instant>,
 }
 
 impl RecentTenants {
-    /// Notes a request.
+    /// Records a request from `tenant`.
     pub fn note(&mut self, tenant: &TenantId, now: Instant) {
         match &mut self.last {
             Some((last, at)) if last == tenant => *at = now.max(*at),
@@ -86,12 +86,12 @@ impl RecentTenants {
         }
     }
 
-    /// Whether there are at least two of them.
+    /// Whether at least two tenants were recently active.
     fn are_several(&self, now: Instant) -> bool {
         self.other_at.is_some_and(|at| at + SHARED_FOR > now)
     }
 
-    /// Whether one of them is another tenant than this.
+    /// Whether a tenant other than `tenant` was recently active.
     #[must_use]
     pub fn has_other_than(&self, tenant: &TenantId, now: Instant) -> bool {
         let is_other = |(last, at): &(TenantId, Instant)| last != tenant && *at + SHARED_FOR > now;
@@ -99,12 +99,13 @@ impl RecentTenants {
     }
 }
 
-/// A tenant, and whether these are its revocations: they don't wait for its other commands.
+/// A tenant and a revocation flag. Revocations have a separate debt, so other commands can't delay
+/// them.
 type Debtor = (TenantId, bool);
 /// A tenant, one of its callers, and the name of an operation.
 type Habit = (TenantId, u64, &'static str);
 
-/// What is needed to account for a proposed command, even if its caller has stopped waiting.
+/// Accounting data of a proposed command. It is retained even if the caller stops waiting.
 pub(crate) struct WorkTicket {
     command: Arc<Command>,
     caller: u64,
@@ -123,16 +124,16 @@ impl WorkTicket {
     }
 }
 
-/// A debtor with a recent [heavy](Work::HEAVY) command. An estimate can miss the next one,
-/// so its costly commands are in one batch at a time: others never wait for two in a row.
+/// A debtor with a recent [heavy](Work::HEAVY) command. Its next command may be underestimated, so
+/// it may have only one costly batch in flight. Other tenants then never wait for two in a row.
 struct HeavyDebtor {
     at: Instant,
-    /// When its batch was taken, until that is applied.
+    /// When the batch in flight was dequeued; `None` once it is applied.
     in_flight: Option<Instant>,
 }
 
-/// The debts of tenants, and what their callers' operations have cost lately. Commands without a
-/// tenant are the cluster's own: they pace themselves.
+/// Tracks each tenant's debt and the recent cost of its callers' operations. Internal commands have
+/// no tenant, and pace themselves.
 #[derive(Default)]
 pub(crate) struct Pacer {
     debts: BTreeMap<Debtor, WorkDebt>,
@@ -162,25 +163,25 @@ fn habit(command: &Command, caller: u64) -> Option<Habit> {
 }
 
 impl Pacer {
-    /// Notes whose command has arrived.
+    /// Records the command's tenant as active.
     pub(crate) fn note_tenant(&mut self, waiting: &PendingCommand) {
         if let Some(tenant) = &waiting.command.tenant {
             self.tenants.note(tenant, waiting.since);
         }
     }
 
-    /// Whether more than one tenant needs the cluster.
+    /// Whether more than one tenant is active.
     pub(crate) fn is_shared(&self, now: Instant) -> bool {
         self.tenants.are_several(now)
     }
 
-    /// The debt that a command adds to; `None` while no other tenant needs the cluster.
+    /// Returns the debt to charge for a command, or `None` unless several tenants are active.
     fn debt_of(&mut self, command: &Command, now: Instant) -> Option<&mut WorkDebt> {
         let debtor = debtor(command).filter(|_| self.is_shared(now))?;
         Some(self.debts.entry(debtor).or_default())
     }
 
-    /// The work that a command will probably do, if that makes it costly.
+    /// Returns the estimated work of a costly command, or `None` for an ordinary command.
     pub(crate) fn estimate(&self, waiting: &PendingCommand) -> Option<Work> {
         let mut work = Work::written(waiting.bytes);
         if !self.costs.is_empty()
@@ -191,7 +192,7 @@ impl Pacer {
         (work > Work::ORDINARY && tenant(&waiting.command).is_some()).then_some(work)
     }
 
-    /// Whether a costly command must wait, because its tenant is in debt or may be.
+    /// Whether a costly command must wait for its tenant's debt, or for an unsettled heavy batch.
     pub(crate) fn holds_back(&self, waiting: &PendingCommand, now: Instant) -> bool {
         let Some(debtor) = debtor(&waiting.command) else { return false };
         let in_flight = self.heavy.get(&debtor).and_then(|heavy| heavy.in_flight);

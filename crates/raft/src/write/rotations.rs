@@ -1,11 +1,11 @@
 //! Decides rotations that change nothing by a confirmed read instead of a log entry: replays, and
-//! the equals of a rotation that was just applied.
+//! duplicates of a rotation that was just applied.
 //!
-//! After a standstill, every rotation takes this way first. It may be a copy that waited in a
-//! socket, while its retry was answered by a read elsewhere, which leaves no trace. If only that
-//! time would make it a theft, the node declines it, as if the connection had been lost. So it gets
-//! no token. A caller that still waits repeats it, and then real reuse revokes the family.
-//! The check of deadlines doesn't replace this: a grace can end long before the deadline does.
+//! After a stall, every rotation takes this path first. It may be a copy that waited in a socket
+//! while another node served its retry by a read, which leaves no trace. If only the stall would
+//! make it count as theft, the node declines it, as if the connection had been lost, and issues no
+//! token. A caller that still waits retries, and then real reuse revokes the family. The deadline
+//! check doesn't replace this: a grace can end long before the deadline.
 
 use std::time::Duration;
 
@@ -50,7 +50,8 @@ impl Writes {
         }
     }
 
-    /// Until their read is confirmed, each rotation is still answered at its own deadline.
+    /// Decides rotations after one confirmed read. Meanwhile each still expires at its own
+    /// deadline.
     async fn settle_group(&self, mut rotations: Vec<PendingCommand>) {
         let Some(latest) = rotations.iter().map(|waiting| waiting.deadline).max() else { return };
         let mut confirmed = std::pin::pin!(self.reads.confirmed_round(latest));
@@ -72,14 +73,14 @@ impl Writes {
         }
     }
 
-    /// Answers the rotations whose deadline has passed. None of them was proposed.
+    /// Fails the rotations whose deadline has passed. None of them was proposed.
     fn answer_late(&self, rotations: &mut Vec<PendingCommand>) {
         let now = Instant::now();
         let late = rotations.extract_if(.., |waiting| waiting.deadline <= now);
         self.answer_all(late, ProposeError::DeadlineExceeded { sent: false });
     }
 
-    /// Decides a rotation behind a confirmed round. The time since the round is added to both its
+    /// Decides a rotation after a confirmed round. The time since the round is added to both its
     /// stamp and the rotation's age. Added only to the age, it would make the token seem to have
     /// been presented earlier than it was, and grace would last longer by this node's lag.
     pub(crate) fn settle_one(&self, mut waiting: PendingCommand, confirmed: ConfirmedRound) {
@@ -97,14 +98,14 @@ impl Writes {
                 self.settle_reuse(waiting, uncounted, stamp);
             }
             Ok(_) if uncounted.0 > 0 => self.enqueue(waiting),
-            // The rotation does change something. It enters the queue alone: its equals were
-            // judged in the same way.
+            // The rotation changes the state. Queue it without collapsing: its duplicates went
+            // through the same check.
             Ok(_) => self.queue.push(waiting, false),
             Err(error) => self.fail_read(waiting, &error),
         }
     }
 
-    /// Queues a rotation that looks like reuse, if it also does at its highest possible age.
+    /// Queues an apparent reuse only if it is still a reuse after allowing for the stall delay.
     fn settle_reuse(&self, waiting: PendingCommand, uncounted: DurationMs, now: UnixMs) {
         let mut oldest = Command::clone(&waiting.command);
         oldest.grow_older(uncounted);

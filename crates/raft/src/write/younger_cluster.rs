@@ -1,8 +1,8 @@
-//! Writes to a cluster that has met an older one, and may have the better data
-//! (`health/other_clusters.rs`). Until its operator has decided, nobody knows which will be kept.
+//! Restricts writes to a cluster that has detected an older cluster, but may have the better data
+//! (`health/other_clusters.rs`). The operator must decide which cluster to keep.
 //!
-//! So it takes no logins. It applies logouts, but doesn't confirm them: the other cluster still
-//! serves what they were meant to end.
+//! Until then, this cluster refuses logins. It applies logouts, but doesn't confirm them, because
+//! the other cluster still serves the affected logins.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl Writes {
         self.logins_refused.lock().take().is_some()
     }
 
-    /// Returns where the command's answer goes, or `None` if the command was refused.
+    /// Returns the sink for the command's reply, or `None` if the command was refused.
     pub(super) fn admit_beside_older_cluster(
         &self,
         command: &Command,
@@ -68,7 +68,7 @@ impl ReplySink for Unconfirmed {
 fn is_login(operation: &Operation) -> bool {
     match operation {
         Operation::CreateFamily(_) | Operation::CreateSession(_) => true,
-        // Nothing tells a login from a logout here: `SET` and `EXPIRE` can be either.
+        // Logins and logouts are indistinguishable here: `SET` and `EXPIRE` can be either.
         Operation::RunKeys(run) => !run.only_deletes(),
         Operation::Transact(transact) => transact
             .parts()

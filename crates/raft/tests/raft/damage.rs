@@ -1,4 +1,4 @@
-//! Replicas that have lost something.
+//! Tests of replicas with lost or corrupt data.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn family_key(cluster: &Cluster, at: usize, family: &Family) -> Vec<u8> {
     found.expect("the family has a row").0.to_vec()
 }
 
-/// Rebuilds the state of a stopped node without one of its rows. No checksum shows that.
+/// Rebuilds the state of a stopped node without one row, keeping all checksums valid.
 fn lose(place: &Place, key: &[u8]) {
     let dir = place.dir.path().join("data/state");
     let open = || State::open(Arc::new(RealDisk), &dir, StateOptions::default()).unwrap().0;
@@ -145,7 +145,7 @@ async fn all_nodes_stop_and_start_and_everything_is_there() {
     cluster.stop().await;
 }
 
-/// What a node says that can't start in its place, with all its causes.
+/// Starts a node that must fail its ownership check, and returns the full error chain.
 async fn refusal(place: &Place, join: &[String]) -> String {
     let until = deadline();
     let error = loop {
@@ -157,7 +157,7 @@ async fn refusal(place: &Place, join: &[String]) -> String {
         let started = tokio::time::timeout(WAIT, Node::start(config, place.seams(None))).await;
         match started.expect("it is refused at once") {
             Ok(_) => panic!("it goes on"),
-            // Connections to the one that was stopped hold the directory for a moment longer.
+            // Connections to the stopped node may still hold the directory lock.
             Err(StartError::InUse(_)) => pause(until).await,
             Err(error) => break error,
         }
@@ -172,7 +172,7 @@ async fn refusal(place: &Place, join: &[String]) -> String {
     words
 }
 
-/// The vote that it gave in this term is not in its log any more: it must not give another.
+/// The node has lost the record of its vote in this term, and must not vote twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lost_log_and_state_does_not_start_as_the_same_node() {
     let cluster = Cluster::start(3).await;
@@ -196,7 +196,7 @@ async fn a_node_that_lost_log_and_state_does_not_start_as_the_same_node() {
     cluster.stop().await;
 }
 
-/// A single node is its own initiator: it must not form its cluster a second time either.
+/// A single node bootstraps its own cluster, but must not bootstrap it a second time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_that_lost_its_log_before_its_first_checkpoint_is_refused() {
     let (place, node) = single().await;
@@ -207,8 +207,8 @@ async fn a_single_node_that_lost_its_log_before_its_first_checkpoint_is_refused(
     assert!(words.contains("the log in"), "{words}");
 }
 
-/// Both were put into the same place of different clusters. So the stamp alone can't distinguish
-/// them: only the incarnation differs.
+/// Both nodes have the same id in different clusters. The stamp alone can't distinguish their logs:
+/// only the incarnation differs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_another_node_is_refused() {
     let (one, first) = single().await;
@@ -223,14 +223,14 @@ async fn a_log_of_another_node_is_refused() {
     assert!(words.contains("comes from another directory"), "{words}");
 }
 
-/// Killed between all the steps of its first start: nothing was promised, so it simply starts.
+/// Simulates a crash during the first start. The node has not voted yet, so starting is safe.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_is_marked_but_empty_starts() {
     let (place, listener) = Place::new().await;
     let data = place.dir.path().join("data");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = DataDir::open(disk.clone(), &data, Expect::default()).unwrap();
-    // As a single node stamps itself, with the digest of its list of addresses.
+    // Build the cluster id as a single node does, from the digest of its address list.
     let hash = place
         .addr
         .bytes()

@@ -1,4 +1,4 @@
-//! Leaders that go, followers that come back.
+//! Tests of leader failover and follower catch-up.
 
 use jeton_core::ids::Generation;
 use jeton_core::reply::Done;
@@ -11,7 +11,7 @@ async fn a_leader_that_vanishes_is_replaced_and_nothing_is_lost() {
     let mut cluster = Cluster::start(3).await;
     let mut family = family(&cluster.nodes[0]).await;
     let old = cluster.leader().await;
-    // Dropped, not shut down: nothing is handed over.
+    // Drop the leader without a shutdown, so that it can't transfer leadership.
     drop(cluster.nodes.remove(old));
     for turn in 0..10 {
         let (rotate, next) = family.rotate();

@@ -1,4 +1,4 @@
-//! What followers forward to the leader, and what it answers.
+//! Tests of command forwarding from followers to the leader.
 
 use jeton_core::command::{Command, Operation};
 use jeton_core::level::Level;
@@ -10,7 +10,7 @@ use crate::harness::{Cluster, deadline};
 async fn a_follower_returns_why_the_leader_did_not_take_a_command() {
     let cluster = Cluster::start(3).await;
     let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
-    // Harmless, and nothing that a leader takes from another node.
+    // A harmless command that a leader never accepts from another node.
     let raise = Operation::RaiseLevel(Level::default());
     let raise = Command { tenant: None, request: None, operation: raise };
     match follower.propose(raise, deadline()).await {

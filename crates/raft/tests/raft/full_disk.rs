@@ -1,4 +1,4 @@
-//! Disks that fill up, each a `MemDisk` of a certain size.
+//! Tests of full disks, simulated by size-limited `MemDisk`s.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +73,7 @@ impl Small {
         self.nodes[at] = Node::start(self.config(at), seams).await.unwrap();
     }
 
-    /// From now on there is no room on a disk, whatever its node gives back.
+    /// Makes a node's disk full, no matter how much space the node frees.
     fn fill(&self, at: usize) {
         self.disks[at].limit(Some(0));
     }
@@ -114,7 +114,7 @@ fn revoke(family: &Family) -> Command {
     command(Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None }))
 }
 
-/// Writes until a full disk is given as the reason why not; says whose.
+/// Writes until a write fails with `DiskFull`, and returns the node whose disk is full.
 async fn write_until_full(node: &Node) -> NodeId {
     for nth in 0..1_000 {
         match node.propose(put(nth), deadline()).await {
@@ -126,7 +126,7 @@ async fn write_until_full(node: &Node) -> NodeId {
     panic!("there is no end of the disk");
 }
 
-/// Writes as soon as that works.
+/// Writes a record, retrying until it is accepted.
 async fn write(node: &Node, nth: usize) -> Position {
     let until = deadline();
     loop {
@@ -190,7 +190,7 @@ async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
     }
     let refused = leader.transfer_leader(id, deadline()).await;
     assert_eq!(refused, Err(MembersError::DiskFull(id)), "it would come back at once");
-    // With a second one that is full there is no majority for what only adds.
+    // With a second full disk, there is no quorum for ordinary writes.
     let second = (full + 1) % 3;
     small.fill(second);
     let family = loop {
@@ -202,7 +202,7 @@ async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
         }
         small.nodes[full].propose(put(0), deadline()).await.ok();
     };
-    // Revocations have what is left of the logs.
+    // Revocations may use the remaining log space.
     insist(&small.nodes[second], revoke(&family)).await;
     small.disks[full].limit(None);
     write(&small.nodes[full], 0).await;
@@ -217,14 +217,14 @@ async fn a_member_that_is_gone_does_not_fill_the_disks_of_the_others() {
     let leader = small.leader().await;
     let gone = (leader + 1) % 3;
     small.nodes[gone].shutdown().await;
-    // Three times what a disk holds.
+    // Write three times the disk's capacity.
     let term = small.nodes[leader].status().term;
     for nth in 0..1_200 {
         write(&small.nodes[leader], nth).await;
     }
     let now = small.nodes[leader].status();
     assert_eq!(now.term, term, "the leader's disk was full for good, and another one had to lead");
-    // It is sent a base file, unless its disk has no room for it; then it is when there is some.
+    // The follower needs a base file, which it can only receive once its disk has space.
     small.fill(gone);
     small.restart(gone).await;
     let last = write(&small.nodes[leader], 0).await;
@@ -232,7 +232,7 @@ async fn a_member_that_is_gone_does_not_fill_the_disks_of_the_others() {
     let lagging = small.nodes[gone].read_point(Consistency::AtLeast(last), soon).await;
     assert!(lagging.is_err(), "there is no room for what it lacks");
     assert_eq!(small.nodes[gone].status().health, Health::Serving);
-    // Its leader answers what it can't.
+    // The leader serves the reads that the lagging follower can't.
     let until = deadline();
     while !small.nodes[gone].lags() {
         pause(until).await;
@@ -245,7 +245,7 @@ async fn a_member_that_is_gone_does_not_fill_the_disks_of_the_others() {
     stop(small).await;
 }
 
-/// A member that lacks log gets a base while other nodes lead. Consensus continues everywhere.
+/// A lagging member receives a base file during a leadership transfer. All nodes keep serving.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_base_that_comes_while_leaders_change_stops_nobody() {
     let mut small = Small::start(3, Some(6 * MIB)).await;
@@ -264,7 +264,7 @@ async fn a_base_that_comes_while_leaders_change_stops_nobody() {
         }
         small.restart(away).await;
         let to = small.nodes[transfer_target].id();
-        // It may be busy, or not have all: then this turn has no change.
+        // The transfer may fail if the target is busy or lags. This round then keeps its leader.
         let moved = small.nodes[leader].transfer_leader(to, deadline()).await;
         changes += u32::from(moved.is_ok());
         let mut last = write(&small.nodes[transfer_target], turn).await;
@@ -280,7 +280,7 @@ async fn a_base_that_comes_while_leaders_change_stops_nobody() {
     stop(small).await;
 }
 
-/// Answers reads with themselves.
+/// A relay handler that echoes each read request.
 struct Echo;
 
 impl RelayHandler for Echo {

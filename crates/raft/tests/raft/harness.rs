@@ -1,4 +1,4 @@
-//! Starts nodes, asks them, and waits for conditions with a deadline.
+//! Helpers that start nodes, send requests, and wait for conditions with a deadline.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-/// Generous: two busy cores run several of these at once.
+/// Timeout of all waits. It is generous, because several tests share two busy cores.
 pub const WAIT: Duration = Duration::from_secs(30);
 
 pub fn deadline() -> Instant {
     Instant::now() + WAIT
 }
 
-/// A node's place: its directory outlives the node.
+/// The directory and address of a node, which survive its restarts.
 pub struct Place {
     pub dir: TempDir,
     pub addr: String,
@@ -55,7 +55,7 @@ impl Place {
     }
 }
 
-/// A node alone, ready.
+/// Starts a single-node cluster, and waits until it is ready.
 pub async fn single() -> (Place, Node) {
     single_seamed(|_| {}).await
 }
@@ -70,7 +70,7 @@ pub async fn single_seamed(adjust: impl FnOnce(&mut Seams)) -> (Place, Node) {
     (place, node)
 }
 
-/// Nodes of one cluster, by place.
+/// A test cluster. `slots` and `nodes` use the same indexes.
 pub struct Cluster {
     pub places: Vec<Place>,
     pub nodes: Vec<Node>,
@@ -89,7 +89,7 @@ impl Cluster {
         Self::start_adjusted(count, |at, _, seams| adjust(at, seams)).await
     }
 
-    /// The same with other settings, too.
+    /// Starts a cluster, letting `adjust` change each node's configuration and seams.
     pub async fn start_adjusted(
         count: usize,
         adjust: impl Fn(usize, &mut NodeConfig, &mut Seams),
@@ -117,22 +117,22 @@ impl Cluster {
         Self { places, nodes }
     }
 
-    /// The addresses of all.
+    /// Returns the peer addresses of all nodes.
     pub fn join(&self) -> Vec<String> {
         self.places.iter().map(|place| place.addr.clone()).collect()
     }
 
-    /// Starts a node again in its place, after it was stopped.
+    /// Restarts a node with its previous directory and address.
     pub async fn restart(&mut self, at: usize) {
         self.restart_seamed(at, |_, _| {}).await;
     }
 
-    /// The same with other seams. Stops it first if nobody has.
+    /// Restarts a node with adjusted seams. Stops it first if it is running.
     pub async fn restart_seamed(&mut self, at: usize, adjust: impl Fn(usize, &mut Seams)) {
         self.try_restart(at, |seams| adjust(at, seams)).await.unwrap();
     }
 
-    /// The same for a node that may refuse to start.
+    /// Restarts a node with adjusted seams, and returns the error if it fails to start.
     pub async fn try_restart(
         &mut self,
         at: usize,
@@ -141,7 +141,7 @@ impl Cluster {
         self.try_restart_adjusted(at, |_, seams| adjust(seams)).await
     }
 
-    /// The same with other settings, too.
+    /// Restarts a node with adjusted configuration and seams, and returns any startup error.
     pub async fn try_restart_adjusted(
         &mut self,
         at: usize,
@@ -157,7 +157,7 @@ impl Cluster {
             adjust(&mut config, &mut seams);
             match Node::start(config.clone(), seams).await {
                 Ok(node) => break node,
-                // The old one's last task may hold the directory for a moment longer.
+                // A task of the stopped node may still hold the directory lock.
                 Err(StartError::InUse(_)) => pause(until).await,
                 Err(error) => return Err(error),
             }
@@ -165,7 +165,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Where the node that leads stands.
+    /// Waits for a leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let until = deadline();
         loop {
@@ -186,7 +186,8 @@ impl Cluster {
     }
 }
 
-/// Waits until all that this release knows is in force: it takes an entry, which some tests count.
+/// Waits until the latest level is in force. Raising the level adds a log entry, which would
+/// disturb tests that count entries.
 async fn level_is_known(node: &Node) {
     let until = deadline();
     while node.status().level < Level::KNOWN {
@@ -194,7 +195,7 @@ async fn level_is_known(node: &Node) {
     }
 }
 
-/// One turn of waiting for a condition.
+/// Sleeps for one polling interval. Panics if the deadline has passed.
 pub async fn pause(until: Instant) {
     assert!(Instant::now() < until, "the condition did not come true in time");
     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -255,7 +256,7 @@ impl Family {
         ))))
     }
 
-    /// A rotation of the head, and the token that would be the head after it.
+    /// Returns a command that rotates the current token, and the successor token.
     pub fn rotate(&self) -> (Command, PresentedToken) {
         let successor = SecretDigest(random());
         let rotate = Operation::Rotate(Box::new(Rotate {
@@ -279,7 +280,7 @@ pub async fn done(node: &Node, command: Command) -> Reply {
     reply
 }
 
-/// Proposes under one name until there is an answer, as a client does.
+/// Retries a command under the same request id until it gets a reply, as a client does.
 pub async fn insist(node: &Node, command: Command) -> Reply {
     let until = deadline();
     loop {
@@ -296,7 +297,7 @@ pub async fn insist(node: &Node, command: Command) -> Reply {
     }
 }
 
-/// A tenant without a limit of rates, and a family in it.
+/// Creates a tenant without a rate limit, and a family in it.
 pub async fn family(node: &Node) -> Family {
     done(node, create_tenant(0)).await;
     new_family(node).await
@@ -310,7 +311,7 @@ pub async fn new_family(node: &Node) -> Family {
     family
 }
 
-/// A family as `node` shows it at that consistency.
+/// Reads a family from `node` at the given consistency.
 pub async fn read(
     node: &Node,
     family: &Family,

@@ -1,4 +1,4 @@
-//! Nodes say how they are, and how the others are: when they can't serve, and only then.
+//! Tests of the readiness and reachability that nodes report.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::harness::{Cluster, command, deadline, family, insist, new_family, pause};
 use crate::network::Network;
 
-/// What a node says of itself, if it is not ready.
+/// Returns the kind of problem that makes a node unready, if any.
 fn unready(node: &Node) -> Option<&'static str> {
     node.status().why_not_ready().map(Problem::kind)
 }
@@ -31,7 +31,7 @@ async fn until_ready(node: &Node) {
     }
 }
 
-/// Waits until `node` says that another one is, or is not, reachable.
+/// Waits until `node` reports the given reachability for `other`.
 async fn until_reachable(node: &Node, other: NodeId, reachable: bool) {
     let until = deadline();
     loop {
@@ -74,7 +74,7 @@ async fn a_follower_that_is_cut_off_says_so_and_all_others_do_too_until_it_is_ba
     until_ready(&cluster.nodes[cut]).await;
     for node in &cluster.nodes {
         until_reachable(node, gone, true).await;
-        // Followers know what the leader knows.
+        // Followers learn each member's lag from the leader.
         let until = deadline();
         while node.status().members.iter().any(|member| member.health.lag_entries != Some(0)) {
             pause(until).await;
@@ -112,7 +112,7 @@ async fn nobody_is_unready_for_an_ordinary_failover() {
     let term = cluster.nodes[0].status().term;
     cluster.nodes.remove(cluster.leader().await);
     let until = deadline();
-    // Well into the next term.
+    // Keep checking until well into the next term.
     let mut led_since = None;
     while led_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500)) {
         for node in &cluster.nodes {
@@ -148,7 +148,7 @@ async fn a_removed_node_knows_it_also_if_it_was_down_and_the_leader_is_new() {
     cluster.stop().await;
 }
 
-/// Holds up the thread that applies, as a disk does that doesn't answer.
+/// Blocks the apply thread, like a hung disk.
 #[derive(Default)]
 struct Dam {
     closed: Mutex<bool>,

@@ -1,4 +1,4 @@
-//! Directories of nodes that don't run, whole and damaged.
+//! Tests of offline inspection of intact and corrupt data directories.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use jeton_storage::encryption::OperatorKeys;
 
 use crate::harness::{Family, Place, deadline, done, family, pause, single};
 
-/// A node on real files that has made a family, and rotated it.
+/// Starts a node on real files, creates a family, and rotates it.
 async fn lived(rotations: u64) -> (Place, Node, Family) {
     let (place, node) = single().await;
     let mut family = family(&node).await;
@@ -28,7 +28,7 @@ fn data(place: &Place) -> PathBuf {
     place.config().data_dir
 }
 
-/// Opens copies of it, once nobody holds the directory any more.
+/// Opens a copy of the data directory for inspection, once its lock is released.
 async fn inspect(place: &Place, scratch: &Path) -> Result<Inspection, InspectError> {
     let until = deadline();
     loop {
@@ -39,7 +39,7 @@ async fn inspect(place: &Place, scratch: &Path) -> Result<Inspection, InspectErr
     }
 }
 
-/// Every file below a directory.
+/// Reads all files below `dir` recursively.
 fn files(dir: &Path, into: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -124,7 +124,7 @@ async fn what_was_committed_behind_the_checkpoint_is_replayed_on_demand() {
     assert_eq!(state.applied, log.committed);
     assert!(replayed > 0);
     assert_eq!(inspection.count().unwrap().digest, state.meta.rows);
-    // The last one may not be known to be committed.
+    // The last rotation may not be marked as committed yet.
     assert!(generation(&inspection) >= Some(Generation(4)));
     assert_eq!(inspection.replay().unwrap(), 0, "there is no more");
 }
@@ -175,7 +175,7 @@ fn write(path: &Path, bytes: &[u8]) {
     file.write_at(bytes, 0).unwrap();
 }
 
-/// The only file of a part whose name begins so.
+/// Returns the first file in the subdirectory `part` whose name starts with `prefix`.
 fn one(dir: &Path, part: &str, name: &str) -> PathBuf {
     let all = content(&dir.join(part)).into_keys();
     let named =

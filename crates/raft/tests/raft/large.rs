@@ -1,5 +1,5 @@
-//! Many large commands and answers at once: no entry may become larger than what a replica reads,
-//! and no message larger than what a peer takes.
+//! Tests with many large commands and replies at once. Entries and peer messages must stay within
+//! their size limits.
 
 use bytes::Bytes;
 use jeton_core::command::{Command, Consume, Operation, PutRecord, PutWhen, RecordRoots};
@@ -62,7 +62,7 @@ async fn hundreds_of_the_largest_records_at_once_are_taken_and_survive_a_restart
         let reply = put.await.unwrap().unwrap();
         assert!(reply.outcome.is_ok(), "{:?}", reply.outcome);
     }
-    // All through one follower: what they are answered with leaves the leader on one stream.
+    // Use a single follower, so that all replies leave the leader on one stream.
     let leader = cluster.leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];
     let taken = (0..300).map(|number| done(follower, consume(number)));

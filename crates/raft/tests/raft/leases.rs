@@ -1,4 +1,4 @@
-//! Lease time: whose clock it is, and what it ends by itself.
+//! Tests of lease time and automatic lease expiry.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -32,7 +32,7 @@ fn granted(reply: &Reply) -> Fence {
     }
 }
 
-/// What is left of the hold, as the node answers another caller that wants the lock.
+/// Returns the lease's remaining time, as reported to a competing caller.
 async fn left(node: &Node) -> DurationMs {
     let asked = acquire("other", HOUR, DurationMs(0));
     match insist(node, asked).await.outcome {
@@ -41,7 +41,7 @@ async fn left(node: &Node) -> DurationMs {
     }
 }
 
-/// Time that stands where the test puts it.
+/// A clock that only the test advances.
 struct Hand(AtomicU64);
 
 impl Clock for Hand {
@@ -64,12 +64,12 @@ async fn the_cluster_s_clock_ends_no_lease() {
     done(&node, create_tenant(0)).await;
     granted(&done(&node, acquire("a", HOUR, DurationMs(0))).await);
     let before = left(&node).await;
-    // Ten hours asleep, and the machine's clock goes along.
+    // Simulate a suspension of ten hours, which advances the wall clock, too.
     let ahead = clock.0.load(Ordering::Acquire) + 10 * HOUR.0;
     clock.0.store(ahead, Ordering::Release);
     let until = deadline();
     while node.view(|_, meta| Ok(meta.clock)).unwrap().0 < ahead {
-        // Some entry, so that the clock moves.
+        // Propose any entry to advance the cluster's clock.
         insist(&node, acquire("b", HOUR, DurationMs(0))).await;
         pause(until).await;
     }
@@ -100,7 +100,7 @@ async fn failovers_and_a_clock_that_is_ahead_never_make_lease_time_faster_than_t
     for round in 0..4 {
         let leader = cluster.leader().await;
         if round % 2 == 0 {
-            // Without a quorum nobody leads, and nobody counts lease time.
+            // Without a quorum there is no leader, so lease time stops.
             let gone = (leader + 1) % 3;
             cluster.nodes[leader].shutdown().await;
             cluster.nodes[gone].shutdown().await;
@@ -108,7 +108,7 @@ async fn failovers_and_a_clock_that_is_ahead_never_make_lease_time_faster_than_t
             cluster.restart(gone).await;
         } else {
             let transfer_target = cluster.nodes[(leader + 1) % 3].id();
-            // The one whose clock is wrong gives leadership back at once.
+            // The node with the skewed clock hands leadership back at once.
             let _ = cluster.nodes[leader].transfer_leader(transfer_target, deadline()).await;
         }
         let remaining = left(&cluster.nodes[(leader + 1) % 3]).await;
@@ -119,7 +119,7 @@ async fn failovers_and_a_clock_that_is_ahead_never_make_lease_time_faster_than_t
     cluster.stop().await;
 }
 
-/// A clock that can be shut: a thread that reads it then blocks, except for the test's own.
+/// A clock that can block every thread that reads it, except the test's thread.
 struct Gate {
     test: ThreadId,
     shut: Mutex<bool>,
@@ -133,8 +133,8 @@ impl Gate {
         Self { test, shut: Mutex::default(), changed: Condvar::new(), stopped: AtomicU64::new(0) }
     }
 
-    fn shut(&self, shut: bool) {
-        *self.shut.lock().unwrap() = shut;
+    fn set_blocked(&self, blocked: bool) {
+        *self.shut.lock().unwrap() = blocked;
         self.changed.notify_all();
     }
 }
@@ -164,8 +164,8 @@ async fn a_lease_that_was_asked_for_while_the_leader_stood_still_lasts_its_time(
     let node = Arc::new(Node::start(place.config(), seams).await.unwrap());
     node.wait_ready(deadline()).await.unwrap();
     done(&node, create_tenant(0)).await;
-    // Something to propose, for which the leader reads the clock, and blocks.
-    gate.shut(true);
+    // Submit a command, so that the leader reads the clock and blocks.
+    gate.set_blocked(true);
     let first = tokio::spawn({
         let node = Arc::clone(&node);
         async move { insist(&node, create_tenant(0)).await }
@@ -174,9 +174,9 @@ async fn a_lease_that_was_asked_for_while_the_leader_stood_still_lasts_its_time(
     while gate.stopped.load(Ordering::Acquire) == 0 {
         pause(until).await;
     }
-    // The fault lasts.
+    // Let the stall last for half of the TTL.
     tokio::time::sleep(TTL / 2).await;
-    // Now the lease is asked for, and is in the batch that was begun before.
+    // Request the lease now, so that it joins the batch that began before the stall.
     let asked = Instant::now();
     let lease = tokio::spawn({
         let node = Arc::clone(&node);
@@ -187,7 +187,7 @@ async fn a_lease_that_was_asked_for_while_the_leader_stood_still_lasts_its_time(
     while node.status().waiting < 2 {
         pause(until).await;
     }
-    gate.shut(false);
+    gate.set_blocked(false);
     first.await.unwrap();
     granted(&lease.await.unwrap());
     let queued = done(&node, acquire("b", HOUR, DurationMs(600_000))).await;
@@ -197,7 +197,7 @@ async fn a_lease_that_was_asked_for_while_the_leader_stood_still_lasts_its_time(
     node.shutdown().await;
 }
 
-/// Receives one node's notices to the callers that wait.
+/// Forwards a node's lease notices to a channel.
 struct NoticeChannel(mpsc::UnboundedSender<LeaseNotice>);
 
 impl EventSink for NoticeChannel {
@@ -259,7 +259,7 @@ async fn leases_and_waits_end_by_themselves_and_every_node_reports_it() {
     let queued = done(node, acquire("b", HOUR, HOUR.min(DurationMs(600_000)))).await;
     let brief = done(node, acquire("c", HOUR, DurationMs(50))).await;
     assert!(matches!(queued.outcome, Ok(Done::Queued { .. })), "{queued:?}");
-    // Nobody asks for anything any more: what ends does so by itself.
+    // The lease and the wait must expire without any further request.
     for (at, notices) in receivers.iter_mut().enumerate() {
         let (place, reply) = settled(notices).await;
         assert_eq!(place, brief.position, "node {at}: the wait of 50 ms ends first");

@@ -1,6 +1,6 @@
-//! Nodes of several releases in one cluster: the level that all know is in force, and a node that
-//! knows less is kept out. The releases are simulated: each node reports, and applies, the level
-//! that the test sets.
+//! Tests of mixed-release clusters. The highest level that all members support is in force, and a
+//! node that doesn't support it is rejected. The releases are simulated: each node reports, and
+//! applies, the level that the test sets.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::harness::{Cluster, Place, WAIT, deadline, family, pause};
 
-/// Longer than the leader takes to get the levels of all members, and to count again.
+/// Long enough for the leader to collect all members' levels and reevaluate the cluster's level.
 const A_WHILE: Duration = Duration::from_secs(3);
 
 fn knowing(level: u32) -> impl Fn(usize, &mut Seams) {
@@ -25,7 +25,7 @@ async fn risen(cluster: &Cluster, level: u32) {
     }
 }
 
-/// An empty node that waits to be added.
+/// Starts an empty node that waits to be added.
 async fn waiting(level: u32) -> (Place, tokio::task::JoinHandle<Node>) {
     let (place, listener) = Place::new().await;
     let mut config = place.config();
@@ -34,7 +34,7 @@ async fn waiting(level: u32) -> (Place, tokio::task::JoinHandle<Node>) {
     (place, tokio::spawn(async move { Node::start(config, seams).await.unwrap() }))
 }
 
-/// Asks the leader to add it, until it is added or turned away for its level.
+/// Adds a learner, retrying until it is added or rejected because of its level.
 async fn add(cluster: &Cluster, place: &Place) -> Result<u64, String> {
     let member = Member { peer_addr: place.addr.clone(), client_addr: String::new() };
     let until = deadline();
@@ -43,7 +43,7 @@ async fn add(cluster: &Cluster, place: &Place) -> Result<u64, String> {
         match leader.add_learner(member.clone(), deadline()).await {
             Ok(id) => return Ok(id),
             Err(MembersError::Refused(words)) if words.contains("level") => return Err(words),
-            // It may not listen yet, or the leader has just changed.
+            // The new node may not be listening yet, or the leader has just changed.
             Err(_) => pause(until).await,
         }
     }
@@ -62,7 +62,7 @@ async fn the_level_rises_with_the_last_member_and_stays() {
         assert_eq!(levels.max(), Some(0), "one of them knows nothing of it");
         pause(deadline()).await;
     }
-    // A learner holds it back like a voter.
+    // A learner limits the level just as a voter does.
     let (place, starting) = waiting(1).await;
     add(&cluster, &place).await.unwrap();
     let learner = starting.await.unwrap();
@@ -109,7 +109,7 @@ async fn who_knows_less_than_is_in_force_does_not_join() {
     cluster.stop().await;
 }
 
-/// Starts the node of a place with a release that knows levels up to this one.
+/// Starts the node at `index` as a release that supports levels up to `level`.
 async fn start(cluster: &Cluster, at: usize, level: u32) -> Result<Node, StartError> {
     let mut config = cluster.places[at].config();
     config.bootstrap_expect = cluster.places.len();
@@ -118,14 +118,14 @@ async fn start(cluster: &Cluster, at: usize, level: u32) -> Result<Node, StartEr
     loop {
         let seams = Seams { level: Level(level), ..cluster.places[at].seams(None) };
         match Node::start(config.clone(), seams).await {
-            // The old one's last task may hold the directory for a moment longer.
+            // A task of the stopped node may still hold the directory lock.
             Err(StartError::InUse(_)) => pause(until).await,
             started => return started,
         }
     }
 }
 
-/// Why a node does not go on: it may find out when it opens its state, or when it reads its log.
+/// Returns why a node fails, either when it opens its state or when it replays its log.
 async fn why_it_stops(started: Result<Node, StartError>) -> String {
     let node = match started {
         Ok(node) => node,
@@ -151,7 +151,7 @@ async fn why_it_stops(started: Result<Node, StartError>) -> String {
 async fn a_member_that_is_set_back_stops_with_words() {
     let mut cluster = Cluster::start_seamed(3, knowing(2)).await;
     risen(&cluster, 2).await;
-    // One has the level in its state, the other has the entry in its log only.
+    // After a clean shutdown the level is in the state. After a crash it is only in the log.
     for crash in [false, true] {
         let at = (cluster.leader().await + 1) % 3;
         let node = cluster.nodes.remove(at);

@@ -1,4 +1,4 @@
-//! Whole nodes in one process, over loopback and real directories.
+//! Integration tests that run complete nodes in one process, with loopback and real directories.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on should say where")]
 

@@ -1,4 +1,4 @@
-//! Nodes that join, vote and leave.
+//! Tests of membership changes.
 
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ async fn a_removed_node_is_gone_and_the_others_go_on() {
     cluster.stop().await;
 }
 
-/// How many voters there are, as the leader says.
+/// Returns the number of voters that the leader reports.
 async fn voters(cluster: &Cluster) -> usize {
     let status = cluster.nodes[cluster.leader().await].status();
     status.members.iter().filter(|member| member.voter).count()
@@ -113,7 +113,7 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
     // Nothing was written: the cluster still works, and tolerates the same failures as before.
     insist(leader, family.rotate().0).await;
     assert_eq!(voters(&cluster).await, 3);
-    // In the right order it is no harm.
+    // Removing the stopped node first is safe.
     leader.remove(dead.id(), deadline()).await.unwrap();
     leader.remove(healthy.id(), deadline()).await.unwrap();
     insist(leader, family.rotate().0).await;
@@ -138,8 +138,8 @@ async fn leadership_is_not_given_to_a_node_that_does_not_answer() {
     cluster.stop().await;
 }
 
-/// The leader dies between the two steps of a removal: majorities of both sets would be needed for
-/// ever.
+/// The leader crashes during joint consensus. Unless the next leader completes the change,
+/// majorities of both voter sets stay required.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_a_leader_did_not_live_to_finish_is_finished_by_the_next() {
     let network = Network::new(Duration::from_millis(200));
@@ -183,7 +183,7 @@ async fn a_learner_that_is_to_vote_does_so_under_any_leader_when_it_has_caught_u
     let (place, starting) = waiting_node().await;
     let at = cluster.leader().await;
     let id = add_voter(cluster.nodes[at].clone(), place.addr.clone()).await;
-    // Dropped, not shut down: it hands nothing over.
+    // Drop the leader without a shutdown, so that it can't transfer leadership.
     drop(cluster.nodes.remove(at));
     let node = starting.await.unwrap();
     let until = deadline();
@@ -194,9 +194,9 @@ async fn a_learner_that_is_to_vote_does_so_under_any_leader_when_it_has_caught_u
     cluster.stop().await;
 }
 
-/// Adds a fourth node to voters that are far from each other. The leader is lost as soon as it has
-/// written what `is_written` waits for, before this reaches another voter. (On a very busy machine
-/// it may reach them.) Returns the others, and the new node once it has a place.
+/// Adds a fourth node to a high-latency cluster. Isolates the leader as soon as `is_written` holds,
+/// before that entry reaches another voter (unless the machine is very busy). Returns the remaining
+/// cluster, and the new node once it has started.
 async fn add_with_lost_leader(
     is_written: impl Fn(&[MemberStatus]) -> bool,
 ) -> (Cluster, Place, Node) {
@@ -208,7 +208,8 @@ async fn add_with_lost_leader(
     .await;
     let (place, listener) = Place::new().await;
     let mut config = place.config();
-    (config.bootstrap_expect, config.timers) = (0, Timers::REGIONS);
+    config.bootstrap_expect = 0;
+    config.timers = Timers::REGIONS;
     let mut seams = place.seams(Some(listener));
     network.take_in(&place.addr, &mut seams);
     let starting = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
@@ -233,14 +234,14 @@ async fn add_with_lost_leader(
     (cluster, place, starting.await.unwrap())
 }
 
-/// Adds a node that is to vote, as an operator who repeats what fails.
+/// Adds a voter, retrying on failure as an operator would.
 async fn add_voter(leader: Node, address: String) -> u64 {
     let until = deadline();
     loop {
         let member = Member { peer_addr: address.clone(), client_addr: String::new() };
         match leader.add_voter(member, deadline()).await {
             Ok(id) => return id,
-            // It may not listen yet, or has just been added.
+            // The new node may not be listening yet, or has just been added.
             Err(MembersError::Refused(_) | MembersError::Lagging { .. }) => pause(until).await,
             Err(error) => panic!("{error}"),
         }
@@ -270,7 +271,7 @@ async fn a_node_can_be_added_again_if_its_addition_was_lost_with_the_leader() {
 async fn a_learner_that_is_to_vote_does_so_even_if_its_promotion_was_lost_with_the_leader() {
     let promoted = |members: &[MemberStatus]| members.iter().filter(|it| it.voter).count() == 4;
     let (cluster, _place, node) = add_with_lost_leader(promoted).await;
-    // It may still believe in the lost promotion.
+    // The new node may still have the lost promotion in its log, so check the leader first.
     let leader = cluster.nodes[cluster.leader().await].clone();
     let until = deadline();
     while !promoted(&leader.status().members) {
@@ -292,7 +293,7 @@ async fn a_removed_node_says_so_and_leaves_the_others_alone() {
         cluster.nodes[at].remove(id, deadline()).await.unwrap();
     }
     let term = cluster.nodes[at].status().term;
-    // One node learns of it while it runs, the other when it is started again.
+    // One node learns of its removal while running, the other at its restart.
     cluster.restart(stopped).await;
     for gone in [running, stopped] {
         let node = &cluster.nodes[gone];

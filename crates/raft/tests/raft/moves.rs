@@ -1,4 +1,4 @@
-//! Members that come back at another address, and directories that only look like a member's.
+//! Tests of members that change their address, and of copied data directories.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use crate::harness::{Cluster, deadline, family, insist, pause, read};
 
 impl Cluster {
-    /// Stops a node, and gives its place another address.
+    /// Stops a node, and assigns it a new address.
     async fn leave(&mut self, at: usize) -> TcpListener {
         self.nodes[at].shutdown().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -17,7 +17,7 @@ impl Cluster {
         listener
     }
 
-    /// Starts it there, with this list of peers.
+    /// Starts a node on `listener`, with the given list of peers.
     async fn come_back(&mut self, at: usize, listener: TcpListener, join: &[String]) {
         let mut config = self.places[at].config();
         config.bootstrap_expect = self.places.len();
@@ -27,14 +27,14 @@ impl Cluster {
         self.nodes[at] = loop {
             match Node::start(config.clone(), self.places[at].seams(listener.take())).await {
                 Ok(node) => break node,
-                // The old one's last task may hold the directory for a moment longer.
+                // A task of the stopped node may still hold the directory lock.
                 Err(StartError::InUse(_)) => pause(until).await,
                 Err(error) => panic!("{error:?}"),
             }
         };
     }
 
-    /// Waits until each node knows where all are.
+    /// Waits until every node has the current addresses of all members.
     async fn all_know_all(&self) {
         let until = deadline();
         let knows_all = |node: &Node| {
@@ -64,7 +64,7 @@ async fn a_node_that_comes_back_elsewhere_is_caught_up_again() {
         let (rotate, next) = family.rotate();
         insist(&cluster.nodes[(at + 1) % 3], rotate).await;
         family.head = next;
-        // It has its place: that the list doesn't name it any more is no matter.
+        // The node is already a member, so the join list need not contain its new address.
         cluster.come_back(at, listener, &old_list).await;
         let view = read(&cluster.nodes[at], &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.generation, Generation(1 + u64::from(leads)));
@@ -108,7 +108,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Starts a copy of a node's directory at an address of its own, and returns why it gives up.
+/// Starts a node from a copied directory at a new address, and returns why it fails.
 async fn refused_copy(cluster: &Cluster, data: &Path) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut config = cluster.places[0].config();
@@ -139,10 +139,10 @@ async fn a_copy_of_a_directory_does_not_take_its_nodes_place() {
     copy(&data, &old);
     cluster.restart(copied).await;
     cluster.nodes[copied].wait_ready(deadline()).await.unwrap();
-    // Its original runs, and has been met in a later life.
+    // The original is running, and its peers have seen it restart since the copy was made.
     let why = refused_copy(&cluster, &old).await;
     assert!(why.contains("copy of"), "{why}");
-    // The original is gone, and was met in a later life: however often the copy is tried.
+    // The copy is refused again, even when the original is stopped.
     cluster.nodes[copied].shutdown().await;
 
     let why = refused_copy(&cluster, &old).await;
@@ -152,7 +152,7 @@ async fn a_copy_of_a_directory_does_not_take_its_nodes_place() {
     cluster.stop().await;
 }
 
-/// Another node listens where a member was, with a directory of its own.
+/// A node of another cluster listens at a member's former address.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_was_taken_over_by_another_cluster_harms_neither() {
     let mut cluster = Cluster::start(3).await;

@@ -1,7 +1,8 @@
-//! A network between the nodes of a test: as slow as the test sets it, and cut one way or both.
+//! A test network with configurable latency, and one-way or two-way partitions.
 //!
-//! Bytes that a cut holds up arrive after it, as with TCP. Connections are not made over a cut.
-//! Answers can be let through alone, so that a node receives old answers, and nothing new.
+//! Bytes blocked by a partition arrive after it heals, as with TCP. No connection opens across a
+//! partition. Responses can be unblocked separately, so that a node receives stale responses but no
+//! new requests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,25 +21,25 @@ use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
-/// Bytes that a connection takes in before its sender waits.
+/// Bytes that a connection buffers before its sender blocks.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// What goes from an address to another.
+/// Source address, destination address, and kind of traffic.
 type Way = (String, String, Traffic);
 
-/// Which bytes of a direction.
+/// The side of a connection that sends the bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Traffic {
-    /// Of the one that made the connection.
+    /// Bytes from the node that opened the connection.
     Calls,
-    /// Of the other one.
+    /// Bytes from the node that accepted the connection.
     Answers,
 }
 
 /// The links between all nodes of a test.
 #[derive(Clone)]
 pub struct Network {
-    /// How long bytes travel.
+    /// The one-way latency.
     delay: Duration,
     cuts: Arc<watch::Sender<BTreeSet<Way>>>,
 }
@@ -55,7 +56,7 @@ impl Network {
         seams.connector = Arc::new(Port { network, own });
     }
 
-    /// Lets nothing arrive in these directions any more.
+    /// Blocks all traffic for the given `(from, to)` pairs.
     pub fn cut<'a>(&self, ways: impl IntoIterator<Item = (&'a str, &'a str)>) {
         let ways = ways.into_iter().flat_map(|(from, to)| {
             [Traffic::Calls, Traffic::Answers].map(|what| (from.to_owned(), to.to_owned(), what))
@@ -63,7 +64,8 @@ impl Network {
         self.cuts.send_modify(|cuts| cuts.extend(ways));
     }
 
-    /// Lets `from` answer `to` again, also what it was asked before a cut.
+    /// Unblocks responses from `from` to `to`, including those to requests sent before the
+    /// partition.
     pub fn let_answer(&self, from: &str, to: &str) {
         let way = (from.to_owned(), to.to_owned(), Traffic::Answers);
         self.cuts.send_modify(|cuts| {
@@ -71,7 +73,7 @@ impl Network {
         });
     }
 
-    /// Ends all cuts.
+    /// Heals all partitions.
     pub fn heal(&self) {
         self.cuts.send_modify(BTreeSet::clear);
     }
@@ -96,7 +98,7 @@ impl Network {
         Ok(near)
     }
 
-    /// Brings bytes from one end to the other until either is gone.
+    /// Copies bytes from `input` to `output` until either is closed.
     async fn carry(
         self,
         way: Way,
@@ -124,7 +126,7 @@ impl Network {
     }
 }
 
-/// A node's place in the network.
+/// Opens a node's connections through the test network.
 #[derive(Clone)]
 struct Port {
     network: Network,

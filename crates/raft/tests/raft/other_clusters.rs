@@ -1,4 +1,4 @@
-//! A cluster that has formed beside an older one.
+//! Tests of a cluster that has formed while an older cluster still exists.
 
 use std::time::Duration;
 

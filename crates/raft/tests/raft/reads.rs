@@ -1,4 +1,4 @@
-//! How fresh reads are.
+//! Tests of read consistency.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -29,8 +29,8 @@ async fn a_reader_sees_what_was_acknowledged_before_it_began_on_any_node() {
     cluster.stop().await;
 }
 
-/// Answers to what a leader sent before another one was elected say nothing of who leads now, not
-/// even when a request that needs no other answer has left behind them.
+/// Responses to requests sent before a new election must not confirm the old leader. That holds
+/// even if the leader has since sent a request that those responses would also satisfy.
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_from_before_a_read_confirm_no_leader() {
     let network = Network::new(Duration::ZERO);
@@ -45,7 +45,7 @@ async fn answers_from_before_a_read_confirm_no_leader() {
     let other = (old + 2) % 3;
     let [leader, one_at, other_at] = [old, one, other].map(|at| places[at].as_str());
 
-    // An entry that both have taken, whose answers are under way.
+    // Both followers append an entry, but their responses are delayed.
     network.cut([(one_at, leader), (other_at, leader)]);
     let last = cluster.nodes[old].status().last_log;
     let node = &cluster.nodes[old];
@@ -56,7 +56,7 @@ async fn answers_from_before_a_read_confirm_no_leader() {
             pause(until).await;
         }
         network.cut([(leader, one_at), (leader, other_at)]);
-        // The others elect one of them, who rotates.
+        // The followers elect a new leader, which applies a rotation.
         let (rotate, _) = family.rotate();
         insist(&cluster.nodes[one], rotate).await;
         let committed = node.status().committed;
@@ -106,7 +106,8 @@ async fn what_a_node_holds_is_kept_fresh_while_someone_reads_with_a_bound() {
     let family = family(&cluster.nodes[0]).await;
     let hour = Consistency::Bounded(Duration::from_secs(3_600));
     let reader = &cluster.nodes[2];
-    // The first one asks; what comes after is content with that, so others must ask for it.
+    // Only the first read needs a confirmation. Later reads are within the bound, so any refresh
+    // must come from the background.
     reader.read_point(hour, deadline()).await.unwrap();
     let written = done(&cluster.nodes[1], family.rotate().0).await;
     let refreshed = async {
@@ -130,7 +131,7 @@ async fn a_rotation_ends_at_its_deadline_while_others_wait_longer() {
         node.shutdown().await;
     }
     let alone = &cluster.nodes[0];
-    // Of families that nobody knows: that needs a confirmed read, and no entry.
+    // Rotating an unknown family needs a confirmed read, but no log entry.
     let answered = Mutex::new(Vec::new());
     let rotate = async |who, within| {
         let answer = alone.propose(Family::new().rotate().0, Instant::now() + within).await;
@@ -140,8 +141,8 @@ async fn a_rotation_ends_at_its_deadline_while_others_wait_longer() {
     let hasty = async {
         let soon = Duration::from_millis(200);
         rotate("beside it", soon).await;
-        // A caller has received `DeadlineExceeded`, so a read is being confirmed: this one comes
-        // behind it.
+        // The first short request has timed out, so a read is being confirmed. The next request
+        // queues behind that read.
         rotate("behind it", soon).await;
     };
     tokio::join!(rotate("patient", Duration::from_secs(4)), hasty);

@@ -1,4 +1,4 @@
-//! A majority is lost for ever, and one directory is left.
+//! Tests of recovery from one data directory after a permanent loss of quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::harness::{
     single,
 };
 
-/// Every file below a directory, and what is in it.
+/// Reads all files below `dir` recursively.
 fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -32,7 +32,7 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Makes a new cluster of a directory, and starts its node.
+/// Recovers a new cluster from a data directory, and starts its node.
 async fn recovered(from: &NodeConfig, cut: bool) -> (Place, Recovered, Node) {
     let (place, listener) = Place::new().await;
     let mut config = place.config();
@@ -53,7 +53,7 @@ async fn recovered(from: &NodeConfig, cut: bool) -> (Place, Recovered, Node) {
     (place, made, node)
 }
 
-/// A cluster whose nodes were killed, all but one for ever.
+/// Crashes all nodes of a new cluster. Returns it with a family and the survivor's configuration.
 async fn lost() -> (Cluster, Family, NodeConfig) {
     let mut cluster = Cluster::start(3).await;
     let mut family = family(&cluster.nodes[0]).await;
@@ -65,7 +65,7 @@ async fn lost() -> (Cluster, Family, NodeConfig) {
     let survivor = (cluster.leader().await + 1) % 3;
     cluster.nodes[survivor].read_point(Consistency::Linearizable, deadline()).await.unwrap();
     let from = cluster.places[survivor].config();
-    // Not stopped properly: the last entries are in the log alone.
+    // Without a clean shutdown, the last entries exist only in the log.
     cluster.nodes.clear();
     let until = deadline();
     while jeton_raft::offline::inspect::Inspection::open(
@@ -89,7 +89,7 @@ async fn one_directory_is_enough_for_a_new_cluster_and_stays_as_it_was() {
     assert_ne!(made.made.cluster, made.cluster);
     assert_eq!(node.cluster(), made.made.cluster);
     assert!(made.made.position > made.position, "nothing new is older than what there was");
-    // Nobody is logged out.
+    // Existing logins survive.
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(5));
     let (rotate, next) = family.rotate();
@@ -98,7 +98,7 @@ async fn one_directory_is_enough_for_a_new_cluster_and_stays_as_it_was() {
     family.head = next;
     new_family(&node).await;
 
-    // A node of the lost cluster comes back, and looks for others where the new one is.
+    // A node of the lost cluster restarts, and tries to join at the new cluster's address.
     let old = cluster.places.iter().find(|place| place.config().data_dir != from.data_dir).unwrap();
     let mut config = old.config();
     config.join = vec![node.status().members[0].member.peer_addr.clone()];
@@ -111,7 +111,7 @@ async fn one_directory_is_enough_for_a_new_cluster_and_stays_as_it_was() {
     node.shutdown().await;
 }
 
-/// Two survivors, and an operator who recovers both.
+/// An operator recovers twice, which creates two clusters.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_younger_of_two_clusters_takes_no_logins_and_confirms_no_logouts_until_it_is_allowed() {
     let (_cluster, family, from) = lost().await;
@@ -215,7 +215,8 @@ async fn of_two_new_clusters_that_meet_only_the_older_stays_ready() {
     for ((place, node), (other, _)) in pair.iter().zip(pair.iter().rev()) {
         node.shutdown().await;
         let mut config = place.config();
-        (config.bootstrap_expect, config.join) = (0, vec![other.config().peer_addr]);
+        config.bootstrap_expect = 0;
+        config.join = vec![other.config().peer_addr];
         nodes.push(Node::start(config, place.seams(None)).await.unwrap());
     }
     for (node, problem, ready) in [(1, "older_cluster", false), (0, "other_cluster", true)] {

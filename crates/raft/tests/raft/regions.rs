@@ -1,4 +1,4 @@
-//! Nodes far from each other, and networks that are cut in odd ways.
+//! Tests with high latency and partial network partitions.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ async fn cluster_over(network: &Network, count: usize) -> Cluster {
         .await
 }
 
-/// Round trips that take longer than a heartbeat: its answer must count all the same.
+/// Heartbeat responses must count even if the round trip exceeds the heartbeat interval.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_cluster_over_long_round_trips_goes_on_taking_writes() {
     let cluster = cluster_over(&Network::new(Duration::from_millis(90)), 3).await;
     done(&cluster.nodes[0], create_tenant(0)).await;
     let leader = cluster.leader().await;
     let term = cluster.nodes[leader].status().term;
-    // Nothing else is to happen for several leases: 400 ms each.
+    // Stay idle for several leader leases of 400 ms each.
     sleep(Duration::from_millis(1_500)).await;
     for node in &cluster.nodes {
         let family = new_family(node);
@@ -35,7 +35,7 @@ async fn an_idle_cluster_over_long_round_trips_goes_on_taking_writes() {
     cluster.stop().await;
 }
 
-/// The answer is lost, and then the leader. The next leader knows what became of the command.
+/// The reply is lost, and then the leader crashes. The next leader knows the command's outcome.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_forwarded_to_a_leader_that_dies_gets_its_answer_from_the_next() {
     let network = Network::new(Duration::ZERO);
@@ -44,7 +44,7 @@ async fn a_write_forwarded_to_a_leader_that_dies_gets_its_answer_from_the_next()
     let old = cluster.leader().await;
     let asked = cluster.nodes[(old + 1) % 3].clone();
     let other = cluster.nodes[(old + 2) % 3].clone();
-    // The stream for what is forwarded is open.
+    // Open the forwarding stream.
     new_family(&asked).await;
     let applied = other.read_point(Consistency::Linearizable, deadline()).await.unwrap().position;
     network.cut([(&*cluster.places[old].addr, &*cluster.places[(old + 1) % 3].addr)]);
@@ -61,7 +61,7 @@ async fn a_write_forwarded_to_a_leader_that_dies_gets_its_answer_from_the_next()
     cluster.stop().await;
 }
 
-/// With these timers nobody would miss it for as long as this test waits.
+/// The election timeout exceeds the test's timeout, so it can't be what triggers the failover.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_ends_is_replaced_before_any_timer_runs_out() {
     let mut cluster = Cluster::start_adjusted(3, |_, config, _| {
@@ -78,8 +78,8 @@ async fn a_leader_whose_process_ends_is_replaced_before_any_timer_runs_out() {
     cluster.stop().await;
 }
 
-/// The old leader still reaches one of three nodes that see each other: without its vote the two
-/// others are no majority of five.
+/// The old leader still reaches one of three connected followers. The other two need that
+/// follower's vote for a majority of five.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_a_quorum_lets_go_of_its_followers() {
     for one_way in [false, true] {
@@ -90,7 +90,7 @@ async fn a_leader_without_a_quorum_lets_go_of_its_followers() {
         let at = |n: usize| (old + n) % 5;
         let address = |n: usize| cluster.places[at(n)].addr.as_str();
         let both = |a: usize, b: usize| [(address(a), address(b)), (address(b), address(a))];
-        // 1 sees nobody; 2 sees the old leader, 3 and 4.
+        // Node 1 is isolated. Node 2 reaches the old leader and nodes 3 and 4.
         let cuts = [(0, 3), (0, 4), (1, 0), (1, 2), (1, 3), (1, 4)];
         network.cut(cuts.into_iter().flat_map(|(a, b)| both(a, b)));
         if one_way {
@@ -102,7 +102,7 @@ async fn a_leader_without_a_quorum_lets_go_of_its_followers() {
     }
 }
 
-/// It can't count a majority by itself, so the leader counts for it.
+/// The follower can't reach a quorum itself, so the leader confirms its reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_reaches_only_the_leader_serves_reads() {
     let network = Network::new(Duration::from_millis(20));
@@ -122,7 +122,7 @@ async fn a_follower_that_reaches_only_the_leader_serves_reads() {
     cluster.stop().await;
 }
 
-/// The first follower has ended the leader's lease, and must protect that leader all the same.
+/// The first follower has let the leader's lease expire once, but must still refuse to depose it.
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_that_miss_their_leader_one_after_the_other_do_not_replace_it() {
     let network = Network::new(Duration::ZERO);

@@ -1,4 +1,4 @@
-//! Rotations through every node, and many at once.
+//! Tests of rotations through every node, and of concurrent rotations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ async fn a_thousand_callers_with_one_token_cost_few_commands_on_one_node() {
     node.shutdown().await;
 }
 
-/// Holds apply at the first event after it was shut.
+/// Blocks the apply thread at the next event while it is closed.
 #[derive(Default)]
 struct Barrier {
     shut: Mutex<bool>,
@@ -89,7 +89,7 @@ impl EventSink for Barrier {
     }
 }
 
-/// Passes answers on to a test.
+/// Forwards replies to a channel.
 struct Answers(mpsc::UnboundedSender<Result<Reply, ProposeError>>);
 
 impl ReplySink for Answers {
@@ -115,7 +115,7 @@ async fn all_that_come_before_the_first_is_applied_share_its_command() {
     let revoke = RevokeFamily { family: bystander.id, reason: None };
     let revoke = command(Operation::RevokeFamily(revoke));
     node.submit(revoke, Instant::now(), deadline(), 0, Arc::clone(&sink));
-    // Nothing after the revocation is applied until all of these have come in.
+    // The revocation blocks the apply thread until all rotations are submitted.
     for tag in 1..=CALLERS {
         node.submit(family.rotate().0, Instant::now(), deadline(), tag, Arc::clone(&sink));
     }

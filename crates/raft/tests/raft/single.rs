@@ -1,4 +1,4 @@
-//! One node alone.
+//! Tests of a single-node cluster.
 
 use jeton_core::ids::Generation;
 use jeton_core::reply::{Done, Refusal};
@@ -51,7 +51,7 @@ async fn a_node_that_is_dropped_without_a_shutdown_loses_nothing() {
     drop(node);
     let until = deadline();
     let node = loop {
-        // The directory's lock goes with the last task of the old node.
+        // The directory lock is released when the old node's last task ends.
         match Node::start(place.config(), place.seams(None)).await {
             Ok(node) => break node,
             Err(error) => assert!(Instant::now() < until, "{error:?}"),

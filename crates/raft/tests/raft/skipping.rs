@@ -1,4 +1,4 @@
-//! A command stops the nodes that apply it, and an operator skips it.
+//! Tests of skipping a command that crashes the nodes that apply it.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl EventSink for FatalErasures {
     }
 }
 
-/// Would revoke all families of these tests.
+/// Returns an erasure that revokes all families of these tests if it is applied.
 fn erasure() -> Command {
     let subject = SubjectId::new("alice").unwrap();
     let erase = EraseSubject { tenant: tenant(), subject, place: None, rows_max: 100 };
@@ -40,7 +40,7 @@ fn revocation(family: &Family) -> Command {
     command(Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None }))
 }
 
-/// Submits commands at one moment, and waits until their entry is committed.
+/// Submits commands concurrently, and waits until their entry is committed.
 async fn commit(node: &Node, commands: Vec<Command>) {
     let before = node.status().last_log;
     let until = deadline();
@@ -58,7 +58,7 @@ fn named_in(words: &str) -> CommandId {
     id.unwrap_or_else(|| panic!("no command is named: {words}"))
 }
 
-/// The command that a node names when it stops.
+/// Waits until a node fails, and returns the command id in its error message.
 async fn stopped_at(node: &Node) -> CommandId {
     let until = deadline();
     loop {
@@ -136,7 +136,7 @@ async fn an_acknowledged_command_after_the_last_checkpoint_is_skipped_only_by_fo
 
     let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
     assert!(refused.contains("already applied") && refused.contains(":force"), "{refused}");
-    // A power cut may lose the note.
+    // A power failure may lose the `APPLIED` file.
     std::fs::remove_file(dir.join("APPLIED")).unwrap();
     let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
     assert!(refused.contains("may have applied"), "{refused}");
@@ -147,14 +147,15 @@ async fn an_acknowledged_command_after_the_last_checkpoint_is_skipped_only_by_fo
     cluster.stop().await;
 }
 
-/// On one thread, so that commands that are submitted together share an entry.
+/// Runs on one thread, so that commands submitted together share an entry.
 #[tokio::test]
 #[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
 async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools() {
     let fault = Arc::new(FatalErasures::default());
     let fatal = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
     let mut cluster = Cluster::start_adjusted(3, |_, config, seams| {
-        (config.runtime_threads, seams.events) = (0, fatal());
+        config.runtime_threads = 0;
+        seams.events = fatal();
         config.digest_every = std::time::Duration::ZERO;
         config.sweep_every = std::time::Duration::ZERO;
     })
@@ -182,7 +183,7 @@ async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools
     let first = stopped_at(&node).await;
     assert_eq!(stopped_at(&cluster.nodes[follower]).await, first);
 
-    // A start names the command again, and refuses an id that names its neighbour.
+    // A restart reports the command again, and rejects an id with a mistyped offset.
     let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
     assert_eq!(named_in(&stopped.to_string()), first);
     let mut typo = first;
@@ -239,7 +240,7 @@ async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools
     assert_eq!(positions.collect::<Vec<_>>(), found);
     assert_equal_digests(&cluster.nodes, found[1]).await;
 
-    // It has applied the entry without the commands, so it accepts the setting later.
+    // This member has already skipped both commands, so it accepts the setting afterwards.
     restart(&mut cluster, down, fatal(), &[first, second]).await.unwrap();
     cluster.stop().await;
 }

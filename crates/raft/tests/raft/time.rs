@@ -1,4 +1,4 @@
-//! Clocks that are wrong.
+//! Tests of clock skew and clock jumps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -60,7 +60,7 @@ async fn one_broken_clock_moves_no_time_and_does_not_lead() {
 
 const DAYS_40_MS: i64 = 40 * 86_400_000;
 
-/// The clock of all hosts, which is off by so many milliseconds.
+/// A wall clock shared by all hosts, with an adjustable offset in milliseconds.
 #[derive(Default)]
 struct Off(AtomicI64);
 
@@ -76,7 +76,7 @@ impl Clock for Off {
     }
 }
 
-/// How far an entry that is made now is stamped from the right time.
+/// Proposes an entry, and returns how far its stamp is from the real time.
 async fn wrong_by_ms(node: &Node) -> u64 {
     let reply = insist(node, create_tenant(0)).await;
     reply.at.0.abs_diff(SystemClock.wall().0)
@@ -91,7 +91,7 @@ async fn a_jump_of_all_clocks_moves_no_time_while_nodes_run() {
         clock.by(off_ms);
         let until = deadline();
         for node in &cluster.nodes {
-            // Until the node knows that the hosts' clocks have jumped.
+            // Wait until the node detects that the hosts' clocks have jumped.
             let seen = |ahead: i64| (ahead + off_ms).unsigned_abs() < 60_000;
             while !node.status().cluster_clock_ahead_ms.is_some_and(seen) {
                 pause(until).await;
@@ -104,13 +104,13 @@ async fn a_jump_of_all_clocks_moves_no_time_while_nodes_run() {
     cluster.stop().await;
 }
 
-/// A cluster with a log-in that was stopped, and started when all hosts were forty days ahead.
+/// Creates a cluster with one login, and restarts it with all clocks forty days ahead.
 async fn started_with_wrong_clocks() -> (Cluster, Arc<Off>, Family) {
     started_later(DAYS_40_MS).await
 }
 
-/// The same for hosts that are ahead by so many milliseconds. No node can distinguish that from a
-/// stop.
+/// Creates a cluster with one login, and restarts it with all clocks `offset_ms` ahead. The nodes
+/// can't distinguish that from downtime.
 async fn started_later(by_ms: i64) -> (Cluster, Arc<Off>, Family) {
     let clock = Arc::new(Off::default());
     let seams = |_: usize, seams: &mut Seams| seams.clock = Arc::clone(&clock) as _;
@@ -127,7 +127,7 @@ async fn started_later(by_ms: i64) -> (Cluster, Arc<Off>, Family) {
     for at in 0..3 {
         cluster.restart_seamed(at, seams).await;
     }
-    // The first entry shows it.
+    // The first entry after the restart reveals the jump.
     let until = deadline();
     while cluster.nodes.iter().any(|node| node.status().clock_jump.0 < by_ms.unsigned_abs() / 2) {
         pause(until).await;
@@ -198,7 +198,7 @@ async fn a_cluster_that_started_with_wrong_clocks_gives_log_ins_back_when_they_a
     cluster.stop().await;
 }
 
-/// The clocks of a machine that has been suspended for so many seconds.
+/// A clock whose uptime includes a simulated suspension, given in seconds.
 #[derive(Default)]
 struct Slept(AtomicU64);
 
@@ -235,7 +235,7 @@ async fn a_resume_that_may_have_waited_in_a_socket_lifts_no_suspension() {
         let declined = send(at, Duration::from_secs(3)).await;
         assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
     }
-    // This follower did not stand still, but its command may have waited at the leader.
+    // This follower did not stall, but its command may have waited at the leader.
     let follower = (leader + 2) % 3;
     let declined = send(follower, Duration::from_millis(200)).await;
     assert!(matches!(declined, Err(ProposeError::DeadlineExceeded { .. })), "{declined:?}");

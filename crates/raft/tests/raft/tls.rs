@@ -1,5 +1,5 @@
-//! Peers that speak TLS. A node accepts no message from a peer that has no certificate, another
-//! authority's, or another member's.
+//! Tests of TLS between peers. A node rejects a peer whose certificate is missing, comes from
+//! another CA, or belongs to another member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::harness::{Cluster, create_tenant, deadline, done, new_family, pause};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Certificates of one authority.
+/// A certificate authority that issues node certificates into a temporary directory.
 struct Office {
     authority: Authority,
     dir: TempDir,
@@ -55,7 +55,7 @@ impl Office {
     }
 }
 
-/// Waits until all members have names.
+/// Waits until all members have registered certificate names, and returns the names.
 async fn named(cluster: &Cluster) -> Vec<String> {
     let until = deadline();
     loop {
@@ -84,7 +84,7 @@ impl Connector for With {
     }
 }
 
-/// What `to` answers a node that asks as if it were the member `from`.
+/// Sends a request to `to` as the member `from`, and returns the response or error as text.
 async fn answer_to(
     connector: Arc<dyn Connector>,
     cluster: ClusterId,
@@ -164,7 +164,7 @@ async fn tls_is_required_only_once_all_members_have_shown_that_they_speak_it() {
     for mode in [Mode::Prefer, Mode::Require] {
         for at in 0..3 {
             cluster.try_restart(at, |seams| seams.tls = port(at, mode)).await.unwrap();
-            // The others speak to it as they can.
+            // Peers still reach the restarted node, with or without TLS.
             new_family(&cluster.nodes[at]).await;
         }
         named(&cluster).await;

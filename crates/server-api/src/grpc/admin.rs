@@ -1,4 +1,4 @@
-//! The services for operators. Those for OAuth clients and Shared Signals are with their protocols.
+//! The admin services. The services for OAuth clients and Shared Signals are in the OAuth crate.
 
 pub mod access;
 pub mod address;

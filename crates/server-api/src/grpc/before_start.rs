@@ -1,4 +1,4 @@
-//! The answers of a node that has not started yet: its status, and `InitCluster`.
+//! The methods that a node serves before it has started: `GetStatus` and `InitCluster`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::in_process::LocalService;
 
-/// Time that is reserved for the answer if the cluster is not formed by the deadline.
+/// Time reserved before the deadline for responding that the cluster has not formed.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 /// `ClusterService` for a node that waits for its cluster, or recovers. `started` is when the
@@ -80,7 +80,7 @@ fn of_init(error: InitError) -> Failure {
     let words = error.to_string();
     match error {
         InitError::Members(problem) => Violation::new("members", problem).into(),
-        // A retry gets the answer from the started node.
+        // The started node will serve the retry.
         InitError::Started => Failure::new(Code::Unavailable, reason::NOT_STARTED, words)
             .not_executed()
             .retry_after(Duration::from_millis(100)),

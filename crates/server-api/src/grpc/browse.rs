@@ -1,5 +1,5 @@
-//! `BrowseService`: what the console shows. The node decides states, causes and the order of
-//! events, so that no page has to derive them from partial lists.
+//! `BrowseService`: the queries behind the console. The node computes states, causes and the order
+//! of events, so that no page has to derive them from partial lists.
 
 mod events;
 mod lists;

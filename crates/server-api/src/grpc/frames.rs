@@ -1,8 +1,8 @@
-//! Messages in the bodies of gRPC: one byte that marks compression, four of length, the message.
+//! gRPC message framing: a compression flag byte, a four-byte length, and the message.
 //!
-//! tonic reserves the length that a caller announces without asking, and keeps the buffers of a
-//! stream's largest messages as long as it is open. Here a large message first takes its
-//! [room](crate::request_room), and a stream that is idle holds nothing.
+//! tonic allocates whatever length a caller announces, and keeps a stream's largest buffer as long
+//! as the stream is open. Here a large message must first [reserve memory](crate::request_room),
+//! and an idle stream holds no buffer.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -24,22 +24,22 @@ use tonic::{Code, Status};
 
 use crate::request_room::{RequestRoom, SMALL_BYTES, TakenRoom};
 
-/// The bytes before each message.
+/// Length of the header that precedes each message.
 const HEAD_BYTES: usize = 5;
-/// How long a message that has taken room may take to arrive.
+/// Timeout for receiving a message for which memory is reserved.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Reads the messages of a request.
 pub(crate) struct Incoming {
     body: Body,
-    /// What is left of the last frame.
+    /// The unread bytes of the last body frame.
     rest: Bytes,
     bytes_max: usize,
     room: Arc<RequestRoom>,
     caller: u64,
 }
 
-/// A message with its head.
+/// A message, including its header.
 pub(crate) struct Framed {
     pub(crate) bytes: Bytes,
     pub(crate) room: Option<TakenRoom>,
@@ -52,7 +52,7 @@ impl AsRef<[u8]> for Framed {
 }
 
 impl Framed {
-    /// The message alone. It keeps its room as long as any part of it is in use.
+    /// Strips the header. The memory stays reserved as long as any slice of the message is in use.
     pub(crate) fn into_message(self) -> Bytes {
         let bytes = if self.room.is_some() { Bytes::from_owner(self) } else { self.bytes };
         bytes.slice(HEAD_BYTES..)
@@ -60,12 +60,12 @@ impl Framed {
 }
 
 impl Incoming {
-    /// Reads messages of up to `bytes_max` from the caller with this number.
+    /// Creates a reader for messages of up to `bytes_max` bytes. Memory is charged to `caller`.
     pub(crate) fn new(body: Body, bytes_max: usize, room: Arc<RequestRoom>, caller: u64) -> Self {
         Self { body, rest: Bytes::new(), bytes_max, room, caller }
     }
 
-    /// The next message; `None` after the last one. Part of a message is lost if this is cancelled.
+    /// Reads the next message, or `None` at the end of the request. Not cancellation safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Framed>, Status> {
         if !self.has_more().await? {
             return Ok(None);
@@ -84,7 +84,7 @@ impl Incoming {
         Ok(Some(Framed { bytes: bytes.into(), room }))
     }
 
-    /// The message of a call that has only one.
+    /// Reads the only message of a unary request. Fails if more data follows.
     pub(crate) async fn only(mut self) -> Result<Option<Framed>, Status> {
         let message = self.next().await?;
         if message.is_some() && self.has_more().await? {
@@ -94,7 +94,7 @@ impl Incoming {
         }
     }
 
-    /// The length that a head announces.
+    /// Validates a header, and returns the message length.
     fn length(&self, mut head: &[u8]) -> Result<usize, Status> {
         let is_compressed = head.get_u8() != 0;
         let len = head.get_u32() as usize;
@@ -111,10 +111,10 @@ impl Incoming {
         Ok(len)
     }
 
-    /// Waits for at least one more byte. `false`: the request has ended.
+    /// Waits for at least one more byte. Returns `false` at the end of the request.
     async fn has_more(&mut self) -> Result<bool, Status> {
         while self.rest.is_empty() {
-            // Even an empty rest would keep the connection's buffer.
+            // Even an empty slice would keep the connection's buffer allocated.
             self.rest = Bytes::new();
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
                 Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
@@ -147,7 +147,7 @@ fn too_slow() -> Status {
     unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words).into()
 }
 
-/// Returns the message that `encode` appends, with its head. `capacity` is its expected size.
+/// Frames the message that `encode` appends. `capacity` is the message's expected size.
 pub(crate) fn framed(capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + capacity);
     bytes.resize(HEAD_BYTES, 0);
@@ -157,7 +157,7 @@ pub(crate) fn framed(capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Byte
     bytes.into()
 }
 
-/// The response that sends these [framed] messages. An error ends it.
+/// Builds a response that streams [framed](encode_frame) messages, up to the first error.
 pub(crate) fn respond(
     messages: impl Stream<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
 ) -> Response<Body> {
@@ -166,7 +166,7 @@ pub(crate) fn respond(
     response
 }
 
-/// Messages, then the status. `None` after that.
+/// A body that yields the messages and then the status trailers. Holds `None` once finished.
 struct Outgoing<S>(Option<S>);
 
 impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> http_body::Body for Outgoing<S> {
@@ -208,7 +208,7 @@ mod tests {
 
     const LARGEST: usize = 1 << 20;
 
-    /// A request that sends these bytes in pieces. Then it ends, or stays open.
+    /// Returns a reader that receives `bytes` in chunks. The request stays open unless `ends`.
     fn sent(room: &Arc<RequestRoom>, bytes: &[u8], piece_bytes: usize, ends: bool) -> Incoming {
         let pieces: Vec<_> = bytes.chunks(piece_bytes).map(<[u8]>::to_vec).collect();
         let pieces = stream::iter(pieces).chain(stream::pending().take(usize::from(!ends)));

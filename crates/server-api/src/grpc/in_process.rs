@@ -1,5 +1,4 @@
-//! Any gRPC service of this process. It is called by its path, also for requests that arrive over
-//! HTTP.
+//! Calls this process's gRPC services by path, including for requests that arrive as plain HTTP.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -44,8 +43,7 @@ impl LocalService {
         (self.0)(request)
     }
 
-    /// The service, called for the sender of a request: the caller has the same permissions as in a
-    /// direct call.
+    /// Returns a service that acts for the sender of `request`, with that caller's permissions.
     pub fn on_behalf_of(&self, request: &Extensions) -> Self {
         let service = self.clone();
         let caller = access::caller(request);

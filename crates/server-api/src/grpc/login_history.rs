@@ -1,5 +1,5 @@
-//! `SubjectService.GetLoginHistory`: asks all members for their history of a subject's logins, and
-//! joins it with what the replicated state knows of them.
+//! `SubjectService.GetLoginHistory`: queries all members for a subject's login history, and
+//! combines it with the logins in the replicated state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 
 use super::method_table::{Call, MethodResult};
 
-/// How long the other members may take.
+/// Timeout of a history query to any member, including this node.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn get_login_history(
@@ -37,7 +37,7 @@ pub(super) async fn get_login_history(
     if local_state::read_state(node, |rows, _| read::was_deleted(rows, &tenant))? {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
-    // A login whose row is gone has no subject any more, by which its history could be found.
+    // Once a login's row is removed, its subject is unknown, so its history can't be found.
     let known = |family: FamilyId| {
         let asked = node.ask(|rows, _| read::past_family(rows, now, &tenant, family));
         match asked.map_err(|error| unreadable(&error))? {
@@ -74,14 +74,15 @@ pub(super) async fn get_login_history(
     let families: BTreeSet<_> = all.events.iter().map(|event| event.family_id.clone()).collect();
     for family in families {
         if let Some(mut view) = known(check::family("family_id", &family)?)? {
-            (view.payload, view.attributes) = (Bytes::new(), Vec::new());
+            view.payload = Bytes::new();
+            view.attributes = Vec::new();
             all.logins.push(token::family::encode(view)?);
         }
     }
     Ok(all)
 }
 
-/// Whose events to look for; `None`: the reuses of all.
+/// Returns the subject to query, or `None` to query the reuse events of all subjects.
 fn subject_of(whose: &Whose) -> Result<Option<SubjectId>, Failure> {
     let wrong = |field, why: &str| Err(Violation::new(field, why.to_owned()).into());
     match whose {
@@ -95,7 +96,7 @@ fn subject_of(whose: &Whose) -> Result<Option<SubjectId>, Failure> {
     }
 }
 
-/// The events of a subject as exported rows: JSON objects.
+/// Exports a subject's login events as JSON rows.
 pub(super) async fn exported(
     services: &Services,
     tenant: &TenantId,
@@ -112,7 +113,7 @@ pub(super) async fn exported(
     })
 }
 
-/// Asks all members, and joins their events.
+/// Queries all members, and merges their events.
 pub(super) async fn of_all(
     services: &Services,
     tenant: &TenantId,
@@ -139,14 +140,14 @@ pub(super) async fn of_all(
     // All members have the same events, except for those that they have missed.
     all.events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
     all.events.dedup();
-    // Release 0.2.0 lists the reuses of all without their families.
+    // Release 0.2.0 omits the family from tenant-wide reuse events. Drop those duplicates.
     let with_family = all.events.iter().filter(|event| !event.family_id.is_empty());
     let with_family: BTreeSet<u64> = with_family.map(|event| event.position).collect();
     all.events.retain(|it| !it.family_id.is_empty() || !with_family.contains(&it.position));
     all
 }
 
-/// This node's part of an answer, for the member that asks.
+/// Serves another member's query for this node's history.
 pub async fn part(services: &Services, message: Bytes) -> Result<Bytes, Failure> {
     let asked: v1::GetLoginHistoryRequest = decode_message(message)?;
     let subject = subject_of(&check::required("whose", asked.whose)?)?;

@@ -1,5 +1,5 @@
-//! The table of unary and streaming methods that are not operations. It does what all of them need:
-//! sizes, deadlines, admission, and the relay of reads to the leader.
+//! The table of unary and streaming methods that are not operations. It handles size limits,
+//! deadlines, admission, and relaying reads to the leader for all of them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,27 +35,27 @@ use super::in_process::{LocalService, ResponseFuture};
 const AT_ONCE: [&str; 3] =
     [pb::GetStatusRequest::PATH, pb::InitClusterRequest::PATH, pb::WhoAmIRequest::PATH];
 
-/// How the names of methods that only read begin. Any other method counts as a write.
+/// Name prefixes of read-only methods. Any other method counts as a write.
 const READING_VERBS: [&str; 6] = ["/Get", "/List", "/Find", "/Read", "/Export", "/CheckAudit"];
 
 /// The result of a method.
 pub type MethodResult<R> = Result<R, Failure>;
 
-/// The messages of a stream.
+/// The response messages of a server-streaming method.
 pub(crate) type Parts<R> = BoxStream<'static, Result<R, Status>>;
 
-/// A call of a method.
+/// An admitted call: the decoded request and its context.
 pub struct Call<Q> {
     pub asked: Q,
     pub services: Arc<Services>,
     pub(crate) caller: Arc<Caller>,
     pub permit: Permit,
-    /// When the call must be answered.
+    /// The deadline for the response.
     pub until: Instant,
 }
 
 impl<Q: Asks> Call<Q> {
-    /// Changes something that has versions, and returns its new version.
+    /// Updates a versioned resource, and returns its new version.
     pub async fn change(&self, operation: Operation) -> Result<u64, Failure> {
         self.permit.change(&self.services.node, operation, self.until).await
     }
@@ -91,7 +91,7 @@ impl MethodTable {
         service(self)
     }
 
-    /// Adds a unary method that is about no single tenant, or only for operators.
+    /// Adds a unary method that is not scoped to a tenant, or is only for operators.
     pub fn method<Q, A>(self, answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static) -> Self
     where
         Q: Asks + Name + Default + 'static,
@@ -147,7 +147,7 @@ impl MethodTable {
                 let call = Call { asked, services, caller, permit, until: Instant::now() };
                 let parts = answer(call).await?;
                 Ok(Response::new(parts.take_until(async move {
-                    // If the sender is gone, nobody can request the end any more: end, too.
+                    // Also end the stream if the shutdown sender was dropped.
                     let _ = closing.wait_for(|closing| *closing).await;
                 })))
             })
@@ -164,7 +164,7 @@ impl MethodTable {
         self
     }
 
-    /// The services with these methods, by their names.
+    /// Converts the table into gRPC services, paired with their names.
     pub fn services(self) -> Vec<(&'static str, LocalService)> {
         let names: Vec<_> = self.by_path.keys().filter_map(|path| path.split('/').nth(1)).collect();
         let all =
@@ -176,15 +176,16 @@ impl MethodTable {
     }
 }
 
-/// How a unary call goes on after its admission.
+/// How a unary call is served after its admission.
 enum Begun {
-    /// This node answers it.
+    /// This node handles the call.
     Admitted { caller: Arc<Caller>, permit: Permit, until: Instant },
-    /// The leader has answered it, with this message.
+    /// The leader has handled the call. Contains the encoded response.
     Relayed(Bytes),
 }
 
-/// Does what all unary methods do first. It is not generic, so that it is compiled once.
+/// Computes the deadline, admits the call, and relays it to the leader if needed. Not generic, so
+/// that it is compiled only once.
 fn begin<'a>(
     services: &'a Services,
     path: &'static str,

@@ -1,8 +1,8 @@
-//! `PipelineService`: many operations in one message, in both directions. Each stream has two
-//! tasks, an operation has none.
+//! `PipelineService`: a bidirectional stream with many operations per message. Each stream has a
+//! reader task and a writer task. No task is spawned per operation.
 //!
 //! Limits apply to the operations in a message, to its bytes (by the transport), and to the
-//! outstanding operations. If too many are outstanding, the next message is not read until answers
+//! outstanding operations. If too many are outstanding, the next message is not read until results
 //! have been sent. So flow control slows the caller down. An invalid message ends the stream, after
 //! all earlier operations were answered.
 
@@ -32,13 +32,13 @@ use crate::request_room::RequestRoom;
 
 /// The path of the service's only method.
 pub(crate) const PIPELINE: &str = "/jeton.v1.PipelineService/Pipeline";
-/// Maximum of operations in one message, and of results in one message.
+/// Maximum number of operations or results per message.
 const OPERATIONS_MAX: usize = 1_024;
-/// Operations that are accepted before the queue's room is checked again.
+/// Number of operations dispatched between checks of the response queue's capacity.
 const AT_ONCE: usize = 256;
 /// Approximate maximum of bytes of results in one message. A larger result is sent alone.
 const RESULT_BYTES_MAX: usize = 1024 * 1024;
-/// Messages that wait for the transport. Results that become ready meanwhile share the next one.
+/// Messages buffered for the transport. Results that complete meanwhile share the next message.
 const MESSAGES_WAITING: usize = 2;
 /// The tag and the length that precede each result in a message.
 const FIELD_HEAD_BYTES_MAX: usize = 6;
@@ -51,12 +51,12 @@ pub struct Pipelines {
     pub room: Arc<RequestRoom>,
 }
 
-/// A message that waits for the transport, and the memory that it takes.
+/// A message queued for the transport, with its memory charge.
 type Waiting = (Result<Bytes, Status>, Holding);
 type Outgoing = mpsc::Sender<Waiting>;
 
 impl Pipelines {
-    /// The service, with its name.
+    /// Returns the gRPC service and its name.
     pub fn named(self) -> (&'static str, LocalService) {
         ("jeton.v1.PipelineService", LocalService::from_fn(move |request| self.open(request)))
     }
@@ -132,7 +132,7 @@ async fn write(dispatcher: Arc<Dispatcher>, queue: Arc<ResponseQueue>, outgoing:
         };
         let Some(mut ready) = ready else {
             if let Some(end) = queue.take_end() {
-                // The caller may have gone.
+                // The caller may have disconnected.
                 let _ = outgoing.send((Err(end), queue.unread.hold(0))).await;
             }
             break;

@@ -6,7 +6,7 @@ use crate::request_room::SMALL_BYTES;
 /// The path of gRPC server reflection.
 pub const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
 
-/// The service, with its name.
+/// Returns the reflection service and its name.
 pub fn reflection() -> (&'static str, LocalService) {
     let service = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(jeton_wire::DESCRIPTORS)

@@ -1,5 +1,5 @@
-//! The gRPC services of the client port, by their paths. Operations have no services here:
-//! [`unary`] answers all of them.
+//! Routes the client port's gRPC calls by path. [`unary`] handles all operations, so they need no
+//! services here.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -20,20 +20,20 @@ use crate::grpc::in_process::{LocalService, ResponseFuture};
 use crate::grpc::{pipeline, reflection, watch};
 use crate::request_room::RequestRoom;
 
-/// The size of requests that services accept unless they have a limit of their own.
+/// Request size limit of services that have no limit of their own.
 const USUAL_BYTES_MAX: usize = 4 << 20;
 
 /// Passes each call to the service in its path.
 #[derive(Clone)]
 pub struct GrpcRoutes {
     dispatcher: Arc<Dispatcher>,
-    /// The size of an operation's largest request.
+    /// Request size limit of operations.
     bytes_max: usize,
     room: Arc<RequestRoom>,
     services: Arc<HashMap<&'static str, LocalService>>,
 }
 
-/// Whether the caller of a method sends any number of messages.
+/// Whether a method accepts a stream of requests.
 fn takes_stream(path: &str) -> bool {
     [pipeline::PIPELINE, watch::WATCH].contains(&path) || path.starts_with(reflection::REFLECTION)
 }
@@ -55,13 +55,13 @@ impl GrpcRoutes {
         self
     }
 
-    /// The service for a path that is not an operation's.
+    /// Looks up the service for a path. Operations are not included.
     pub fn service(&self, path: &str) -> Option<LocalService> {
         self.services.get(path.split('/').nth(1)?).cloned()
     }
 
-    /// Answers a call whose caller was checked. The node's own calls need no room: the request that
-    /// they serve has it.
+    /// Handles a call whose caller was checked. In-process calls reserve no memory, because the
+    /// request that they serve has already done so.
     pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
         let is_own = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
         if is_own || takes_stream(request.uri().path()) {
@@ -71,7 +71,7 @@ impl GrpcRoutes {
         }
     }
 
-    /// Reads the message of a call, and keeps its room until the answer begins.
+    /// Reads the request, and dispatches it. Its memory stays reserved until the response begins.
     async fn answer_when_read(
         self,
         request: http::Request<Body>,
@@ -93,7 +93,7 @@ impl GrpcRoutes {
         self.pass_on(http::Request::from_parts(head, body)).await
     }
 
-    /// Calls the service in question. Only that one is cloned.
+    /// Dispatches a call to the service for its path, cloning only that service.
     fn pass_on(&self, request: http::Request<Body>) -> ResponseFuture {
         let path = request.uri().path();
         if let Some(kind) = Kind::at(path) {

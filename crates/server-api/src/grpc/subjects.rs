@@ -1,7 +1,6 @@
 //! `SubjectService`: exports and erases the personal data of a subject.
 //!
-//! Each call works for a limited time, in steps of few rows, and returns where the next call must
-//! continue.
+//! Each call runs for a limited time, a few rows per step, and returns a cursor for the next call.
 
 use std::time::Duration;
 
@@ -24,9 +23,9 @@ use tonic::Code;
 use super::login_history;
 use super::method_table::{Call, MethodResult, MethodTable};
 
-/// How long one call works.
+/// Time after which a call returns a page token instead of continuing.
 const CALL_TIME: Duration = Duration::from_millis(500);
-/// Rows that one look reads. Applying commands waits meanwhile.
+/// Rows read per scan step. Each step blocks the apply thread.
 const LOOK_ROWS: usize = 64;
 /// A page is full when its rows have this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
@@ -40,7 +39,7 @@ pub fn methods(table: MethodTable) -> MethodTable {
         .method_in_tenant(|it| Some(&it.tenant), login_history::get_login_history)
 }
 
-/// Checks a request, and returns its subject and where to continue.
+/// Validates a request, and returns its tenant, subject and cursor.
 fn parse_request(
     tenant: &str,
     subject: &str,

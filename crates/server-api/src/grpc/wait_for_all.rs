@@ -1,4 +1,4 @@
-//! `RevocationService` without its operations: waits until all members have applied a revocation.
+//! `RevocationService.WaitForAll`: waits until all members have applied a revocation.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::method_table::{Call, MethodResult, MethodTable};
 
 /// Longest wait for all members.
 const WAIT_MAX_MS: u64 = 60_000;
-/// Part of a deadline that is reserved for sending the answer.
+/// Time reserved before the deadline for sending the response.
 const WAY_BACK: Duration = Duration::from_millis(100);
 
 pub fn methods(table: MethodTable) -> MethodTable {

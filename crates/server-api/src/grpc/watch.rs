@@ -2,7 +2,7 @@
 //! there are new events.
 //!
 //! Events are never dropped, since they are read from rows. A watcher that reads nothing for
-//! [`SLOW_CONSUMER`] is disconnected with a failure, and continues from its position when it
+//! [`SLOW_CONSUMER_TIMEOUT`] is disconnected with a failure, and resumes from its position when it
 //! reconnects.
 
 use std::sync::Arc;
@@ -33,15 +33,15 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::method_table::admit;
 
-/// Messages that wait for the transport.
+/// Maximum number of response messages buffered for the transport.
 const MESSAGES_WAITING: usize = 64;
 /// A watcher that reads nothing for this time is disconnected.
 const SLOW_CONSUMER: Duration = Duration::from_secs(10);
-/// Unanswered probes that one watcher may have.
+/// Maximum number of outstanding probes per watcher.
 const PROBES_MAX: usize = 64;
-/// A probe gets no answer if its barrier takes longer.
+/// Timeout of a probe's read barrier. A probe that times out gets no echo.
 const PROBE_TIME: Duration = Duration::from_secs(5);
-/// How long the first barrier may take.
+/// Timeout of the read barrier at the start of a watch or snapshot.
 const START_TIME: Duration = Duration::from_secs(10);
 /// Rows in one message of a snapshot.
 const ROWS_A_LOOK: usize = 64;
@@ -85,8 +85,8 @@ impl WatchService for Watches {
     }
 }
 
-/// The stream of a task's messages, until the server closes. If the task fails, its failure comes
-/// last, however full the stream is.
+/// Spawns a task, and streams its messages until the server shuts down. If the task fails, the
+/// failure is the last item, even if the channel is full.
 fn respond<T, F, W>(mut closing: watch::Receiver<bool>, work: W) -> Responses<T>
 where
     T: Send + 'static,
@@ -103,7 +103,7 @@ where
             ended = work => ended,
         };
         if let Err(failure) = ended {
-            // The caller may have gone.
+            // The caller may have disconnected.
             let _ = last_words.send(Status::from(failure));
         }
     });
@@ -154,7 +154,7 @@ fn unknown_tenant() -> Failure {
     Failure::new(Code::NotFound, reason::NOT_FOUND, words)
 }
 
-/// Sends everything that is in force, in parts. The last part contains its position.
+/// Streams all revocations in force. The last message contains the snapshot's position.
 async fn snapshot(
     services: &Services,
     tenant: &TenantId,
@@ -164,7 +164,7 @@ async fn snapshot(
     let cluster = services.node.cluster();
     let mut snapshot = Snapshot::default();
     loop {
-        // A caller that reads fast never makes this wait.
+        // Yield explicitly, because sending never blocks if the caller reads fast.
         yield_now().await;
         let ((found, last), position, clock) = read_state(&services.node, |tables, meta| {
             let part = snapshot.part(tables, meta, tenant, ROWS_A_LOOK)?;
@@ -183,14 +183,14 @@ async fn snapshot(
     }
 }
 
-/// One watcher.
+/// The state of one watch stream.
 struct Watcher {
     services: Arc<Services>,
     caller: Arc<Caller>,
     tenant: TenantId,
     feed: Arc<Feed>,
     out: Out<v1::WatchResponse>,
-    /// Everything up to this position was sent. The time is the cluster's clock there.
+    /// The position up to which all events were sent, and the cluster's time at that position.
     at: (Position, UnixMs),
     horizon: HorizonCursor,
 }
@@ -248,7 +248,7 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// Sends new events and answers probes, until the caller has gone.
+    /// Sends new events and echoes probes, until the caller disconnects.
     async fn follow(&mut self, mut incoming: Streaming<v1::WatchRequest>) -> Result<(), Failure> {
         let mut wakes = self.feed.wakes();
         let mut probes = FuturesUnordered::new();
@@ -296,7 +296,7 @@ impl Watcher {
         point: Result<ReadPoint, ReadError>,
     ) -> Result<(), Failure> {
         self.services.admission.check_cluster()?;
-        // Without a quorum there is no answer. So the watcher notices that its data gets stale.
+        // Without a quorum, send no echo, so that the watcher notices that its view is stale.
         let Ok(point) = point else { return Ok(()) };
         // This is read first, so that the last events of a finished sweep precede the echo.
         let (incomplete, position) = read_state(&self.services.node, |tables, meta| {
@@ -319,7 +319,7 @@ impl Watcher {
         self.send(v1::watch_response::Response::Echo(echo)).await
     }
 
-    /// Sends all events that this node has applied, at least up to `seen`.
+    /// Sends all events that this node has applied, at least up to `min_position`.
     async fn catch_up(&mut self, seen: Position) -> Result<(), Failure> {
         // The caller's permissions may have changed since the stream began.
         self.caller.forget();
@@ -362,7 +362,7 @@ impl Watcher {
     }
 }
 
-/// The first message of a watcher; `None` if it disconnected before.
+/// Reads a watcher's first message. Returns `None` if the watcher has disconnected.
 async fn started(
     incoming: &mut Streaming<v1::WatchRequest>,
 ) -> Result<Option<v1::WatchStart>, Failure> {

@@ -1,8 +1,8 @@
 //! Several operations in one JSON request: `POST /v1/PipelineService/Pipeline`.
 //!
-//! Each operation is checked and answered separately, as in a gRPC pipeline. But here the answers
-//! are sent together, in the order of the operations. To limit their memory, the number of
-//! operations is limited, and listings need calls of their own.
+//! Each operation is validated and executed separately, as in a gRPC pipeline. But the results are
+//! sent in one response, in request order. To bound its memory, the number of operations is
+//! limited, and list operations need separate calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use super::{empty_criteria, request_id};
 
 /// The method's full name.
 pub(super) const PIPELINE: &str = "jeton.v1.PipelineService.Pipeline";
-/// Most operations in one request.
+/// Maximum number of operations per request.
 const OPERATIONS_MAX: usize = 32;
 
-/// Answers all operations of a request.
+/// Executes all operations of a request, and returns their results in order.
 pub(super) async fn call(
     dispatcher: &Arc<Dispatcher>,
     request: v1::PipelineRequest,

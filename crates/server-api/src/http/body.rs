@@ -12,13 +12,13 @@ use zeroize::Zeroizing;
 /// Why a body could not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyError {
-    /// It is larger than allowed.
+    /// The body is larger than allowed.
     TooLarge,
-    /// It did not arrive in time, or was incomplete.
+    /// The body did not arrive in time, or was incomplete.
     Incomplete,
 }
 
-/// Longest time that a body may take, whatever the caller's deadline.
+/// Timeout for reading a body, even if the caller's deadline is later.
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Whether the body has this content type. Parameters such as `; charset=utf-8` don't matter.
@@ -39,23 +39,23 @@ pub async fn read(
     Ok(body.bytes)
 }
 
-/// A body that is read in steps.
+/// Reads a request body incrementally.
 pub(crate) struct Arriving {
     frames: BodyDataStream,
     max: usize,
     until: Instant,
-    /// What has arrived. Its memory is erased when it is dropped.
+    /// The bytes received so far. They are zeroized on drop.
     pub(crate) bytes: Zeroizing<Vec<u8>>,
 }
 
 impl Arriving {
-    /// A body of at most `max` bytes.
+    /// Creates a reader that accepts at most `max` bytes.
     pub(crate) fn new(body: Body, max: usize, deadline: Instant) -> Self {
         let until = deadline.min(Instant::now() + BODY_TIME_MAX);
         Self { frames: body.into_data_stream(), max, until, bytes: Zeroizing::default() }
     }
 
-    /// Reads until there are more than `bytes`. Returns `false` if the body has ended before.
+    /// Reads until more than `bytes` bytes are buffered. Returns `false` if the body ends first.
     pub(crate) async fn read_beyond(&mut self, bytes: usize) -> Result<bool, BodyError> {
         while self.bytes.len() <= bytes {
             match timeout_at(self.until, self.frames.next()).await {
@@ -67,7 +67,7 @@ impl Arriving {
         Ok(true)
     }
 
-    /// Makes room for this many bytes. Growing in place would leave copies in freed memory.
+    /// Moves the data to a larger buffer. Reallocating would leave copies in freed memory.
     pub(crate) fn grow(&mut self, capacity: usize) {
         let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
         larger.extend_from_slice(&self.bytes);

@@ -1,6 +1,5 @@
-//! `GET /console`: pages for people who operate the cluster or help its users. They call this
-//! node's JSON API with the caller's key, so they can do nothing that the caller couldn't do
-//! otherwise.
+//! `GET /console`: the web console for operators and support staff. It calls this node's JSON API
+//! with the caller's key, so it grants no additional permissions.
 //!
 //! The files are in `crates/server-api/console`. They load nothing from other hosts.
 
@@ -11,7 +10,7 @@ use axum::http::header::{
 use axum::response::IntoResponse as _;
 use axum::routing::get;
 
-/// Browsers run and load only what comes from this node, and show it in no other page.
+/// The Content Security Policy: allows only same-origin resources, and forbids framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";

@@ -2,8 +2,8 @@
 //! variable is unset.
 //!
 //! In the decoded message an empty criterion looks like an absent one, so the revocation would
-//! affect everybody. Therefore the original JSON is checked. Only if it contains all criteria,
-//! empty means absent: protobuf's printers write that if they are configured to print defaults.
+//! match the whole tenant. Therefore the original JSON is checked. Empty counts as absent only if
+//! the JSON contains all criteria, as protobuf's printers write it when they print defaults.
 
 use jeton_wire::Violation;
 use jeton_wire::pb::v1;
@@ -41,7 +41,7 @@ pub(super) fn check(request: &Request, json: &[u8]) -> Result<(), Violation> {
     serde_json::from_slice(json).map_or(Ok(()), |sent| check_criteria(&sent))
 }
 
-/// The same for several operations.
+/// Checks every operation of a batch that was sent as `json`.
 ///
 /// # Errors
 /// A [`Violation`] with the name of a criterion that is present but empty.
@@ -54,7 +54,7 @@ pub(super) fn check_all(operations: &[v1::Operation], json: &[u8]) -> Result<(),
     sent.try_for_each(check_criteria)
 }
 
-/// Whether this is the only operation whose empty criteria affect everybody.
+/// Whether empty criteria would match the whole tenant. True only for `RevokeWhere`.
 fn may_hit_everybody(request: &Request) -> bool {
     matches!(request, Request::RevokeWhere(_))
 }

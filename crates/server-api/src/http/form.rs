@@ -3,21 +3,21 @@
 
 use zeroize::Zeroizing;
 
-/// Most parameters of a form.
+/// Maximum number of parameters in a form.
 pub const PARAMETERS_MAX: usize = 32;
 
-/// What is wrong with a form. Contains no data of the form.
+/// The reason why a form is invalid. Never contains form data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FormError {
     /// A `%` without two hexadecimal digits after it, or bytes that are not UTF-8.
     Encoding,
     /// A parameter is present twice.
     Duplicate,
-    /// More than [`PARAMETERS_MAX`].
+    /// The form has more than [`PARAMETERS_MAX`] parameters.
     TooMany,
 }
 
-/// Names and values.
+/// The decoded name-value pairs of a form.
 #[derive(Default)]
 pub struct Form(Vec<(Zeroizing<String>, Zeroizing<String>)>);
 
@@ -39,7 +39,7 @@ impl Form {
         Ok(Self(parameters))
     }
 
-    /// The first parameter that is none of these.
+    /// Returns the first parameter name that is not in `known`.
     pub(crate) fn other_than(&self, known: &[&str]) -> Option<&str> {
         self.0.iter().map(|(name, _)| name.as_str()).find(|name| !known.contains(name))
     }

@@ -1,4 +1,4 @@
-//! Decodes what callers send, for the fuzz targets in `fuzz/`. Nothing else uses this.
+//! Entry points to the request parsers, used only by the fuzz targets in `fuzz/`.
 
 use jeton_server_base::connections::proxies;
 
@@ -9,7 +9,7 @@ use super::transcode;
 /// Decodes operations from JSON, and returns their message; `None` if the JSON is refused.
 ///
 /// # Panics
-/// If the message would be another one after it was printed and read again.
+/// Panics if the message changes in a round trip through JSON.
 #[must_use]
 pub fn message_of(json: &[u8]) -> Option<Vec<u8>> {
     let shape = transcode::shape("jeton.v1.PipelineRequest");
@@ -28,7 +28,7 @@ pub fn form(bytes: &[u8]) -> bool {
     Form::parse(bytes).is_ok()
 }
 
-/// Decodes the header that a proxy sends. Returns whether it is accepted.
+/// Parses a PROXY protocol header. Returns whether it is accepted.
 #[must_use]
 pub fn proxy(bytes: &[u8]) -> bool {
     proxies::has_header(bytes)

@@ -45,12 +45,12 @@ use crate::grpc::in_process::LocalService;
 use crate::request_room::{RequestRoom, SMALL_BYTES, TakenRoom};
 use jeton_core::ids::millis;
 
-/// Header: how long the caller waits, in milliseconds.
+/// The header that carries the request timeout in milliseconds.
 pub const DEADLINE_HEADER: &str = "jeton-deadline-ms";
-/// How long a caller without that header waits.
+/// The timeout of a request without [`DEADLINE_HEADER`].
 pub const DEADLINE_MS_DEFAULT: u64 = 5_000;
 
-/// When a request arrived that had to wait. Its deadline counts from then on.
+/// The arrival time of a request that was queued. Its timeout counts from this instant.
 #[derive(Clone, Copy)]
 pub struct Received(pub Instant);
 
@@ -58,14 +58,14 @@ pub struct Received(pub Instant);
 #[derive(Clone)]
 pub(crate) struct Method {
     api: Arc<JsonApi>,
-    /// Its path in gRPC.
+    /// The method's gRPC path.
     path: PathAndQuery,
     input: &'static Shape,
     output: &'static Shape,
     route: Route,
 }
 
-/// How a method is answered.
+/// How a method is dispatched.
 #[derive(Clone, Copy)]
 enum Route {
     Operation(Kind),
@@ -93,7 +93,7 @@ impl Method {
         }
     }
 
-    /// Answers a request.
+    /// Handles a JSON request.
     pub(crate) async fn answer(self, request: Request) -> Response {
         let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
         self.try_answer(request).await.map(|json| (headers, json)).into_response()
@@ -122,7 +122,7 @@ impl Method {
         })
     }
 
-    /// Reads a body. A large one takes room, until that is dropped.
+    /// Reads a body. For a large body, also returns a memory reservation that is released on drop.
     async fn read(
         &self,
         body: Body,
@@ -170,8 +170,8 @@ impl Method {
         let request = pipeline::decode_request(sent.bytes.into())?;
         let mut response = batch::call(&self.api.dispatcher, request, call).await?;
         for result in &mut response.results {
-            if let (Some(OperationResponse::Failure(failure)), false) =
-                (&mut result.response, has_proto_names)
+            if !has_proto_names
+                && let Some(OperationResponse::Failure(failure)) = &mut result.response
             {
                 *failure = failure_in_json_names(std::mem::take(failure).into()).into();
             }
@@ -189,7 +189,7 @@ impl Method {
     }
 }
 
-/// A request without its decoded message.
+/// The context of a JSON request: everything except its decoded message.
 pub(crate) struct Call<'a> {
     pub(crate) headers: &'a HeaderMap,
     pub(crate) json: &'a [u8],
@@ -199,14 +199,14 @@ pub(crate) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// The caller for which the node acts.
+    /// Returns request extensions that identify the caller.
     pub(crate) fn extensions(&self) -> Extensions {
         let mut extensions = Extensions::new();
         extensions.insert(Arc::clone(&self.caller));
         extensions
     }
 
-    /// The milliseconds from its arrival until it must be answered.
+    /// Returns the timeout in milliseconds, counted from arrival. Fails if the deadline has passed.
     pub(crate) fn left(&self) -> Result<u64, Failure> {
         if Instant::now() >= self.deadline {
             return Err(deadline::expired());
@@ -216,7 +216,7 @@ impl Call<'_> {
     }
 }
 
-/// How long the caller waits.
+/// Parses the request timeout from [`DEADLINE_HEADER`], or returns the default.
 pub fn deadline(headers: &HeaderMap) -> Result<Duration, Failure> {
     let Some(header) = headers.get(DEADLINE_HEADER) else {
         return Ok(Duration::from_millis(DEADLINE_MS_DEFAULT));
@@ -254,7 +254,7 @@ pub(super) fn to_json(shape: &Shape, message: &[u8]) -> Result<Vec<u8>, Failure>
     Ok(json)
 }
 
-/// The same failure with the JSON names of fields.
+/// Rewrites the field names in a failure to their JSON names.
 fn failure_in_json_names(mut failure: Failure) -> Failure {
     failure.message = as_json_names(&failure.message).into_owned().into();
     for violation in &mut failure.violations {
@@ -264,14 +264,14 @@ fn failure_in_json_names(mut failure: Failure) -> Failure {
     failure
 }
 
-/// What the handlers of the JSON API need.
+/// The shared state of the JSON API's handlers.
 pub struct JsonApi {
     pub dispatcher: Arc<Dispatcher>,
     /// The gRPC services that answer JSON requests.
     pub grpc: LocalService,
     /// Largest JSON body, in bytes.
     pub json_bytes_max: usize,
-    /// Memory for large ones.
+    /// The memory budget for large bodies.
     pub room: Arc<RequestRoom>,
 }
 

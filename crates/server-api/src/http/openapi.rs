@@ -16,13 +16,13 @@ use self::schema::Schemas;
 use super::json::DEADLINE_MS_DEFAULT;
 use super::paths;
 
-/// `GET /openapi.json`. Any stranger may ask for it, so it is made only once.
+/// `GET /openapi.json`. The endpoint is unauthenticated, so the document is built once and cached.
 pub(super) async fn serve() -> Response {
     static DOCUMENT: LazyLock<String> = LazyLock::new(document);
     ([(CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
 }
 
-/// The document as text, with a line for each member.
+/// Returns the OpenAPI document as pretty-printed JSON.
 ///
 /// # Panics
 /// Never: the build has checked the descriptors.
@@ -206,7 +206,7 @@ fn fixed_paths() -> Map<String, Value> {
     paths
 }
 
-/// The watch, as server-sent events.
+/// Describes the watch endpoint, which streams server-sent events.
 fn watched() -> Value {
     let parameter = |name: &str, place: &str, schema: Value, words: &str| {
         let required = name == "tenant";

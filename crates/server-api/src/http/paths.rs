@@ -17,7 +17,7 @@ use super::batch::PIPELINE;
 /// Prefix of the API's packages.
 const OWN: &str = "jeton.";
 
-/// The methods by their paths, sorted.
+/// Returns all methods, keyed by HTTP path.
 pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
     let mut methods = BTreeMap::new();
     for service in API.services() {
@@ -36,7 +36,7 @@ pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
     methods
 }
 
-/// The gRPC name of the method at a path; `None`: there is no such method.
+/// Returns the gRPC path for an HTTP path, or `None` if there is no such method.
 pub fn method_at(path: &str) -> Option<String> {
     let (package, method) = match path.strip_prefix("/v1/") {
         Some(method) => ("jeton.v1", method),

@@ -26,7 +26,7 @@ pub(crate) async fn ready(State(services): State<Arc<Services>>) -> Response {
     }
 }
 
-/// The answer of `/readyz` for a node that does not serve.
+/// Returns the response of `/readyz` for a node that does not serve.
 pub fn not_ready(why: &str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
 }

@@ -12,7 +12,7 @@ use jeton_wire::{Failure, Violation};
 use serde_json::{Value, json};
 use tonic::Code;
 
-/// Seconds until a retry, if the failure contains no time.
+/// The `Retry-After` value of a 503 response whose failure has no retry delay.
 const RETRY_AFTER_S: u64 = 1;
 
 /// A failed request.
@@ -21,7 +21,7 @@ pub struct Problem {
     status: StatusCode,
     // Boxed, since it is rare and part of many results.
     failure: Box<Failure>,
-    /// The caller has shown a token or a key, which was refused.
+    /// Whether the caller presented a token or key that was rejected.
     is_of_token: bool,
 }
 
@@ -31,7 +31,7 @@ impl Problem {
         Self { status, failure: Box::new(failure), is_of_token: false }
     }
 
-    /// The same for a caller that has shown a token or a key (RFC 6750 §3.1).
+    /// Marks the problem as caused by a rejected token or key (RFC 6750 §3.1).
     pub fn of_token(self) -> Self {
         Self { is_of_token: true, ..self }
     }
@@ -71,7 +71,8 @@ impl From<Failure> for Problem {
     }
 }
 
-/// The mapping of google.rpc.Code, except for conflicts and limits, for which HTTP has own codes.
+/// Maps a gRPC code to an HTTP status as google.rpc.Code does, except for conflicts and limits,
+/// which have more specific HTTP statuses.
 fn status_of(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,

@@ -1,9 +1,9 @@
-//! Request ids for mutations without one: in JSON, `request` may be left out, so that one call of
-//! `curl` is enough.
+//! Generates missing request ids for mutations. In JSON, `request` is optional, so that a plain
+//! `curl` call works.
 //!
-//! The node then draws a random id, and a repeated call is another request. With the header
-//! `Idempotency-Key`, repeated calls are the same request: the id is derived from the header, from
-//! the method, and from the operation's place among several. An id in the request takes precedence.
+//! By default the node generates a random id, so a retry is a new request. With the header
+//! `Idempotency-Key`, retries are the same request: the id is derived from the header, the method,
+//! and the operation's index in its batch. An id in the request takes precedence.
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
@@ -16,18 +16,18 @@ use sha2::{Digest as _, Sha256};
 
 use super::transcode::{Parsed, Shape};
 
-/// The header with the same value in all calls that are one request.
+/// The header that identifies retries of one request.
 pub(super) const HEADER: &str = "idempotency-key";
 /// Longest value of the header.
 const KEY_BYTES_MAX: usize = 255;
 /// The field with the request id in requests that are not operations.
 const ID: &str = "request_id";
 
-/// Adds a request id to an operation that needs one and has none. `place` is the operation's place
-/// among several.
+/// Adds a request id to an operation that needs one and has none. `index` is the operation's index
+/// in its batch.
 ///
 /// # Errors
-/// If the header is needed, and can't be used.
+/// Fails if the `Idempotency-Key` header is needed but invalid.
 pub(super) fn fill(request: &mut Request, headers: &HeaderMap, place: u64) -> Result<(), Failure> {
     let method = Kind::of(request).path().rsplit('/').next().unwrap_or_default();
     if let Some(name @ None) = operation::name(request) {
@@ -36,10 +36,10 @@ pub(super) fn fill(request: &mut Request, headers: &HeaderMap, place: u64) -> Re
     Ok(())
 }
 
-/// The same for requests that are not operations.
+/// Adds a missing request id to an encoded request that is not an operation.
 ///
 /// # Errors
-/// If the header is needed, and can't be used.
+/// Fails if the `Idempotency-Key` header is needed but invalid.
 pub(super) fn add(shape: &Shape, sent: &mut Parsed, headers: &HeaderMap) -> Result<(), Failure> {
     let Some(number) = shape.lacks(sent, ID) else { return Ok(()) };
     let name = name_of(shape.name(), headers, 0)?;
@@ -47,7 +47,7 @@ pub(super) fn add(shape: &Shape, sent: &mut Parsed, headers: &HeaderMap) -> Resu
     Ok(())
 }
 
-/// The id for a request of the type `asked`, given by its full name.
+/// Generates a request id. `request_type` is the full name of the request's message.
 fn name_of(asked: &str, headers: &HeaderMap, place: u64) -> Result<v1::RequestName, Failure> {
     let id = match key(headers)? {
         None => Bytes::copy_from_slice(&random::<16>()?),
@@ -60,7 +60,7 @@ fn name_of(asked: &str, headers: &HeaderMap, place: u64) -> Result<v1::RequestNa
     Ok(v1::RequestName { id, age_ms: 0 })
 }
 
-/// The header's value. Some clients write it in quotes, as a structured field.
+/// Returns the idempotency key. Strips the quotes that some clients add for a structured field.
 fn key(headers: &HeaderMap) -> Result<Option<&str>, Violation> {
     let mut values = headers.get_all(HEADER).iter();
     let Some(first) = values.next() else { return Ok(None) };
@@ -87,7 +87,7 @@ mod tests {
         headers
     }
 
-    /// The request id that a request gets.
+    /// Returns the id that is assigned to a request.
     fn id(mut request: Request, key: Option<&'static str>) -> Result<Bytes, Failure> {
         fill(&mut request, &headers(key), 0)?;
         let name = operation::name(&mut request).expect("a mutation").take();

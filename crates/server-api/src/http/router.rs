@@ -22,7 +22,7 @@ pub struct HttpRouter {
 }
 
 impl HttpRouter {
-    /// `others` has the paths of other protocols that use HTTP.
+    /// Creates the router. `other_routes` has the routes of other HTTP-based protocols.
     pub fn new(api: JsonApi, has_console: bool, others: Router) -> Self {
         let services = Arc::clone(api.dispatcher.services());
         let api = Arc::new(api);
@@ -52,7 +52,7 @@ impl HttpRouter {
         Self { router, metrics }
     }
 
-    /// Answers a request.
+    /// Handles an HTTP request.
     pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
         let answering = self.router.clone().call(request.map(axum::body::Body::new));
         let web = self.clone();
@@ -63,7 +63,7 @@ impl HttpRouter {
         })
     }
 
-    /// Counts an answer.
+    /// Records a response in the metrics.
     pub fn count<B>(&self, answer: &http::Response<B>) {
         let metrics = &self.metrics;
         let status = answer.status();

@@ -11,11 +11,11 @@
 //! disconnects callers that read nothing.
 //!
 //! An `EventSource` reconnects only after status 200. So it gets temporary failures as an event,
-//! whichever part of the node reports them: see [`trouble`].
+//! whichever part of the node reports them: see [`failure_response`].
 //!
-//! Callers can't send probes, so the node sends its own to the service, once a second. So a caller
-//! learns how old the node's data was, but not how long the message took. It learns that with a
-//! read of its own, whose position it waits for: see `docs/reference/http.md`.
+//! Callers can't send probes, so the node probes the service once a second. That shows a caller how
+//! old the node's data was, but not the delivery latency. To measure it, the caller makes its own
+//! read, and waits for that position: see `docs/reference/http.md`.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ use crate::grpc::in_process::LocalService;
 
 /// The path of the stream.
 pub const PATH: &str = "/v1/WatchService/Watch";
-/// How often the node confirms that its data is fresh, or at least sends a sign of life.
+/// Interval between freshness probes. An idle stream gets a keep-alive at the same interval.
 const FRESH_EVERY: Duration = Duration::from_secs(1);
 /// How long a client should wait before it reconnects, in milliseconds.
 const RETRY_MS: u64 = 1_000;
@@ -54,7 +54,7 @@ const RETRY_MS: u64 = 1_000;
 const EVENTS: &str = "text/event-stream";
 /// Header with the id of the last event that a reconnecting client has received.
 const LAST_EVENT_ID: &str = "last-event-id";
-/// Probes that may be on their way to the service. Each is answered or dropped within seconds.
+/// Maximum number of probes queued for the service. Each is echoed or dropped within seconds.
 const PROBES_WAITING: usize = 4;
 
 /// The parameters of a request.
@@ -62,11 +62,11 @@ struct WatchParameters {
     tenant: String,
     snapshot: bool,
     from: Option<v1::FeedPosition>,
-    /// The position is part of the address, so the client sends it again each time it reconnects.
+    /// Whether `from` comes from the URL, so that the client resends it at every reconnect.
     is_in_address: bool,
 }
 
-/// The response with a stream. Without the last header, nginx would hold events back.
+/// Builds an event-stream response. `X-Accel-Buffering` stops nginx from buffering the events.
 fn streamed(texts: impl Stream<Item = String> + Send + 'static) -> Response {
     let body = Body::from_stream(texts.map(|text| Ok::<_, Status>(Bytes::from(text))));
     let unbuffered = HeaderName::from_static("x-accel-buffering");
@@ -74,7 +74,7 @@ fn streamed(texts: impl Stream<Item = String> + Send + 'static) -> Response {
     (head, body).into_response()
 }
 
-/// The gRPC method that a request for a stream calls first.
+/// Returns the first gRPC method that a watch request will call.
 pub fn method<B>(request: &http::Request<B>) -> &'static str {
     let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
     if asked.is_ok_and(|asked| asked.snapshot && asked.from.is_none()) {
@@ -116,7 +116,7 @@ pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) ->
     let (out, texts) = mpsc::channel(1);
     tokio::spawn(async move {
         if let Err(status) = send_events(WatchServiceClient::new(services), asked, &out).await {
-            // The caller may have gone.
+            // The caller may have disconnected.
             let _ = out.send(Err(status)).await;
         }
     });
@@ -131,7 +131,7 @@ pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) ->
 }
 
 type Client = WatchServiceClient<LocalService>;
-/// Sends text to the caller. Holds one text while the next one is made.
+/// Sends formatted events to the caller. Buffers one chunk while the next is built.
 type Out = mpsc::Sender<Result<String, Status>>;
 
 /// Sends the requested events until the caller disconnects.
@@ -149,7 +149,7 @@ async fn send_events(mut client: Client, asked: WatchParameters, out: &Out) -> R
             Err(failure) if must_begin_anew(&failure) => text = end(&failure),
             Err(failure) => return Err(failure.into()),
         }
-        // The client reconnects without its old position. If the address contained it, the same
+        // The client reconnects without its old position. If the position is in the URL, the same
         // failure would repeat for ever, so a snapshot follows at once.
         if watching.is_none() && !is_in_address {
             return send(out, text).await;
@@ -164,7 +164,7 @@ async fn send_events(mut client: Client, asked: WatchParameters, out: &Out) -> R
             let place = loop {
                 let part = parts.message().await?.ok_or_else(broken_off)?;
                 for event in &part.events {
-                    // Without an id, since nobody can resume within a snapshot.
+                    // Omit the id, since a client can't resume within a snapshot.
                     text += &message("revocation", None, &data(event)?);
                 }
                 if let Some(place) = part.complete_at {
@@ -189,7 +189,7 @@ async fn send(out: &Out, text: String) -> Result<(), Status> {
     out.send(Ok(text)).await.map_err(|_| Status::cancelled("the caller has disconnected"))
 }
 
-/// The last event of a stream. It clears the client's position if that can't be used any more.
+/// Formats the last event of a stream. The event clears the client's position if it is invalid.
 fn end(failure: &Failure) -> String {
     let data = json!({ "reason": failure.reason, "detail": failure.message }).to_string();
     if must_begin_anew(failure) {
@@ -204,7 +204,7 @@ impl WatchParameters {
         let broken = |_| Violation::new("query", "is malformed, or names a parameter twice");
         let form = Form::parse(query.as_bytes()).map_err(broken)?;
         if let Some(name) = form.other_than(&["tenant", "snapshot", "from"]) {
-            // The name may be anything, even a token: don't repeat it.
+            // Don't echo the name: it could be a token.
             let problem = format!("has an unknown parameter of {} bytes", name.len());
             return Err(Violation::new("query", problem).into());
         }
@@ -216,7 +216,7 @@ impl WatchParameters {
             Some("true") => true,
             Some(_) => return Err(Violation::new("snapshot", "must be true or false").into()),
         };
-        // A reconnecting client sends both. The header has the newer position.
+        // A reconnecting client sends both `from` and the header. The header is newer.
         let last = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
         let from = match last {
             Some(last) => Some(("Last-Event-ID", last.to_str().unwrap_or_default())),
@@ -240,12 +240,12 @@ struct EventWatch {
     /// milliseconds.
     begun: Instant,
     probe_at: Instant,
-    /// Something was sent to the caller since the last probe.
+    /// Whether an event was sent to the caller since the last probe.
     has_sent: bool,
 }
 
 impl EventWatch {
-    /// Starts to watch, after a position or now. Returns the position.
+    /// Starts a watch after `from`, or at the current position. Also returns the start position.
     async fn begin(
         client: &mut Client,
         tenant: &str,
@@ -254,13 +254,13 @@ impl EventWatch {
         let (requests, outgoing) = mpsc::channel(PROBES_WAITING);
         let start = v1::WatchStart { tenant: tenant.to_owned(), from };
         let start = v1::watch_request::Request::Start(start);
-        // The channel is new, so it has room and its receiver exists.
+        // The channel is new, so it has capacity and its receiver exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
         let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
         let first = responses.message().await?.and_then(|message| message.response);
         let Some(WatchReply::Started(place)) = first else { return Err(broken_off()) };
         let begun = Instant::now();
-        // A view can't judge tokens before its first echo, so the first probe is sent at once.
+        // A view can't check tokens before its first echo, so the first probe is sent at once.
         Ok((place, Self { requests, responses, begun, probe_at: begun, has_sent: true }))
     }
 
@@ -277,7 +277,7 @@ impl EventWatch {
                     self.probe_at = Instant::now() + FRESH_EVERY;
                     let probe = v1::WatchProbe { nonce: self.elapsed_ms() };
                     let probe = v1::watch_request::Request::Probe(probe);
-                    // If there is no room for another probe, enough are on their way.
+                    // If the channel is full, enough probes are already in flight.
                     let _ = self.requests.try_send(v1::WatchRequest { request: Some(probe) });
                     if !std::mem::take(&mut self.has_sent) {
                         return Ok(": keep-alive\n\n".to_owned());
@@ -318,7 +318,7 @@ fn broken_off() -> Status {
     Status::unavailable("the stream was interrupted: continue from the last position received")
 }
 
-/// An event in the format of the stream. `data` must be one line.
+/// Formats a server-sent event. `data` must be one line.
 fn message(event: &str, id: Option<&str>, data: &str) -> String {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     format!("{id}event: {event}\ndata: {data}\n\n")
@@ -333,7 +333,7 @@ fn position(place: &v1::FeedPosition) -> Value {
     json!({ "position": place.position.to_string() })
 }
 
-/// A position as text: cluster, position and time.
+/// Formats a feed position as an event id: cluster, position and time.
 fn id(place: &v1::FeedPosition) -> String {
     let cluster = hex::encode(&place.cluster_id);
     format!("{cluster}.{}.{}", place.position, place.at_unix_ms)

@@ -4,8 +4,9 @@
 //!  revocations ─▶ ordinary commands ─▶ costly commands, while their tenant is not in debt
 //! ```
 //!
-//! Within each of these classes, every origin, caller and tenant has a lane, and lanes take turns.
-//! Costly commands come last in a batch, because an entry may end after any of them.
+//! Within each class, every combination of origin, caller and tenant has a lane, and lanes are
+//! served round-robin. Costly commands come last in a batch, because an entry may end after any of
+//! them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,11 +20,11 @@ use crate::types::NodeId;
 use crate::write::apply_speed::ApplySpeed;
 use crate::write::pacing::Pacer;
 
-/// Places in a batch that ordinary commands leave to costly ones.
+/// Slots of a batch that are reserved for costly commands.
 const COSTLY_PLACES: usize = BATCH_COMMANDS_MAX / 8;
 
-/// Whether a costly command that still has to wait is refused: after three quarters of its time, so
-/// that its caller learns that it was not executed. Revocations wait until their deadline.
+/// Whether to shed a throttled command. That happens after three quarters of its timeout, so that
+/// its caller learns that it was not executed. Revocations wait until their deadline.
 fn is_late(waiting: &PendingCommand, now: Instant) -> bool {
     let time = waiting.deadline.saturating_duration_since(waiting.since);
     !is_urgent(&waiting.command) && waiting.since + time / 4 * 3 <= now
@@ -58,14 +59,14 @@ pub(super) struct Lanes {
     /// There are few lanes, and every command looks one up: comparing is faster than hashing. Empty
     /// lanes are removed, so that former callers cost nothing.
     lanes: BTreeMap<LaneKey, Lane>,
-    /// The lanes of each class, in the order of their turns.
+    /// The lanes of each class, in round-robin order.
     turns: [VecDeque<LaneKey>; 3],
     pub(super) pacer: Pacer,
     pub(super) len: usize,
     pub(super) bytes: usize,
 }
 
-/// Commands that were taken, and their bytes.
+/// A batch under construction, with its size in bytes.
 #[derive(Default)]
 struct TakenCommands {
     commands: Vec<PendingCommand>,
@@ -119,7 +120,7 @@ impl Lanes {
         self.enter(&mut waiting).push_front(waiting);
     }
 
-    /// Whether the command's lane holds less than an equal share of these commands and bytes.
+    /// Whether the command's lane uses less than its fair share of the given capacity.
     pub(super) fn has_less_than_share(
         &self,
         waiting: &PendingCommand,
@@ -133,12 +134,12 @@ impl Lanes {
         })
     }
 
-    /// The command of a class whose turn it is.
+    /// Returns the next command of a class without removing it.
     fn next(&self, class: Class) -> Option<&PendingCommand> {
         self.lanes.get(self.turns[class as usize].front()?)?.commands.front()
     }
 
-    /// Takes that command if `is_wanted`, and ends the turn of its lane.
+    /// Removes the next command of a class if `is_wanted`, and advances to the next lane.
     fn pop_if(
         &mut self,
         class: Class,
@@ -195,7 +196,7 @@ impl Lanes {
                 self.pop_if(class, |next| batch.has_room(next, places, BATCH_BYTES_MAX))
             {
                 match self.pacer.estimate(&waiting) {
-                    // Others of its kind have turned out to be costly while it waited.
+                    // Similar commands have proved costly since this one was queued.
                     Some(_) => self.push_back(waiting),
                     None => batch.push(waiting),
                 }
@@ -209,8 +210,8 @@ impl Lanes {
         (batch.commands, shed)
     }
 
-    /// Adds costly commands to a batch, until they make a step's work or all their tenants are in
-    /// debt. Returns those that have waited too long.
+    /// Adds costly commands to a batch, until their work reaches [`Work::STEP`] or all their
+    /// tenants are in debt. Returns the commands to shed.
     fn add_costly(
         &mut self,
         batch: &mut TakenCommands,
@@ -238,7 +239,7 @@ impl Lanes {
                 self.turns[turns].rotate_left(1);
                 continue;
             }
-            // The first one has room however many bytes the others have.
+            // The first costly command is exempt from the byte limit.
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
             let fits = |next: &PendingCommand| batch.has_room(next, BATCH_COMMANDS_MAX, bytes_max);
             let Some(mut waiting) = self.pop_if(Class::Costly, fits) else { break };

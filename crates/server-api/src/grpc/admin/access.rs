@@ -35,7 +35,7 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
     let set = Operation::SetIdentity(Box::new(set));
     let mut streams = Vec::new();
     if changes_roles {
-        // First those that the change would bring back.
+        // First release the streams that the new roles would reactivate.
         streams = release_of_identity(&call, &asked.name).await?;
     }
     let version = call.change(set).await?;
@@ -67,8 +67,8 @@ async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> MethodResult<pb::WhoAmIRespo
     Ok(leader::response(call.services.access.who(&call.caller)?))
 }
 
-/// The API keys of a changed identity or client: those that are kept, and new ones with the next
-/// numbers.
+/// Returns the API keys of an updated identity or client: the retained keys, and the new keys with
+/// the next free numbers.
 pub fn merged(
     node: &Node,
     field: &str,

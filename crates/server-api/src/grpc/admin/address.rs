@@ -1,8 +1,8 @@
-//! Checks addresses under which others reach a node, as operators type them.
+//! Validates node addresses that operators enter.
 
 use jeton_core::ip::with_brackets;
 
-/// What is wrong with a `host:port`, and how to write it.
+/// Returns an error message with a hint if `address` is not a valid `host:port`.
 #[must_use]
 pub fn address_problem(address: &str) -> Option<String> {
     if let Some(meant) = with_brackets(address) {

@@ -24,11 +24,11 @@ use tonic::{Code, Status};
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable, Parts};
 
-/// Lines that one call may check.
+/// Maximum number of lines that one call may verify.
 const LINES_MAX: usize = 4_096;
-/// Bytes in one message of a log.
+/// Bytes of the audit log that are read for each response message.
 const PART_BYTES: usize = 256 * 1024;
-/// Messages that wait for the transport.
+/// Maximum number of response messages buffered for the transport.
 const PARTS_WAITING: usize = 2;
 
 pub fn methods(table: MethodTable) -> MethodTable {
@@ -77,7 +77,7 @@ fn open(log: &Path) -> io::Result<Vec<Arc<dyn DiskFile>>> {
     }
 }
 
-/// Decrypts the encrypted ones among these lines.
+/// Decrypts the encrypted lines, and copies all other lines unchanged.
 fn in_clear(lines: &[u8], key: &KeyMaterial) -> Bytes {
     let mut clear = Vec::with_capacity(lines.len());
     for line in lines.split_inclusive(|byte| *byte == b'\n') {
@@ -92,7 +92,7 @@ fn in_clear(lines: &[u8], key: &KeyMaterial) -> Bytes {
     clear.into()
 }
 
-/// Sends all files of a log, until they end or the caller has gone.
+/// Streams all files of the audit log. Stops early if the caller disconnects.
 fn send(
     log: &Path,
     key: &KeyMaterial,
@@ -107,7 +107,7 @@ fn send(
             read = file.read_at(&mut data, at)?;
             at += read as u64;
             rest.extend_from_slice(&data[..read]);
-            // Only whole lines, unless there is nothing else.
+            // Send only complete lines, except at the end of the file.
             let whole = match rest.iter().rposition(|byte| *byte == b'\n') {
                 Some(end) if read > 0 => end + 1,
                 None if read > 0 => 0,
@@ -138,7 +138,7 @@ async fn read_audit_log(
         if let Err(error) = send(&file, &key, &parts) {
             let words = format!("the audit log can't be read: {error}");
             let failure = Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words);
-            // The caller may have gone.
+            // The caller may have disconnected.
             let _ = parts.blocking_send(Err(failure.into()));
         }
     });

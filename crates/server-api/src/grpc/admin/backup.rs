@@ -16,8 +16,7 @@ use tracing::{error, info};
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable, Parts};
 
-/// How long the read barrier may take. It makes sure that the backup contains every acknowledged
-/// change.
+/// Timeout of the read barrier, which ensures that the backup contains every acknowledged change.
 const BARRIER_TIME: Duration = Duration::from_secs(10);
 
 pub fn methods(table: MethodTable) -> MethodTable {

@@ -24,12 +24,12 @@ use crate::grpc::admin::address::address_problem;
 use crate::grpc::admin::local_checks::{self, set_local_checks};
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
-/// How often a learner that is catching up is checked.
+/// Interval between attempts to promote a learner that is catching up.
 const PROMOTE_EVERY: Duration = Duration::from_millis(100);
-/// Time that is reserved for the answer if a learner has not caught up by the deadline.
+/// Time reserved before the deadline for responding that a learner has not caught up.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 
-/// `recent_log` returns the newest lines of the log of this process.
+/// Registers the service's methods. `recent_log` returns this process's latest log lines.
 pub fn methods(table: MethodTable, recent_log: fn() -> String) -> MethodTable {
     let table = table.method(get_status).method(init_cluster).method(add_member);
     let table = table.method(promote_member).method(remove_member).method(transfer_leader);
@@ -214,7 +214,7 @@ async fn forget(services: &Services) -> std::io::Result<()> {
     }
 }
 
-/// The failure if a node was added but not promoted. So the call was partly executed.
+/// Builds the failure for a partly executed call: the node was added, but not promoted.
 fn not_promoted(node: u64, error: MembersError) -> Failure {
     let words =
         format!("node {node} is a learner, but not a voter yet ({error}): promote it later");
@@ -230,21 +230,21 @@ fn not_promoted(node: u64, error: MembersError) -> Failure {
     failure
 }
 
-fn problem(problem: &Problem) -> pb::Problem {
-    let severity = match problem.severity() {
+fn problem(reported: &Problem) -> pb::Problem {
+    let severity = match reported.severity() {
         Severity::Warning => pb::Severity::Warning,
         Severity::Critical => pb::Severity::Critical,
     };
     pb::Problem {
         severity: severity.into(),
-        kind: problem.kind().to_owned(),
-        what: problem.to_string(),
-        advice: problem.advice(),
-        node_id: problem.node().unwrap_or(0),
+        kind: reported.kind().to_owned(),
+        what: reported.to_string(),
+        advice: reported.advice(),
+        node_id: reported.node().unwrap_or(0),
     }
 }
 
-/// What this node reports about itself: new columns of `cluster status`. Every node shows them.
+/// Builds this node's member report, which any node can display in `cluster status`.
 pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     let backup = services.metrics.backup_ms.load(Ordering::Relaxed);
@@ -282,14 +282,14 @@ fn member(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         checks: decode_message(health.report.clone())
             .ok()
             .filter(|it: &pb::MemberChecks| it.checks_local.is_some()),
-        // An older release sends none.
+        // Older releases send no report.
         report: Some(health.report)
             .filter(|report| !report.is_empty())
             .and_then(|report| decode_message(report).ok()),
     }
 }
 
-/// Checks a member's number. Numbers begin at 1.
+/// Validates a node id. Ids start at 1.
 fn named(node_id: u64) -> Result<u64, Failure> {
     if node_id == 0 {
         return Err(Violation::new("node_id", "is 0: name the member by its number").into());

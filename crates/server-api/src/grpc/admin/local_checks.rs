@@ -38,7 +38,7 @@ pub(super) fn shown(kinds: &[RecordKind]) -> pb::LocalChecks {
     pb::LocalChecks { record_kinds: kinds.iter().map(ToString::to_string).collect() }
 }
 
-/// What this node reports about local checks; nothing while they are off.
+/// Returns this node's statistics on local checks. All fields are unset while they are disabled.
 pub fn report(status: &Status) -> pb::MemberChecks {
     let checks = Some(&status.local_checks).filter(|checks| checks.setting.is_on);
     let awaited = checks.and_then(|checks| checks.waits.latest);
@@ -50,7 +50,7 @@ pub fn report(status: &Status) -> pb::MemberChecks {
     }
 }
 
-/// The kinds that a request stands for; `None` if it turns local checks off.
+/// Returns the record kinds that a request selects, or `None` if it disables local checks.
 fn kinds(asked: &pb::SetLocalChecksRequest) -> Result<Option<Vec<RecordKind>>, Violation> {
     let pb::SetLocalChecksRequest { enabled, record_kinds, except_record_kinds } = asked;
     if !check::required("enabled", *enabled)? {

@@ -1,5 +1,5 @@
-//! Takes streams of Shared Signals away from an owner that has lost them, so that a later identity
-//! or client of the same name doesn't inherit them.
+//! Releases Shared Signals streams whose owner has lost access to them, so that a later identity or
+//! client of the same name doesn't inherit them.
 //!
 //! Each stream is changed by a command of its own, so a crash may leave some with their owner.
 //! Those deliver nothing ([`is_cut_off`]), and are released before the name gets a role again.
@@ -19,10 +19,10 @@ use jeton_wire::rpc::client::Asks;
 
 use crate::grpc::method_table::Call;
 
-/// Streams that one look reads. Applying commands waits meanwhile.
+/// Streams read per scan step. Each step blocks the apply thread.
 const LOOK_ROWS: usize = 64;
 
-/// Releases the streams that an identity may not have as it is now: all, if it doesn't exist.
+/// Releases the streams that an identity may no longer own, or all its streams if it was removed.
 pub(super) async fn release_of_identity<Q: Asks>(
     call: &Call<Q>,
     name: &IdentityName,

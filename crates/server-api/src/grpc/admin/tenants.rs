@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
-/// How long one call removes the rows of a deleted tenant.
+/// Time that one call may spend removing the rows of a deleted tenant.
 const DELETION_TIME: Duration = Duration::from_millis(500);
 
 pub fn methods(table: MethodTable) -> MethodTable {
@@ -38,7 +38,7 @@ async fn propose(call: &Call<impl Asks>, command: Command) -> Result<(Position, 
     Ok((reply.position, reply.outcome.map_err(refusal::failure)?))
 }
 
-/// Reads the tenant, at `consistency` or later.
+/// Reads a tenant at the given consistency.
 async fn read_tenant(
     call: &Call<impl Asks>,
     name: &str,
@@ -126,8 +126,8 @@ async fn delete_tenant(
     }
 }
 
-/// A Redis client that names no tenant works in `default`, or else in its identity's only tenant.
-/// So without `default`, it could move into another one.
+/// Refuses to delete the tenant `default` if Redis clients could then move to another tenant. A
+/// client that names no tenant uses `default`, or else its identity's only tenant.
 async fn check_redis_apps(call: &Call<impl Asks>, deleted: &TenantId) -> Result<(), Failure> {
     if deleted.as_str() != "default" {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Lists what has happened in a tenant: thefts, revocations and suspensions.
+//! Lists a tenant's events: thefts, revocations and suspensions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -66,7 +66,8 @@ async fn thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::ListEvent
     Ok(list)
 }
 
-/// Adds whose login it was, while the store has that login. The list of all thefts names nobody.
+/// Adds the login's owner to a theft, if the login is still stored. The tenant-wide history of
+/// thefts contains no subjects.
 async fn with_owner(
     reader: &TenantReader,
     event: &LoginEvent,
@@ -85,7 +86,7 @@ async fn with_owner(
     })
 }
 
-/// A theft, without its login.
+/// Summarizes a theft, without the details of its login.
 pub(super) fn theft(event: &LoginEvent, reuse: &Reused) -> EventSummary {
     let place = match (reuse.same_device, reuse.same_ip) {
         (Some(true), Some(false)) => " from the login's own device, at another address",

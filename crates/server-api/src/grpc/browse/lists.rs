@@ -1,4 +1,4 @@
-//! Lists what a tenant has now: subjects, logins, sessions and locks.
+//! Lists a tenant's current subjects, logins, sessions and locks.
 
 use std::collections::BTreeSet;
 
@@ -14,16 +14,18 @@ use crate::grpc::method_table::{Call, MethodResult};
 
 const SUBJECTS_MAX: usize = 50;
 const LOCKS_MAX: usize = 100;
-/// The newest logins are merged from the indexes of this many clients.
+/// Maximum number of clients whose indexes are merged to list the newest logins.
 const CLIENTS_MAX: usize = 100;
-/// Each page of a subject's records or keys passes over those before it.
+/// Maximum number of listed web sessions per subject. Each page rescans all earlier pages.
 const WEB_SESSIONS_MAX: usize = 1_000;
 
 pub(super) async fn find_subjects(
     call: Call<pb::FindSubjectsRequest>,
 ) -> MethodResult<pb::FindSubjectsResponse> {
     let typed = &call.asked.prefix;
-    if let (false, Err(error)) = (typed.is_empty(), SubjectId::new(typed)) {
+    if !typed.is_empty()
+        && let Err(error) = SubjectId::new(typed)
+    {
         return Err(Violation::new("prefix", error.to_string()).into());
     }
     let reader = TenantReader::open(&call, &call.asked.tenant).await?;
@@ -74,7 +76,7 @@ pub(super) async fn list_logins(
     }
 }
 
-/// The clients whose logins are listed, and what that leaves out.
+/// Returns the clients whose logins are listed, and a notice if some clients are omitted.
 async fn clients(reader: &TenantReader) -> Result<(Vec<ClientId>, String), Failure> {
     let all = reader.look(|rows, _| Ok(browse::clients(rows, &reader.tenant, CLIENTS_MAX + 1)?));
     let all = all.await?;

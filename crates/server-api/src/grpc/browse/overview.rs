@@ -1,4 +1,4 @@
-//! What the console needs even during an outage: its caller's tenants, and the cluster's health.
+//! Console queries that work even during an outage: the caller's tenants and the cluster's health.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::grpc::method_table::{Call, MethodResult};
 
-/// How long the other members may take.
+/// Timeout for collecting the other members' overviews.
 const PATIENCE: Duration = Duration::from_millis(800);
 
 pub(super) async fn get_viewer(
@@ -31,7 +31,7 @@ pub(super) async fn get_viewer(
     let may = |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
     // Only a role for the whole cluster needs the list of all tenants.
     let granted =
-        who.as_ref().and_then(|it| it.grants.iter().map(|it| it.tenant.clone()).collect());
+        who.as_ref().and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
     let mut names: Vec<TenantId> = match granted {
         Some(granted) => granted,
         None => {
@@ -84,7 +84,7 @@ pub(super) async fn get_overview(
     })
 }
 
-/// This node's part of an overview.
+/// Returns this node's contribution to the cluster overview.
 pub fn part(services: &Services) -> pb::GetOverviewResponse {
     let (severity, state) = if services.status().ready() {
         (pb::Severity::Unspecified, "healthy")
@@ -101,7 +101,7 @@ pub fn part(services: &Services) -> pb::GetOverviewResponse {
     }
 }
 
-/// Joins what a member says of itself with what this node knows of it.
+/// Combines a member's self-reported state with this node's view of that member.
 fn member_state(
     status: &Status,
     member: &MemberStatus,
@@ -115,7 +115,7 @@ fn member_state(
     let (severity, state) = match (own, problem) {
         (Some(own), _) if own.severity() == pb::Severity::Critical => return own.clone(),
         (None, _) if member.reachable != Some(true) => (pb::Severity::Critical, "unreachable"),
-        // An older release never answers.
+        // Older releases never respond to this query, so they get no warning.
         (None, _)
             if member.health.level.is_none_or(|level| level >= Level::OF_MEMBER_REPORTS.0) =>
         {

@@ -1,4 +1,4 @@
-//! Reads a tenant's rows in short looks, which are paced like those of operations.
+//! Reads a tenant's rows in short steps, which are paced like the reads of operations.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use tokio::time::Instant;
 
 use crate::grpc::method_table::Call;
 
-/// A page is full with this many items.
+/// Target number of items per page.
 pub(super) const PAGE_ITEMS: usize = 20;
-/// A page ends after this time, even if it has fewer.
+/// Time limit for filling a page. After it, a partial page is returned.
 const PAGE_TIME: Duration = Duration::from_millis(500);
 
-/// The rows of a tenant that exists, after a read barrier.
+/// Reads the rows of an existing tenant, after a read barrier.
 pub(super) struct TenantReader {
     pub(super) services: Arc<Services>,
     pub(super) tenant: TenantId,
@@ -47,7 +47,7 @@ impl TenantReader {
         Ok(Self { services, tenant, now, until: call.until, position, caller })
     }
 
-    /// Takes one look, after the node's other work has had its turn.
+    /// Yields to other tasks, and then runs one paced read.
     pub(super) async fn look<T>(
         &self,
         look: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
@@ -65,12 +65,12 @@ impl TenantReader {
         found.map_err(refusal::failure)
     }
 
-    /// The position before which a page of the newest items begins.
+    /// Returns the exclusive upper position of a newest-first page.
     pub(super) fn before(&self, page_token: &str) -> Result<Position, Violation> {
         Ok(Position(parse_page(page_token)?.unwrap_or(self.position.0 + 1)))
     }
 
-    /// Fills such a page step by step. Returns its items, and the token of the next page.
+    /// Fills a newest-first page step by step. Returns its items and the next page token.
     pub(super) async fn newest<T>(
         &self,
         mut step: impl FnMut(&MeteredRows<'_, '_>) -> Result<(Vec<T>, Option<Position>), Error>,
@@ -94,7 +94,7 @@ pub(super) fn wrong_page() -> Violation {
     Violation::new("page_token", "is invalid: send the last page's next_page_token")
 }
 
-/// `None` stands for the first page.
+/// Parses a page token. Returns `None` for the first page.
 pub(super) fn parse_page<T: FromStr>(token: &str) -> Result<Option<T>, Violation> {
     (!token.is_empty()).then(|| token.parse().map_err(|_| wrong_page())).transpose()
 }

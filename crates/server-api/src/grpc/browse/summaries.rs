@@ -1,4 +1,4 @@
-//! Turns logins and their ends into the messages that people read.
+//! Builds human-readable summaries of logins, revocations and suspensions.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use jeton_wire::pb::admin_v1::{EventKind, EventSummary, LoginState, LoginSummary
 
 use super::reader::TenantReader;
 
-/// Empty if there is none.
+/// Converts a value to a string, or returns an empty string for `None`.
 pub(super) fn text(name: Option<impl ToString>) -> String {
     name.map(|name| name.to_string()).unwrap_or_default()
 }
@@ -82,7 +82,7 @@ impl TenantReader {
         })
     }
 
-    /// A summary with only the state, its cause and the end.
+    /// Returns a summary with only the state, cause, reason and end time set.
     fn state(
         &self,
         rows: &MeteredRows<'_, '_>,
@@ -117,7 +117,7 @@ fn is_suspension(by: &RevokedBy) -> bool {
     by.cause == RevocationCause::Suspension
 }
 
-/// A revocation or a suspension, without what it concerns.
+/// Summarizes a revocation or suspension, without its target.
 pub(super) fn revocation(by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> EventSummary {
     EventSummary {
         kind: if is_suspension(by) { EventKind::Suspension } else { EventKind::Revocation }.into(),
@@ -132,7 +132,7 @@ pub(super) fn revocation(by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> 
     }
 }
 
-/// The same event, as one of this login.
+/// Sets the event's subject, client and family from `login`.
 pub(super) fn of_login(event: EventSummary, login: &FamilyView) -> EventSummary {
     let subject = login.subject.to_string();
     let client = login.client.to_string();

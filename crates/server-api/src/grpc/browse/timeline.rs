@@ -1,5 +1,6 @@
-//! Tells the story of a subject's logins, from two sources. The history has places, thefts and old
-//! events. The state has each login's last refresh, and the ends that no event reports.
+//! Builds the timeline of a subject's logins from two sources. The history has addresses, devices,
+//! thefts and old events. The state has each login's last refresh, and the revocations and expiries
+//! that no event reports.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +81,7 @@ fn event(kind: EventKind, at_unix_ms: u64, what: &str) -> EventSummary {
     EventSummary { kind: kind.into(), at_unix_ms, what: what.to_owned(), ..Default::default() }
 }
 
-/// An event of the history.
+/// Summarizes an event from the login history.
 fn remembered(it: &LoginEvent) -> Option<EventSummary> {
     let family = hex::encode(&it.family_id);
     let client = it.client.clone();
@@ -92,7 +93,7 @@ fn remembered(it: &LoginEvent) -> Option<EventSummary> {
             let LoginEventKind::Revoked(by) = login::decode(it.clone()).ok()?.kind else {
                 return None;
             };
-            // Its address is the login's, not that of the caller that revoked it.
+            // Omit the address: it belongs to the login, not to the caller that revoked it.
             return Some(EventSummary { family, client, ..revocation(&by, None) });
         }
     };
@@ -102,7 +103,7 @@ fn remembered(it: &LoginEvent) -> Option<EventSummary> {
     Some(EventSummary { position, family, client, device, ip, ..what })
 }
 
-/// The events that a login's row shows.
+/// Derives events from a login's stored row.
 fn stored(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSummary> {
     let began = event(EventKind::SignIn, login.created_at.0, "Signed in");
     let device = summary.device.clone();
@@ -126,8 +127,8 @@ fn stored(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSummary> {
     events
 }
 
-/// Sorts by time. Of what both sources know, the history's event stays, since it has the place. A
-/// theft stands for the revocation that it has caused.
+/// Sorts events by time, and removes duplicates. The history's copy wins, because it has the
+/// address and device. A theft replaces the revocation that it caused.
 fn put_in_order(events: &mut Vec<EventSummary>) {
     let rank = |it: &EventSummary| match it.kind() {
         EventKind::SignIn => 0,

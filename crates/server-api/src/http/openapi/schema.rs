@@ -7,11 +7,11 @@ use serde_json::{Map, Value, json};
 
 use super::reference;
 
-/// The comments of one .proto file, by their paths in its descriptor. Documents are made from them.
+/// The comments of one .proto file, keyed by descriptor path. Used to generate documentation.
 pub struct Comments(BTreeMap<Vec<i32>, String>);
 
 impl Comments {
-    /// The comments of `file`.
+    /// Collects the comments of `file`.
     #[must_use]
     pub fn of(file: &FileDescriptor) -> Self {
         let proto = file.file_descriptor_proto();

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-/// The status of an answer, and its type if it has a body.
+/// The status of a response, and its content type if it has a body.
 type StatusAndSchema = (u16, Option<&'static str>);
 
 const JSON: &str = "application/json";
@@ -15,7 +15,7 @@ const DISCOVERY: &str = "/.well-known/ssf-configuration";
 const STREAM: &str = "/t/{tenant}/ssf/stream";
 const STATUS: &str = "/t/{tenant}/ssf/status";
 
-/// Path, method, name, description and answer. Requests have a JSON body, except for `get` and
+/// Path, method, name, description and response. Requests have a JSON body, except for `get` and
 /// `delete`.
 const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
     (DISCOVERY, "get", "transmitter", "Discovery (SSF 1.0 §7).", OBJECT),
@@ -64,7 +64,7 @@ const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
     ),
 ];
 
-/// Adds all of them.
+/// Adds every entry of [`PATHS`] to the document's paths.
 pub(super) fn add(paths: &mut Map<String, Value>) {
     for (path, method, id, words, (status, answer)) in PATHS {
         let has_body = !matches!(method, "get" | "delete");
