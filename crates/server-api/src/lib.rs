@@ -8,11 +8,11 @@
 //!
 //! Both forms have the same checks, refusals and metrics, because JSON is converted to protobuf.
 
-// Memory for large requests of both forms.
+// The memory limit for large gRPC and JSON requests.
 pub mod request_room;
 
 // The services of the .proto files.
 pub mod grpc;
 
-// The same services as JSON, and what else uses HTTP.
+// The JSON form of the services, and the other HTTP endpoints.
 pub mod http;

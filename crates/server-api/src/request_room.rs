@@ -1,11 +1,11 @@
-//! Memory for large requests of gRPC and JSON, from their first bytes until they are done with.
+//! Limits the memory of large gRPC and JSON requests, from their first bytes until they complete.
 //!
-//! Each request has a largest size, but a caller can send thousands at once. So a large one must
-//! find room on the node before it is read, and one caller gets only a share of that room. Small
-//! requests never wait: the limits of connections and calls bound them.
+//! Each request has a size limit, but a caller can send thousands at once. So a large request must
+//! reserve memory before it is read, and each caller gets only a share of that memory. Small
+//! requests never wait: the limits on connections and calls bound them.
 //!
-//! The wait is short, and then the request is refused. Unread requests fill the window of their
-//! HTTP/2 connection, so those that have room might never arrive.
+//! A request waits only briefly before it is refused. Unread requests fill the window of their
+//! HTTP/2 connection, and could block requests that already hold a reservation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Code;
 
-/// A request of up to this many bytes needs no room.
+/// A request of up to this many bytes needs no reservation.
 pub const SMALL_BYTES: usize = 64 * 1024;
 /// How many callers can have their whole share at once.
 const SHARES: u32 = 3;
 /// A share holds at least this many of the largest requests.
 const SHARE_REQUESTS_MIN: usize = 8;
-/// How long a request waits for room.
+/// How long a request waits for free memory.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The memory for large requests, and each caller's share of it.
@@ -33,7 +33,7 @@ pub struct RequestRoom {
     callers: Shares<u64>,
 }
 
-/// The room of one request, which is free again when this is dropped.
+/// The memory reserved for one request. It is released on drop.
 pub(crate) type TakenRoom = [OwnedSemaphorePermit; 2];
 
 fn kib(bytes: usize) -> u32 {
@@ -41,14 +41,14 @@ fn kib(bytes: usize) -> u32 {
 }
 
 impl RequestRoom {
-    /// Room of about `bytes`, or more if requests of `request_bytes_max` need that.
+    /// Creates a pool of about `bytes`, or more if requests of `request_bytes_max` require it.
     pub fn new(bytes: usize, request_bytes_max: usize) -> Self {
         let share = (kib(bytes) / SHARES).max(kib(request_bytes_max * SHARE_REQUESTS_MIN));
         let free_kib = Arc::new(Semaphore::new(share as usize * SHARES as usize));
         Self { free_kib, callers: Shares::new(share) }
     }
 
-    /// Waits until a request of this size may be read. `caller` is its number.
+    /// Reserves memory for a request of the caller with this id. Fails after a timeout.
     pub(crate) async fn take(&self, caller: u64, bytes: usize) -> Result<TakenRoom, Failure> {
         let taking = async {
             let of_share = self.callers.take(&caller, kib(bytes)).await;

@@ -16,7 +16,7 @@
 //! asks its leader for the identity of each call. Methods that are not in the table are refused.
 //!
 //! OAuth's endpoints authenticate their clients themselves, and put them into the [`Caller`]. A
-//! call without any proof is a stranger's. Protocols don't ask this module, but the admission.
+//! call without credentials is anonymous. Protocols use this module only through `admission`.
 
 mod directory;
 pub mod leader;
@@ -62,15 +62,15 @@ const KEY_PREFIX: &str = "jkey_";
 /// Longest API key that is accepted.
 const KEY_BYTES_MAX: usize = 256;
 
-/// A caller, with the proofs of its identity.
+/// A caller and its credentials.
 #[derive(Default)]
 pub struct Caller {
-    /// Another node, which relays a call and has checked its caller.
+    /// Whether the caller is another node, relaying a call that it has already authorized.
     is_relay: bool,
     /// The OAuth client that an endpoint has authenticated.
     client: Option<AuthenticatedClient>,
-    /// Its request revokes access, so the higher limits of revocations apply to all operations that
-    /// the request needs.
+    /// Whether the request revokes access. If so, the higher limits for revocations apply to all of
+    /// its operations.
     pub(crate) revokes: bool,
     pub remote: Arc<Remote>,
     pub(crate) trace: Option<Trace>,
@@ -84,9 +84,9 @@ pub struct Caller {
 struct CachedIdentity {
     /// The last identity that the leader returned, on a node that can't keep up.
     from_leader: Option<LeaderAnswer>,
-    /// `None`: it is looked up at its next use.
+    /// The result of the last lookup, or `None` if the next use must look it up.
     known: Option<Result<CallerIdentity, Failure>>,
-    /// How often it was forgotten. The result of a lookup that began before that is not kept.
+    /// Counts invalidations, so that a lookup that overlaps one doesn't cache a stale result.
     forgotten: u64,
 }
 
@@ -95,7 +95,7 @@ struct CachedIdentity {
 enum PresentedKey {
     #[default]
     None,
-    /// A key that nobody else has read.
+    /// A key that arrived over a confidential connection.
     Key(KeyHash),
     /// A key that was sent over a network without TLS. It proves nothing, since others may have
     /// read it.
@@ -103,12 +103,12 @@ enum PresentedKey {
 }
 
 impl Caller {
-    /// Another node, which relays a call and has checked its caller.
+    /// Creates the caller for a relayed call, which the relaying node has already authorized.
     pub fn relay() -> Self {
         Self { is_relay: true, ..Self::default() }
     }
 
-    /// The same caller at an endpoint of OAuth, which may have found it to be a client.
+    /// Copies the caller for an OAuth endpoint, adding the client that it authenticated, if any.
     pub fn at_endpoint(&self, client: Option<AuthenticatedClient>, revokes: bool) -> Arc<Self> {
         let remote = Arc::clone(&self.remote);
         let trace = self.trace;
@@ -116,20 +116,21 @@ impl Caller {
         Arc::new(Self { client, revokes, remote, trace, key, ..Self::default() })
     }
 
-    /// The OAuth client that an endpoint has authenticated.
+    /// Returns the OAuth client that an endpoint has authenticated.
     pub fn oauth_client(&self) -> Option<&AuthenticatedClient> {
         self.client.as_ref()
     }
 
-    /// Whether it needs no identity of the cluster, because it was checked in another way.
+    /// Whether a relaying node or an OAuth endpoint has checked the caller, which then needs no
+    /// identity.
     fn is_checked(&self) -> bool {
         self.is_relay || self.client.is_some()
     }
 
-    /// The sender of these headers on a connection.
+    /// Creates a caller from a request's headers and its connection.
     pub fn of(headers: &HeaderMap, remote: &Arc<Remote>) -> Self {
         let mut key = PresentedKey::None;
-        // OAuth's paths use other kinds of this header.
+        // OAuth's endpoints also use this header, for other credentials.
         for value in headers.get_all(header::AUTHORIZATION) {
             let Some(text) = bearer(value.as_bytes()) else { continue };
             key = PresentedKey::on(remote, text);
@@ -137,7 +138,7 @@ impl Caller {
         Self { remote: Arc::clone(remote), trace: Trace::of(headers), key, ..Self::default() }
     }
 
-    /// The sender of an API key by another protocol than HTTP. Any other text proves nothing.
+    /// Creates a caller from an API key sent over a non-HTTP protocol. A malformed key is ignored.
     pub fn with_key(text: &[u8], remote: &Arc<Remote>) -> Self {
         let key = key(text).map_or(PresentedKey::None, |text| PresentedKey::on(remote, text));
         Self { remote: Arc::clone(remote), key, ..Self::default() }
@@ -145,7 +146,7 @@ impl Caller {
 }
 
 impl PresentedKey {
-    /// The text of a key that came on this connection.
+    /// Hashes the key, unless it crossed a network without TLS.
     fn on(remote: &Remote, text: &[u8]) -> Self {
         if remote.shown.is_encrypted() || remote.is_near {
             Self::Key(KeyHash(Sha256::digest(text).into()))
@@ -155,7 +156,7 @@ impl PresentedKey {
     }
 }
 
-/// The caller of a request; a stranger if the request doesn't contain one.
+/// Returns the caller of a request, or an anonymous caller if none is attached.
 pub fn caller(request: &Extensions) -> Arc<Caller> {
     request.get::<Arc<Caller>>().cloned().unwrap_or_default()
 }
@@ -165,13 +166,13 @@ pub fn is_method(path: &str) -> bool {
     permissions::of(path).is_some()
 }
 
-/// The API key in a header.
+/// Extracts the API key from an `Authorization: Bearer` header.
 fn bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, text) = value.split_at_checked(7)?;
     key(text).filter(|_| scheme.eq_ignore_ascii_case(b"bearer "))
 }
 
-/// An API key, without whitespace that was copied with it.
+/// Trims whitespace, and returns the text if it has the form of an API key.
 fn key(text: &[u8]) -> Option<&[u8]> {
     let key = text.trim_ascii();
     let is_key = key.starts_with(KEY_PREFIX.as_bytes()) && key.len() <= KEY_BYTES_MAX;
@@ -215,17 +216,17 @@ impl Access {
         self.is_on
     }
 
-    /// The identities, if callers need one.
+    /// Returns the directory of identities, if access control is enabled.
     fn directory(&self) -> Option<&Directory> {
         self.is_on.then_some(&self.directory)
     }
 
-    /// The caller as the audit log names it.
+    /// Describes the caller for the audit log.
     pub(crate) fn actor(&self, caller: &Caller) -> Actor {
         Actor { name: self.name(caller), from: caller.remote.from, trace: caller.trace }
     }
 
-    /// The name of a caller that has proved who it is.
+    /// Returns the caller's name, if the caller is authenticated.
     fn name(&self, caller: &Caller) -> Option<Arc<str>> {
         match &caller.client {
             Some(client) => Some(Arc::clone(&client.name)),
@@ -245,7 +246,7 @@ impl Access {
         self.refused_in(caller.trace, path, caller, tenant, failure)
     }
 
-    /// The same for a call that belongs to this trace.
+    /// Logs an authentication or permission failure under the given trace, and returns it.
     pub(crate) fn refused_in(
         &self,
         trace: Option<Trace>,
@@ -264,7 +265,7 @@ impl Access {
         failure
     }
 
-    /// Answers a call, and logs it if it belongs in the audit log.
+    /// Runs a call's handler, and writes an audit line if the method is audited.
     pub fn audited(
         &self,
         caller: &Caller,
@@ -278,8 +279,8 @@ impl Access {
         }
     }
 
-    /// Whether a caller may call a method, as far as this node knows now. The check is for
-    /// `tenant`, or for any tenant if the method is about one and none is given.
+    /// Checks against this node's current state that a caller may call a method in `tenant`.
+    /// Without a `tenant`, a per-tenant method needs a grant in any tenant.
     pub fn check(
         &self,
         path: &str,
@@ -333,7 +334,7 @@ impl Access {
     ) -> Result<(), Failure> {
         // The message may have arrived long after the call began.
         caller.forget();
-        // A caller with a short deadline could end the check, and so guess without a trace.
+        // Otherwise a caller could abort the check with a short deadline, and guess keys unlogged.
         let until = until.max(Instant::now() + CATCH_UP);
         let judged = match self.check(path, caller, tenant) {
             Ok(()) if self.knows(caller) => return Ok(()),
@@ -357,7 +358,7 @@ impl Access {
         Err(failure)
     }
 
-    /// Delays the answer to a caller with a wrong secret or key.
+    /// Delays the response to a caller that presented a wrong secret or key.
     pub async fn slow_down(&self, caller: &Caller) {
         self.throttle.wrong(caller.remote.from).await;
     }
@@ -387,7 +388,7 @@ impl Access {
                 caller.identity.lock().from_leader = Some(from_leader);
                 Ok(())
             }
-            // It won't catch up soon: what it has must do.
+            // The node won't catch up soon, so use its current state.
             None if node.lags() => catch_up(node, Instant::now()).await.map(drop),
             None => catch_up(node, until).await.map(drop),
         };
@@ -395,8 +396,8 @@ impl Access {
         identified
     }
 
-    /// Identifies the holder of a proof that was presented to another node, from all acknowledged
-    /// changes. `None`: access control is off.
+    /// Looks up credentials that were presented to another node, after a read barrier. Returns
+    /// `None` if access control is off.
     pub(crate) async fn find(
         &self,
         proof: &Proof<'_>,
@@ -409,8 +410,8 @@ impl Access {
         directory.find(proof, None).map(Some)
     }
 
-    /// The identity of a caller; `None`: access control is off. The connection of a known caller
-    /// ends its probation here.
+    /// Returns the caller's identity, or `None` if access control is off. On success, ends the
+    /// probation of the caller's connection.
     pub fn who(&self, caller: &Caller) -> Result<Option<CallerIdentity>, Failure> {
         let Some(directory) = self.directory() else { return Ok(None) };
         let (from_leader, forgotten) = {
@@ -441,8 +442,8 @@ impl Access {
         }
     }
 
-    /// The name under which limits count a caller: its identity, or its address if access control
-    /// is off.
+    /// Returns the caller's key for rate limits: its identity, or its address if access control is
+    /// off.
     pub(crate) fn limit_name(&self, caller: &Caller) -> Option<Arc<str>> {
         let name = self.name(caller).unwrap_or_else(|| Arc::clone(&caller.remote.address));
         Some(name).filter(|name| !name.is_empty())
@@ -450,21 +451,21 @@ impl Access {
 }
 
 impl Caller {
-    /// Looks up the identity again at its next use. It may have changed before the message arrived,
-    /// or while this node caught up.
+    /// Clears the cached identity, which may have changed before the message arrived, or while this
+    /// node caught up.
     pub fn forget(&self) {
         let mut identity = self.identity.lock();
         identity.known = None;
         identity.forgotten += 1;
     }
 
-    /// Whether it presents no proof: then no change in the cluster can give it more permissions.
+    /// Whether the caller has no credentials, so that no change in the cluster can authorize it.
     pub fn is_anonymous(&self) -> bool {
         let Proof { certificate, key, .. } = self.proof();
         !self.is_checked() && certificate.is_none() && key.is_none()
     }
 
-    /// The names in the certificate that it presents, unless that has expired.
+    /// Returns the names in the caller's certificate, unless the certificate has expired.
     pub fn names(&self, now: UnixMs) -> Option<&Names> {
         let certificate = self.remote.shown.certificate();
         certificate.filter(|it| it.ends_at > now.0 / 1_000).map(|it| &it.names)

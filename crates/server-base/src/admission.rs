@@ -1,4 +1,4 @@
-//! The one way in: decides whether a caller may do something now. Every protocol asks here.
+//! Admission control: decides whether a caller may perform an action now, for every protocol.
 //!
 //! ```text
 //!  gRPC, JSON ─────┐                  1. permission
@@ -39,7 +39,7 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// The number by which callers take turns. It is the same on all their connections.
+    /// Returns the caller's id for fair scheduling. All of its connections share the id.
     pub fn number(&self) -> u64 {
         self.share.number
     }
@@ -50,7 +50,7 @@ pub enum Denial {
     /// The caller is unknown, or lacks a permission, as far as this node knows. That is neither
     /// conclusive nor logged yet: see [`Admission::admit_after_catch_up`].
     Forbidden(Failure),
-    /// A limit is reached. The answer should wait until this time, to slow down retries.
+    /// A limit is reached. The response should be delayed until this time, to slow down retries.
     Limited(Failure, Instant),
     /// The node is draining, or can't write its audit log.
     Unavailable(Failure),
@@ -58,12 +58,13 @@ pub enum Denial {
 
 impl From<Box<Denial>> for Failure {
     fn from(denial: Box<Denial>) -> Self {
-        let (Denial::Forbidden(it) | Denial::Limited(it, _) | Denial::Unavailable(it)) = *denial;
-        it
+        match *denial {
+            Denial::Forbidden(failure) | Denial::Limited(failure, _) | Denial::Unavailable(failure) => failure,
+        }
     }
 }
 
-/// Everything that decides on a caller's action.
+/// Checks permissions, limits and the node's state before an action runs.
 pub struct Admission {
     node: Node,
     access: Arc<Access>,
@@ -82,8 +83,8 @@ impl Admission {
         Requester { caller: Arc::clone(caller), share: share.unwrap_or_default() }
     }
 
-    /// Decides by what this node knows now, and never waits. `tenant` is as the caller names it;
-    /// `None`: the action is about no single tenant.
+    /// Admits or denies an action from this node's current state, without waiting. `tenant` is the
+    /// name in the request, or `None` if the action is not specific to a tenant.
     pub fn admit(
         &self,
         requester: &Requester,
@@ -150,14 +151,15 @@ impl Admission {
         self.access.check(action.method, caller, tenant.as_ref())
     }
 
-    /// Fails in a cluster that has formed beside an older one, where a logout would end nothing.
+    /// Fails if this cluster formed beside an older one, because a logout here would have no
+    /// effect.
     pub fn check_cluster(&self) -> Result<(), Failure> {
         self.node.why_it_is_a_double().map_or(Ok(()), |why| {
             Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, why))
         })
     }
 
-    /// Fails once the node is draining. This is for what needs no caller, such as Redis' `INFO`.
+    /// Fails once the node is draining. Used for commands without a caller, such as Redis' `INFO`.
     pub fn check_not_draining(&self) -> Result<(), Failure> {
         if self.is_draining() {
             Err(failures::shutting_down().leader(failures::leader(&self.node)))
@@ -166,7 +168,7 @@ impl Admission {
         }
     }
 
-    /// From now on new actions are refused. Those that were admitted continue.
+    /// Starts refusing new actions. Admitted actions continue.
     pub fn drain(&self) {
         self.draining.store(true, Ordering::Release);
     }

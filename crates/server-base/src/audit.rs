@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  operator_calls ─┐
-//!  refusals ───────┼─▶ line ─▶ writer, a thread ─▶ files: number, code, file
+//!  refusals ───────┼─▶ line ─▶ writer, a thread ─▶ files: sequence number, MAC, file
 //!  permits ────────┘             └─ once a second: its last line ─▶ cluster
 //! ```
 //!
@@ -55,14 +55,14 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 pub struct Audit {
     writer: Option<AuditWriter>,
     clock: Arc<dyn Clock>,
-    /// If the log can't be written, calls that belong in it are refused.
+    /// Whether audited calls are refused while the log can't be written.
     required: bool,
     node: OnceLock<u64>,
     refusals: Mutex<LineQuota>,
     logouts: Mutex<LineQuota>,
 }
 
-/// The failure of calls that belong in the log while it can't be written.
+/// Returns the failure for audited calls while the log can't be written.
 fn unwritable() -> Failure {
     let words = "the audit log can't be written, and audit_log_required is true: check the disk, \
                  and the node's own log";
@@ -72,21 +72,21 @@ fn unwritable() -> Failure {
 /// A caller in the audit log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Actor {
-    /// The name of its identity. `None`: it is unknown, or access control is off.
+    /// The caller's identity, or `None` if it is unknown or access control is off.
     pub name: Option<Arc<str>>,
-    /// Its address.
+    /// The caller's address.
     pub from: Option<SocketAddr>,
-    /// The trace that its call belongs to.
+    /// The trace that the call belongs to.
     pub trace: Option<Trace>,
 }
 
 impl Audit {
-    /// An audit log that is off.
+    /// Creates a disabled audit log.
     pub fn off(clock: Arc<dyn Clock>) -> Arc<Self> {
         Self::with(None, clock, false)
     }
 
-    /// An audit log that writes to a file. Its key is stored in the data directory.
+    /// Opens the audit log at `file`. Its key is stored in the data directory.
     pub fn open(
         file: &Path,
         data_disk: &dyn Disk,
@@ -99,9 +99,9 @@ impl Audit {
         let key = data_dir.join("AUDIT");
         let log = Log::open(Arc::new(RealDisk), file, data_disk, &key, limits)?;
         let now = Arc::clone(&clock);
-        let own = move |own| {
+        let format_event = move |writer_event| {
             let nobody = Actor::default();
-            let event = match own {
+            let event = match writer_event {
                 WriterEvent::Gap(count) => {
                     let words = "this many lines before this one could not be written";
                     let outcome = Outcome::Failure { reason: "LINES_LOST", words };
@@ -114,7 +114,7 @@ impl Audit {
             };
             line::line(&event, now.wall(), None)
         };
-        let audit = Self::with(Some(AuditWriter::start(log, counted, own)?), clock, required);
+        let audit = Self::with(Some(AuditWriter::start(log, counted, format_event)?), clock, required);
         // This also shows at once whether the log can be written.
         audit.note(&AuditEvent::new(&Actor::default(), "StartNode", Outcome::Success));
         Ok(audit)
@@ -131,17 +131,17 @@ impl Audit {
         self.writer.is_some()
     }
 
-    /// Its file, if it is on.
+    /// Returns the log's path, if the log is enabled.
     pub fn file(&self) -> Option<&Path> {
         self.writer.as_ref().map(|writer| &*writer.file)
     }
 
-    /// The key of its lines, if it is on.
+    /// Returns the log's MAC key, if the log is enabled.
     pub fn key(&self) -> Option<KeyMaterial> {
         self.writer.as_ref().map(AuditWriter::key)
     }
 
-    /// Fails while what belongs in the log must be refused, because it can't be written.
+    /// Fails if the log is required but currently can't be written.
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
         let is_failing = self.required && self.writer.as_ref().is_some_and(AuditWriter::is_failing);
         if is_failing { Err(unwritable()) } else { Ok(()) }
@@ -167,7 +167,7 @@ impl Audit {
         }
     }
 
-    /// The same for the end of a single login. In a flood, equal ones share a line.
+    /// Queues a line for a single logout. Beyond the quota, identical events are aggregated.
     pub(crate) fn note_logout(&self, event: &AuditEvent<'_>) {
         if self.logouts.lock().take(event) {
             self.note(event);
@@ -185,7 +185,7 @@ impl Audit {
         line::line(event, self.clock.wall(), self.node.get().copied())
     }
 
-    /// Writes the lines of what was only counted since the last time.
+    /// Queues the aggregated lines for events beyond the quotas, and resets the quotas.
     fn sum_up(&self) {
         for quota in [&self.refusals, &self.logouts] {
             let spent = std::mem::take(&mut *quota.lock());
@@ -195,7 +195,7 @@ impl Audit {
 
     /// Sends the log's last line to the cluster once a second, for as long as the node runs.
     pub async fn follow(self: Arc<Self>, node: Node) {
-        // Set only here.
+        // No other code sets the cell.
         let _ = self.node.set(node.id());
         if let Some(writer) = &self.writer {
             let known = node.view(|rows, _| chain(rows, writer.chain()));
@@ -206,14 +206,14 @@ impl Audit {
         let mut reported = 0;
         while let Some(writer) = &self.writer {
             sleep(REPORT_EVERY).await;
-            // This tries a failing log again, so that no caller is refused after its repair.
+            // Retries a failing log, so that no caller is refused after the disk has been repaired.
             writer.is_failing();
             self.sum_up();
             reported = self.report_last_line(&node, reported).await;
         }
     }
 
-    /// Writes all that is left when the node stops, and sends the last line to the cluster.
+    /// Flushes pending lines at shutdown, and sends the last line to the cluster.
     pub async fn close(&self, node: &Node) {
         let Some(writer) = &self.writer else { return };
         self.sum_up();

@@ -1,5 +1,5 @@
-//! What calls of every protocol have in common: deadlines, failures, reads of this node's state,
-//! and the relay to the leader.
+//! Call handling shared by all protocols: deadlines, failures, local reads, and relaying to the
+//! leader.
 
 pub mod deadline;
 pub mod descriptors;
@@ -12,5 +12,5 @@ use std::convert::Infallible;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
 
-/// A pending answer.
+/// A future that resolves to an HTTP response.
 pub type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;

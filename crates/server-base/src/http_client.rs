@@ -24,7 +24,7 @@ use tokio::time::timeout;
 pub use secrets::{origin, secrets_of, without_secrets, without_tokens};
 pub use transport::{Transport, read_excerpt};
 
-/// How long a receiver may take to answer.
+/// Timeout for a receiver's response.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for reading a body that is only discarded, so that its connection can be reused.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ pub struct HttpClient {
 
 /// A host that may be called.
 struct AllowedHost {
-    /// One host, or with a leading `*` all hosts below it.
+    /// A host name. A leading `*` matches all subdomains.
     host: String,
     ports: Ports,
 }
@@ -84,7 +84,7 @@ impl AllowedHost {
     }
 }
 
-/// What is wrong with an entry of `receiver_hosts`.
+/// Returns an error message if an entry of `receiver_hosts` is invalid.
 pub fn problem(text: &str) -> Option<String> {
     AllowedHost::parse(text).is_none().then(|| {
         format!(
@@ -94,7 +94,7 @@ pub fn problem(text: &str) -> Option<String> {
     })
 }
 
-/// A receiver's answer.
+/// A receiver's response.
 pub struct HttpResponse {
     pub status: StatusCode,
     /// The beginning of an error response, as text on one line.
@@ -104,8 +104,8 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// Sends a request, and reads the beginning of an error's text. With `reads_success`, it reads
-    /// that of any response. An error names the address, and no secret.
+    /// Sends a request, and reads an excerpt of the body if the status is an error or
+    /// `reads_success_body` is set. Errors name the origin, and contain no secrets.
     pub(crate) async fn fetch(
         transport: &Transport,
         request: Request<Body>,
@@ -158,14 +158,14 @@ pub struct Message {
 }
 
 impl HttpClient {
-    /// Allows calls to these `hosts`. Their certificates come from these `authorities`, or without
-    /// any from those that the system trusts.
+    /// Creates a client that may call `hosts`. It trusts the CAs in the file `authorities`, or the
+    /// system's CAs if the path is empty.
     pub fn new(hosts: &[String], authorities: &Path) -> Self {
         let hosts = hosts.iter().filter_map(|host| AllowedHost::parse(host)).collect();
         Self { hosts, transport: Transport::new(authorities) }
     }
 
-    /// Why an address may not be called; `None` if it may.
+    /// Returns why a URL may not be called, or `None` if it is allowed.
     pub fn refuses(&self, url: &str) -> Option<String> {
         let uri: Option<Uri> = url.parse().ok();
         let uri = uri.filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
@@ -182,7 +182,7 @@ impl HttpClient {
         })
     }
 
-    /// Sends a message, and returns the answer.
+    /// Posts a message, and returns the response.
     pub async fn post(&self, url: &str, message: &Message) -> Result<HttpResponse, String> {
         if let Some(why) = self.refuses(url) {
             return Err(why);
@@ -201,7 +201,7 @@ impl HttpClient {
     }
 }
 
-/// Whether a secret that is sent to this URL could be read on the way.
+/// Whether the URL uses plain HTTP beyond loopback, which exposes secrets in transit.
 pub fn is_open(url: &str) -> bool {
     url.parse()
         .is_ok_and(|uri: Uri| uri.scheme_str() == Some("http") && !proxies::is_loopback(&uri))

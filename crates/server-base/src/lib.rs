@@ -1,5 +1,5 @@
-//! What every protocol of the client port needs: who a caller is, whether it is admitted, and the
-//! node behind it.
+//! Infrastructure shared by all protocols of the client port: authentication, admission control,
+//! and access to the node.
 //!
 //! ```text
 //!  a protocol ─▶ access::Caller ─▶ admission ─▶ Permit ─▶ node (jeton-raft)
@@ -7,38 +7,38 @@
 //!      └─ with operations of the API ─▶ operations::dispatcher
 //! ```
 //!
-//! A protocol gets [`services::Services`], and the dispatcher if it speaks in operations. This
-//! crate serves no request itself, and knows no setting's name. The modules stand in layers: each
-//! uses only those above it in this file.
+//! A protocol gets [`services::Services`], and the dispatcher if it executes API operations. This
+//! crate serves no request itself, and knows no setting's name. The modules are layered: each uses
+//! only those above it in this file.
 
-// Files and calls, whoever needs them.
+// Call handling, file reading and outgoing HTTP.
 pub mod calls;
 pub mod files;
 pub mod http_client;
 
-// What callers use of this node.
+// Resource accounting.
 pub mod resources;
 
-// What is known of connections, traces and logins.
+// The state of connections, logins and traces.
 pub mod connections;
 pub mod logins;
 pub mod traces;
 
-// Everything above, in numbers.
+// Metrics of the layers above.
 pub mod metrics;
 
-// What callers did, and how much they may ask.
+// The audit log and rate limits.
 pub mod audit;
 pub mod limits;
 
-// Who a caller is, and what it may do.
+// Authentication and authorization.
 pub mod access;
 
-// The one decision on each call.
+// Admission control.
 pub mod admission;
 
-// What a protocol gets.
+// The services that each protocol uses.
 pub mod services;
 
-// The operations of the API, from their message to their answer.
+// Execution of API operations, from request to response.
 pub mod operations;

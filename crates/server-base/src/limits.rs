@@ -9,10 +9,10 @@
 //! Each node counts for itself, and only identities and tenants that have limits. From four fifths
 //! of a limit on, the node's log and metrics report it. Revocations are accepted up to twice each
 //! limit, so that callers that must slow down can still log users out. Refusals are sent after
-//! [`REFUSAL_PAUSE`], at most a thousand a second for each share. So callers that retry at once
+//! [`REFUSAL_DELAY`], at most a thousand a second for each share. So callers that retry at once
 //! cost others little.
 //!
-//! Without any limits callers still [take turns](jeton_raft::ReplySink::caller).
+//! Even without limits, callers are [scheduled fairly](jeton_raft::ReplySink::caller).
 
 mod share;
 
@@ -35,15 +35,15 @@ use share::{ReachedLimit, Share};
 /// Shortest time before a refusal is sent.
 pub(crate) const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// A caller as limits and turns identify it.
+/// A caller's id for fair scheduling, and its share of the limits.
 #[derive(Default)]
 pub struct CallerShare {
-    /// The same on all its connections; 0: the node itself.
+    /// Identical on all of the caller's connections. The node itself has the id 0.
     pub(crate) number: u64,
     share: Option<Arc<Share>>,
 }
 
-/// A refusal, and when it is sent.
+/// A refusal, and the time until which it is delayed.
 #[derive(Debug)]
 pub(crate) struct LimitRefusal {
     pub(crate) failure: Failure,
@@ -85,7 +85,7 @@ impl Shares {
         Self { what, own: HashMap::new(), every: None, seen: Mutex::default() }
     }
 
-    /// The share for a name, if it has a limit.
+    /// Returns the share for a name, creating it if needed, or `None` if no limit applies.
     fn of(&self, name: &str) -> Option<Arc<Share>> {
         let limit = self.own.get(name).or(self.every.as_ref())?;
         let mut seen = self.seen.lock();
@@ -133,14 +133,14 @@ impl Limits {
         }
     }
 
-    /// The caller with this name.
+    /// Returns the id and share of the caller with this name.
     pub(crate) fn caller_share(&self, name: &str) -> CallerShare {
         let number = self.numbers.hash_one(name) | 1;
         CallerShare { number, share: self.in_force.load().identities.of(name) }
     }
 
-    /// Counts an operation that arrived on a connection, or refuses it. `None`: nothing has to be
-    /// counted.
+    /// Counts an operation against its caller's and tenant's limits, or refuses it. Returns `None`
+    /// if no limit applies.
     pub(crate) fn enter(
         &self,
         caller_share: &CallerShare,
@@ -180,7 +180,7 @@ impl Limits {
     }
 }
 
-/// Whether an identity may use a connection: it uses it already, or it may use one more.
+/// Counts the connection against the identity's limit, once. Returns `false` beyond that limit.
 fn uses(share: &Share, connection: &Mutex<Vec<Holding>>) -> bool {
     let Some(max) = share.limit.connections else { return true };
     let mut users = connection.lock();

@@ -1,4 +1,4 @@
-//! What a node knows of logins beside the replicated state: their numbers, and their history.
+//! Login counts and history, which each node keeps outside the replicated state.
 
 pub mod counts;
 pub mod history;

@@ -1,7 +1,7 @@
 //! The metrics of a node, and the page that Prometheus scrapes.
 //!
 //! ```text
-//!  answers ──▶ operations ─┐
+//!  results ──▶ operations ─┐
 //!  events  ──▶ tally      ─┼─▶ page ──▶ GET /metrics
 //!  node    ──▶ status     ─┘
 //! ```
@@ -45,8 +45,8 @@ pub(crate) use watching::Watching;
 
 const UNKNOWN_REDIS_USER: (&str, &str) = (
     "redis_user",
-    "a Redis client's user name is no tenant, so its sessions are in the tenant \"default\", where \
-     other tenants' logouts miss them (correct its URL; the node's log has its address)",
+    "a Redis client's user name is not a tenant, so its sessions are in the tenant \"default\", \
+     where other tenants' logouts miss them (correct its URL; the node's log has its address)",
 );
 
 const UNCHECKED_PASSWORD: (&str, &str) = (
@@ -74,7 +74,7 @@ impl HttpResponses {
     }
 }
 
-/// Lines of the audit log.
+/// Counts of written and lost audit lines.
 #[derive(Debug, Default)]
 pub struct AuditLines {
     pub(crate) written: AtomicU64,
@@ -85,7 +85,7 @@ pub struct AuditLines {
 /// The certificate of a port, and whether its files contain a newer one that can't be used.
 pub type Served = (&'static str, Certificate, bool);
 
-/// How the node is protected.
+/// The node's missing protections and served certificates.
 pub struct Protection {
     /// Missing protections: a name for programs, and a description for people.
     pub missing: Vec<(&'static str, &'static str)>,
@@ -105,11 +105,11 @@ pub struct Metrics {
     pub backup_ms: AtomicU64,
     /// When this node last restored a backup as a trial, in Unix milliseconds; 0: never.
     pub backup_trial_ms: AtomicU64,
-    /// What is wrong with the backups that this node makes by itself.
+    /// Current problems with this node's scheduled backups.
     pub backup_troubles: Mutex<Vec<Trouble>>,
     /// The limit of client connections, and what their callers use. Set when the port is served.
     pub limit: OnceLock<Arc<ConnectionLimit>>,
-    /// Set at the start.
+    /// The node's missing protections and certificates. Set at startup.
     pub protection: OnceLock<Protection>,
     pub http: HttpResponses,
     pub audit: Arc<AuditLines>,
@@ -132,14 +132,15 @@ pub struct Metrics {
     pub spans_lost: Arc<AtomicU64>,
     /// Whether a Redis client has sent a password although nothing checks it.
     pub has_unchecked_password: AtomicBool,
-    /// Whether a Redis client has got the default tenant because its user name is no tenant.
+    /// Whether a Redis client fell back to the default tenant because its user name is not a
+    /// tenant.
     pub has_unknown_redis_user: AtomicBool,
     /// The node's settings without secrets. Set at the start.
     pub settings: OnceLock<String>,
 }
 
 impl Metrics {
-    /// Missing protections: a name for programs, and a description for people.
+    /// Returns the label and description of each missing protection.
     pub fn missing_protections(&self) -> Vec<(&'static str, &'static str)> {
         let of_settings = self.protection.get().into_iter().flat_map(|it| &it.missing).copied();
         let is_unchecked = self.has_unchecked_password.load(Ordering::Relaxed);
@@ -150,8 +151,8 @@ impl Metrics {
             .collect()
     }
 
-    /// Reports that a Redis client's user name is no tenant. The name isn't logged, because a URL
-    /// that lacks its colon has the password in that place.
+    /// Warns once that a Redis client's user name is not a tenant. The name isn't logged, because
+    /// it is the password if the URL lacks its colon.
     pub fn note_unknown_redis_user(&self, from: Option<std::net::SocketAddr>) {
         if !self.has_unknown_redis_user.swap(true, Ordering::Relaxed) {
             let (what, words) = UNKNOWN_REDIS_USER;
@@ -182,8 +183,7 @@ impl Metrics {
         }
     }
 
-    /// The page for a node with this status. `names`: the reader may see the names of tenants and
-    /// clients.
+    /// Renders the metrics page. Tenant and client names appear only with `include_names`.
     pub fn page(&self, status: &NodeStatus, names: bool) -> String {
         let mut page = Page::default();
         page.by(&list::BUILD_INFO, [(release::name(), 1)]);

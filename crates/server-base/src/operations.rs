@@ -1,7 +1,7 @@
-//! The operations of the API, such as a rotation, from their message to their answer.
+//! Executes the operations of the API, such as a rotation, from request to response.
 //!
-//! The [`dispatcher`] takes them from every protocol that speaks in operations. Their answers wait
-//! in the caller's [`response_queue`].
+//! The [`dispatcher`] accepts operations from every protocol. Their responses wait in the caller's
+//! [`response_queue`].
 
 pub(crate) mod caep;
 pub mod dispatcher;

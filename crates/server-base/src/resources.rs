@@ -1,4 +1,4 @@
-//! What callers use of this node, such as memory and threads, and how it is shared among them.
+//! Accounts for the node's resources, such as memory and threads, and shares them among callers.
 
 pub mod accounts;
 pub mod memory;

@@ -1,4 +1,4 @@
-//! What a started node offers to every protocol.
+//! The services that a started node provides to every protocol.
 
 pub mod feed;
 
@@ -26,26 +26,26 @@ pub struct Services {
     pub admission: Admission,
     pub access: Arc<Access>,
     pub metrics: Arc<Metrics>,
-    /// What all callers use together.
+    /// The total resource usage of all callers.
     pub account: Arc<Account>,
     pub read_pacer: Arc<ReadPacer>,
     /// The feeds that are watched on this node.
     pub feeds: Arc<Feeds>,
     /// The history of logins, if this node keeps one.
     pub history: Option<Arc<History>>,
-    /// For signatures and status lists.
+    /// Threads for CPU-bound work: signatures and status lists.
     pub threads: Threads,
     /// Turns true when streams must end.
     pub closing: watch::Receiver<bool>,
 }
 
 impl Services {
-    /// Counts operations as outstanding until the result is dropped. A stop waits for them.
+    /// Counts operations as outstanding until the guard is dropped. Shutdown waits for them.
     pub fn begin(&self, operations: usize) -> Holding {
         self.account.take(Resource::Operations, operations)
     }
 
-    /// Number of operations of all connections that wait for an answer.
+    /// Number of operations of all connections that wait for a response.
     pub fn outstanding(&self) -> usize {
         self.account.taken(Resource::Operations)
     }
@@ -55,13 +55,13 @@ impl Services {
         self.account.taken(Resource::Connections)
     }
 
-    /// The feed of a tenant, for its watchers.
+    /// Returns the tenant's revocation feed.
     pub fn feed(&self, tenant: &TenantId) -> Result<Arc<Feed>, Failure> {
         let feed = self.feeds.of(&self.node, tenant, &self.metrics.watching);
         feed.map_err(|error| unreadable(&error))
     }
 
-    /// The node's status, with the problems that only its server knows.
+    /// Returns the node's status, plus the problems that only the server knows.
     pub fn status(&self) -> Status {
         let mut status = self.node.status();
         if self.admission.is_draining() && !status.problems.contains(&Problem::Stopping) {

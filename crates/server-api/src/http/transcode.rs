@@ -25,7 +25,7 @@ pub(super) use self::print::{Garbled, print};
 
 /// Prefix of the API's message names.
 const OWN: &str = "jeton.";
-/// Fields that a message may have: as many as fit into the parser's set of seen fields.
+/// Maximum number of fields in a message: the width of the parser's bit set of seen fields.
 const FIELDS_MAX: usize = 128;
 
 /// All messages of the API.
@@ -38,12 +38,12 @@ struct Tables {
     json_names: HashMap<String, String>,
 }
 
-/// The description of a message for both directions.
+/// The schema of a message, used for both parsing and printing.
 pub(super) struct Shape {
     name: String,
-    /// By number, ascending.
+    /// Sorted by field number.
     fields: Vec<Field>,
-    /// Indexes into `fields`, by both names.
+    /// Indexes into `fields`, by JSON name and by protobuf name.
     by_name: HashMap<String, usize>,
 }
 
@@ -54,7 +54,7 @@ struct Field {
     repeated: bool,
     /// Whether the field may be absent. Other fields are printed even if they are 0 or empty.
     presence: bool,
-    /// The oneof to which it belongs. Only one of its fields may be present.
+    /// Index of the field's oneof. Only one field of a oneof may be present.
     oneof: Option<usize>,
     kind: Kind,
 }
@@ -68,7 +68,7 @@ enum Kind {
     Text,
     Bytes,
     Enum(Enum),
-    /// Index into [`Tables::shapes`].
+    /// Index into [`Tables::schemas`].
     Message(usize),
     /// `map<string, string>`, the only kind of map in the API.
     Texts,
@@ -80,7 +80,7 @@ struct Enum {
     numbers: HashMap<String, i32>,
 }
 
-/// The shape of a message, by its full name.
+/// Returns the schema of the message with this full name.
 ///
 /// # Panics
 /// If the API has no such message.
@@ -120,7 +120,7 @@ impl Shape {
         }
     }
 
-    /// The field with this number. A message of a newer version may contain unknown numbers.
+    /// Returns the index of the field with this number. Newer versions may send unknown numbers.
     fn field(&self, number: u32) -> Option<usize> {
         self.fields.binary_search_by_key(&number, |field| field.number).ok()
     }
@@ -130,7 +130,7 @@ impl Shape {
         &self.name
     }
 
-    /// The number of the field `name`, if this shape has one and `sent` lacks it.
+    /// Returns the number of the field `name`, if the schema has that field and `parsed` omits it.
     pub(super) fn lacks(&self, sent: &Parsed, name: &str) -> Option<u32> {
         let place = self.by_name.get(name).filter(|at| !sent.has(**at));
         place.map(|at| self.fields[*at].number)
@@ -139,24 +139,24 @@ impl Shape {
 
 impl Field {
     fn new(field: &FieldDescriptor, places: &HashMap<String, usize>) -> Self {
-        use prost_reflect::Kind as Of;
+        use prost_reflect::Kind as ProtoKind;
         let oneof = field.containing_oneof();
         let oneofs = field.parent_message().oneofs().collect::<Vec<_>>();
         let kind = match field.kind() {
-            Of::Message(entry) if entry.is_map_entry() => {
+            ProtoKind::Message(entry) if entry.is_map_entry() => {
                 let value = entry.map_entry_value_field().kind();
-                assert!(value == Of::String, "{}: no map of texts", field.full_name());
+                assert!(value == ProtoKind::String, "{}: not a string map", field.full_name());
                 Kind::Texts
             }
-            Of::Message(message) => Kind::Message(places[message.full_name()]),
-            Of::Enum(values) => Kind::Enum(Enum::new(&values)),
-            Of::Bool => Kind::Bool,
-            Of::Int32 => Kind::Int32,
-            Of::Uint32 => Kind::Uint32,
-            Of::Uint64 => Kind::Uint64,
-            Of::Sint64 => Kind::Sint64,
-            Of::String => Kind::Text,
-            Of::Bytes => Kind::Bytes,
+            ProtoKind::Message(message) => Kind::Message(places[message.full_name()]),
+            ProtoKind::Enum(values) => Kind::Enum(Enum::new(&values)),
+            ProtoKind::Bool => Kind::Bool,
+            ProtoKind::Int32 => Kind::Int32,
+            ProtoKind::Uint32 => Kind::Uint32,
+            ProtoKind::Uint64 => Kind::Uint64,
+            ProtoKind::Sint64 => Kind::Sint64,
+            ProtoKind::String => Kind::Text,
+            ProtoKind::Bytes => Kind::Bytes,
             other => panic!("{}: {other:?} is not known here", field.full_name()),
         };
         Self {

@@ -15,22 +15,22 @@ use tonic::Code;
 
 use crate::calls::failures::unreadable;
 
-/// What a caller presents to prove its identity.
+/// The certificate and API key that a caller presents.
 pub(crate) struct Proof<'c> {
     pub(crate) certificate: Option<&'c Certificate>,
     pub(crate) key: Option<KeyHash>,
-    /// A key was presented that proves nothing, since it came without TLS.
+    /// Whether the caller sent a key without TLS. Such a key is not accepted.
     pub(crate) open_key: bool,
 }
 
 /// The identity that the leader returned for a caller; `None`: the leader doesn't know it.
 pub(super) type LeaderAnswer = Option<CallerIdentity>;
 
-/// An identity.
+/// The name and grants of an authenticated caller.
 #[derive(Debug, Clone)]
 pub struct CallerIdentity {
     pub name: Arc<str>,
-    /// Its permissions.
+    /// The roles granted to the caller.
     pub grants: Arc<[Grant]>,
 }
 
@@ -57,7 +57,7 @@ impl Directory {
     }
 
     pub(super) fn open(&self, node: Node) {
-        // Set only here.
+        // No other code sets the cell.
         let _ = self.node.set(node);
     }
 
@@ -99,13 +99,13 @@ impl Directory {
         Ok(seen)
     }
 
-    /// The presented certificate, unless it has expired.
+    /// Returns the presented certificate, unless it has expired.
     pub(super) fn valid<'c>(&self, proof: &Proof<'c>) -> Option<&'c Certificate> {
         proof.certificate.filter(|it| it.ends_at > self.clock.wall().0 / 1_000)
     }
 
-    /// The identity for a proof. The certificate is looked up first. If the leader was asked, its
-    /// answer replaces this node's copy.
+    /// Looks up an identity by certificate first, then by key. A response from the leader takes
+    /// precedence over this node's cache.
     pub(super) fn find(
         &self,
         proof: &Proof<'_>,
@@ -144,7 +144,7 @@ impl Directory {
     }
 }
 
-/// The failure for an unknown caller. It names what was presented.
+/// Builds the failure for an unknown caller, explaining why its credentials were refused.
 fn unknown(proof: &Proof<'_>, certificate: Option<&Certificate>, ended: bool) -> Failure {
     let shown = if proof.open_key {
         "the API key was sent over the network without TLS: others may have read it, so create a \

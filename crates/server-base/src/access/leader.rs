@@ -1,6 +1,5 @@
-//! Asks the leader for the identity of a caller. A node that can't keep up does so, since its own
-//! rows are old. It sends the caller's proof as an `Identity`, and checks the returned permissions
-//! itself.
+//! Lets a lagging node, whose rows are stale, look up a caller's identity at the leader. The node
+//! sends the caller's credentials as an `Identity`, and checks the returned permissions itself.
 
 use std::time::Duration;
 
@@ -20,10 +19,10 @@ use super::Access;
 use super::directory::{CallerIdentity, LeaderAnswer, Proof};
 use crate::calls::relay;
 
-/// How long the leader may take. After that this node uses its own rows.
+/// Timeout for the leader's response, after which this node falls back to its own rows.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Asks the leader for the identity of a caller. `None`: the leader gave no usable answer.
+/// Requests a caller's identity from the leader. Returns `None` without a usable response.
 pub(super) async fn ask(node: &Node, proof: &Proof<'_>) -> Option<LeaderAnswer> {
     let key =
         |hash: KeyHash| ApiKey { sha256: Bytes::copy_from_slice(&hash.0), ..Default::default() };
@@ -33,7 +32,7 @@ pub(super) async fn ask(node: &Node, proof: &Proof<'_>) -> Option<LeaderAnswer> 
         keys: proof.key.map(key).into_iter().collect(),
         ..Default::default()
     };
-    // Not the call's deadline: its caller chooses that, and could end the question by it.
+    // Ignore the call's deadline: the caller could choose a short one to abort the lookup.
     let until = Instant::now() + PATIENCE;
     match relay::ask(node, WhoAmIRequest::PATH, &shown.encode_to_vec(), until).await? {
         Ok(known) => {
@@ -47,7 +46,7 @@ pub(super) async fn ask(node: &Node, proof: &Proof<'_>) -> Option<LeaderAnswer> 
     }
 }
 
-/// The leader's side: returns the identity for a proof that was presented to another node.
+/// Runs on the leader, and returns the identity for credentials presented to another node.
 pub async fn answer(access: &Access, shown: Bytes, until: Instant) -> Result<Bytes, Failure> {
     let shown: Identity = decode_message(shown)?;
     // URIs contain colons, DNS names don't.
@@ -66,7 +65,7 @@ pub async fn answer(access: &Access, shown: Bytes, until: Instant) -> Result<Byt
     Ok(response(access.find(&proof, until).await?).encode_to_vec().into())
 }
 
-/// An identity as the response of `WhoAmI`.
+/// Converts an identity into a `WhoAmI` response.
 pub fn response(known: Option<CallerIdentity>) -> WhoAmIResponse {
     known.map_or_else(WhoAmIResponse::default, |known| WhoAmIResponse {
         name: known.name.to_string(),

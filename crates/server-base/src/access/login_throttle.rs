@@ -1,5 +1,5 @@
-//! Delays the answers to wrong secrets and keys. After the first few from one address, each answer
-//! is sent a tenth of a second after the one before it, at most five seconds late.
+//! Delays the responses to wrong secrets and keys. After the first few failures from one address,
+//! responses are spaced 100 ms apart, with a delay of at most five seconds.
 //!
 //! Correct secrets are never delayed, even from the same address. They have at least 128 random
 //! bits, so they can't be guessed. The delay only limits noise and work.
@@ -14,26 +14,26 @@ use tokio::time::{Instant, sleep_until};
 use crate::connections::limit::network;
 use crate::resources::accounts::{make_room, refuse_at};
 
-/// Wrong secrets that are answered without a delay.
+/// Number of failed attempts before responses are delayed.
 const FREE: u32 = 10;
-/// Time between two answers beyond them.
+/// Interval between delayed responses.
 const PAUSE: Duration = Duration::from_millis(100);
-/// After this time without a wrong secret, an address starts anew.
+/// An address's count is reset after this long without a failed attempt.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 
-/// The wrong secrets that each address has sent lately.
+/// Tracks the recent failed attempts of each address.
 #[derive(Default)]
 pub(crate) struct LoginThrottle(Mutex<HashMap<IpAddr, Wrong>>);
 
 struct Wrong {
     count: u32,
-    /// When the last wrong secret is answered.
+    /// When the response to the latest failed attempt is due.
     last: Instant,
 }
 
 impl LoginThrottle {
-    /// Waits until the answer to a wrong secret may be sent. The caller's deadline doesn't count: a
-    /// short one would end the delay.
+    /// Waits until the response to a wrong secret may be sent. Ignores the caller's deadline,
+    /// because a short one would bypass the delay.
     pub(crate) async fn wrong(&self, from: Option<SocketAddr>) {
         let Some(from) = from else { return };
         sleep_until(self.next(from.ip(), Instant::now())).await;

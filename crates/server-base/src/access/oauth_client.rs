@@ -1,4 +1,4 @@
-//! OAuth clients as callers. The endpoint that authenticates one says which rights it has.
+//! OAuth clients as callers. The endpoint that authenticates a client determines its rights.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ pub enum ClientRight {
     Introspect,
     /// Read and poll its streams of Shared Signals.
     ReadStreams,
-    /// Create, change and delete them.
+    /// Create, change and delete the client's streams.
     ManageStreams,
 }
 
-/// An OAuth client that has proved who it is.
+/// An authenticated OAuth client and its rights.
 #[derive(Clone)]
 pub struct AuthenticatedClient {
     /// `tenant/client`, as limits and the audit log name it.

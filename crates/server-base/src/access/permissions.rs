@@ -10,7 +10,7 @@ use jeton_core::ids::TenantId;
 /// Permission that a call needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Permission {
-    /// No identity.
+    /// No identity is required.
     Nobody,
     /// Any known identity.
     Anyone,
@@ -25,7 +25,7 @@ use Role::{Auditor, AuthServer, Backup, Operator, ResourceServer, Support};
 
 /// All methods for a tenant's tokens, sessions, records and locks.
 const AUTH: Permission = InTenant(&[AuthServer]);
-/// Listings and counts. They leave out what callers keep secret here.
+/// Listings and counts, which omit the secrets that callers store.
 const LIST: Permission = InTenant(&[AuthServer, Auditor]);
 /// Finds users and their logins.
 const FIND: Permission = InTenant(&[AuthServer, Auditor, Support]);
@@ -37,7 +37,7 @@ pub(super) const CHECK: Permission = InTenant(&[AuthServer, ResourceServer]);
 const SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
 const OPERATE: Permission = Everywhere(&[Operator]);
 
-/// What `RevokeWhere` needs if it names no subject.
+/// Pseudo-method that is checked when a `RevokeWhere` request names no subject.
 pub const REVOKE_WITHOUT_SUBJECT: &str =
     "/jeton.v1.RevocationService/RevokeWhere without a subject";
 
@@ -111,7 +111,7 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.admin.v1.BrowseService/ListEvents", FIND),
     ("/jeton.admin.v1.BrowseService/GetTimeline", FIND),
     ("/jeton.admin.v1.BrowseService/ListLocks", AUTH),
-    // Clients read the members' addresses there.
+    // Clients use this method to discover the members' addresses.
     ("/jeton.admin.v1.ClusterService/GetStatus", Anyone),
     ("/jeton.admin.v1.ClusterService/InitCluster", OPERATE),
     ("/jeton.admin.v1.ClusterService/AddMember", OPERATE),
@@ -138,7 +138,7 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.admin.v1.SignalService/ListStreams", SETTINGS),
     ("/jeton.admin.v1.AuditService/ReadAuditLog", Everywhere(&[Auditor, Operator])),
     ("/jeton.admin.v1.AuditService/CheckAuditLines", Everywhere(&[Auditor, Operator])),
-    // Load balancers and orchestrators present no proof.
+    // Load balancers and orchestrators present no credentials.
     ("/grpc.health.v1.Health/Check", Nobody),
     ("/grpc.health.v1.Health/Watch", Nobody),
     // Served over HTTP only. OAuth's paths and probes are answered before this check.
@@ -153,13 +153,13 @@ const METHODS: &[(&str, Permission)] = &[
 static BY_PATH: LazyLock<HashMap<&str, Permission>> =
     LazyLock::new(|| METHODS.iter().copied().collect());
 
-/// What a method needs; `None`: there is no such method.
+/// Returns the permission that a method requires, or `None` for an unknown method.
 pub(super) fn of(path: &str) -> Option<Permission> {
     BY_PATH.get(path).copied()
 }
 
 impl Permission {
-    /// Whether an identity with these grants may call, in this tenant if it is already known.
+    /// Whether the grants satisfy this permission in `tenant`, or in any tenant if none is given.
     pub(super) fn met_by(self, grants: &[Grant], tenant: Option<&TenantId>) -> bool {
         let here = |grant: &Grant| match (&grant.tenant, tenant) {
             (Some(granted), Some(asked)) => granted == asked,
@@ -174,7 +174,7 @@ impl Permission {
         }
     }
 
-    /// The permission in words, for error messages.
+    /// Describes the permission for error messages.
     pub(super) fn in_words(self) -> String {
         let (roles, place) = match self {
             Nobody | Anyone => return "nothing".to_owned(),

@@ -1,4 +1,4 @@
-//! What a caller wants to do, as far as its admission depends on it.
+//! The properties of a request that admission control depends on.
 
 use jeton_core::command::Operation as CoreOperation;
 use jeton_wire::decode::CheckedRequest;
@@ -8,7 +8,7 @@ use jeton_wire::pb::v1::{TransactOperation, transact_operation};
 
 use crate::access::{self, Caller, ClientRight};
 
-/// Methods that a draining node still answers: they show that it drains.
+/// Methods that a draining node still serves, so that operators can observe the drain.
 const SERVED_WHILE_DRAINING: [&str; 6] = [
     "/jeton.admin.v1.ClusterService/GetStatus",
     "/jeton.admin.v1.ClusterService/GetDiagnostics",
@@ -21,17 +21,17 @@ const SERVED_WHILE_DRAINING: [&str; 6] = [
 /// How an action counts towards the limits of its caller and its tenant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Counting {
-    /// It is an operator's call, a stream, or its operations count one by one.
+    /// Not counted: operators' calls, streams, and calls whose operations count individually.
     Never,
     Always,
-    /// It is accepted up to twice each limit.
+    /// Counted, but accepted up to twice each limit.
     AsRevocation,
 }
 
-/// What a caller wants to do.
+/// Describes a request for admission: its permission, limits and auditing.
 #[derive(Debug, Clone, Copy)]
 pub struct Action {
-    /// Its row in the table of permissions.
+    /// The key into the permission table.
     pub(super) method: &'static str,
     pub(super) client_needs: Option<ClientRight>,
     pub(super) counting: Counting,
@@ -40,7 +40,7 @@ pub struct Action {
 }
 
 impl Action {
-    /// A call of this method that limits don't count, and whose permit logs nothing.
+    /// Creates an action for a method call, exempt from limits and without an audit entry.
     pub fn method(method: &'static str) -> Self {
         let is_served_while_draining = SERVED_WHILE_DRAINING.contains(&method);
         let client_needs = None;
@@ -49,7 +49,7 @@ impl Action {
         Self { method, client_needs, counting, audited_as, is_served_while_draining }
     }
 
-    /// An operation of this caller. It is logged if it ends logins, or undoes a suspension.
+    /// Creates the action for an operation. It is audited if it ends logins or lifts a suspension.
     pub(crate) fn operation(request: &Request, caller: &Caller) -> Self {
         let kind = Kind::of(request);
         let revokes = matches!(
@@ -66,7 +66,7 @@ impl Action {
         let is_audited = match request {
             Request::Resume(_) => true,
             Request::Transact(it) => it.then.iter().chain(&it.otherwise).any(ends_login),
-            // That is how OAuth's endpoint revokes a reference access token.
+            // OAuth's endpoint revokes a reference access token by deleting its record.
             Request::DeleteRecord(_) => caller.revokes,
             _ => revokes,
         };
@@ -82,22 +82,22 @@ impl Action {
         }
     }
 
-    /// Whether it concerns the nodes themselves, and none of their data.
+    /// Whether the action concerns the nodes themselves rather than stored data.
     pub(super) fn is_about_nodes(self) -> bool {
         self.method.starts_with("/jeton.admin.v1.ClusterService/") || self.is_served_while_draining
     }
 
-    /// The same action, counted in this way.
+    /// Sets how the action counts towards limits.
     pub fn counted(self, counting: Counting) -> Self {
         Self { counting, ..self }
     }
 
-    /// The same action, which the audit log lists under this name, if there is one.
+    /// Sets the action's name in the audit log. `None` disables auditing.
     pub fn audited_as(self, name: Option<&'static str>) -> Self {
         Self { audited_as: name, ..self }
     }
 
-    /// The same action, for which an OAuth client needs this right.
+    /// Sets the right that an OAuth client needs for the action.
     pub fn for_clients_with(self, right: ClientRight) -> Self {
         Self { client_needs: Some(right), ..self }
     }

@@ -17,8 +17,8 @@ use crate::calls::failures::{self, nothing};
 use crate::limits::CountedOperation;
 use crate::traces::context::Trace;
 
-/// Actions that are as frequent as logouts. In a flood they share lines of the audit log, so that
-/// no caller can make it lose others.
+/// Actions that are as frequent as logouts. Under load their audit lines are aggregated, so that a
+/// caller can't crowd out other lines.
 const FREQUENT: [&str; 6] =
     ["RevokeFamily", "RevokeToken", "RevokeAccessToken", "EndSession", "DeleteRecord", "Transact"];
 
@@ -26,7 +26,7 @@ const FREQUENT: [&str; 6] =
 /// belongs in the audit log, each command that it proposes gets a line.
 #[derive(Clone)]
 pub struct Permit {
-    /// The number by which its caller takes turns.
+    /// The caller's id for fair scheduling.
     caller: u64,
     _counted: Option<Arc<CountedOperation>>,
     entry: Option<Arc<AuditEntry>>,
@@ -41,7 +41,7 @@ impl Permit {
         Self { caller, _counted: counted, entry: entry.map(Arc::new) }
     }
 
-    /// For what the node does by itself and for no caller, such as noting that a push has arrived.
+    /// Creates a permit for the node's own commands, such as recording that a push was delivered.
     pub fn of_node() -> Self {
         Self::new(0, None, None)
     }
@@ -51,14 +51,14 @@ impl Permit {
         self.entry.is_some()
     }
 
-    /// Sets what the audit log shows of the request.
+    /// Sets the request that the audit line contains.
     pub fn describe(&self, request: Value) {
         if let Some(entry) = &self.entry {
             entry.details.lock().request = Some(request);
         }
     }
 
-    /// The same for an operation, which may name a trace of its own.
+    /// Sets the audit line's request and trace from an operation.
     pub(crate) fn describe_operation(&self, request: &Request, traceparent: &str) {
         let Some(entry) = &self.entry else { return };
         let mut request = request.clone();
@@ -68,11 +68,12 @@ impl Permit {
             it.otherwise.retain(ends_login);
         }
         let mut details = entry.details.lock();
-        (details.request, details.trace) = (audit::operation(request), Trace::parse(traceparent));
+        details.request = audit::operation(request);
+        details.trace = Trace::parse(traceparent);
     }
 
-    /// Submits a command. Its sink must pass the reply to [`Permit::note_reply`], or the audit log
-    /// calls the outcome unknown.
+    /// Submits a command. Its sink must pass the reply to [`Permit::record_reply`], or the audit
+    /// log records an unknown outcome.
     pub(crate) fn submit(&self, node: &Node, submission: Submission) {
         if let Some(entry) = &self.entry {
             entry.details.lock().result = Some(ProposalResult::Unknown);
@@ -81,7 +82,7 @@ impl Permit {
         node.submit(command, received, deadline, tag, sink);
     }
 
-    /// Submits a command of the node itself, whose reply nobody waits for.
+    /// Submits an internal command, and discards its reply.
     pub fn submit_and_forget(&self, node: &Node, command: Command, deadline: Instant) {
         let (sink, _) = ReplyWaiter::new(self.caller);
         node.submit_own(command, deadline, sink);
@@ -93,14 +94,14 @@ impl Permit {
         let mut details = entry.details.lock();
         details.position = replied.as_ref().ok().map(|reply| reply.position.0);
         details.result = match replied.as_ref().map(|reply| &reply.outcome) {
-            // Nothing has ended. Anyone who knows a public client's id could cause such lines.
+            // Nothing was revoked. Anyone who knows a public client's id could cause such lines.
             Ok(Ok(Done::NothingToRevoke)) => None,
             Ok(Ok(Done::KeysRan(ran))) if ran.answers.is_none() => None,
             Ok(Ok(_)) => Some(ProposalResult::Done),
             Ok(Err(refused)) => Some(ProposalResult::Failed(refusal::failure(refused.clone()))),
             Err(error) => Some(ProposalResult::Failed(failures::of_proposal(error, None))),
         };
-        // Callers try these again and again. Only their last attempt gets a line.
+        // Callers retry after these errors, so only the last attempt is logged.
         if !matches!(
             replied,
             Err(ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. })
@@ -109,7 +110,7 @@ impl Permit {
         }
     }
 
-    /// Proposes a command whose request arrived at `received`, and waits for its reply.
+    /// Proposes a command whose request arrived at `received_at`, and waits for its reply.
     pub async fn propose_since(
         &self,
         node: &Node,
@@ -144,13 +145,14 @@ impl Permit {
     ) -> Result<Done, Failure> {
         command.operation.check()?;
         self.propose(node, command, until).await?.outcome.map_err(|refused| match refused {
-            // The usual message is about tokens.
+            // The default message is about tokens.
             Refusal::NotFound => nothing("this name does not exist: nothing was changed"),
             refused => refusal::failure(refused),
         })
     }
 
-    /// The same for an operation without a tenant and a request id.
+    /// Checks and proposes an operation that has no tenant or request id. A refusal becomes a
+    /// failure.
     pub async fn execute_operation(
         &self,
         node: &Node,
@@ -160,7 +162,7 @@ impl Permit {
         self.execute(node, Command { tenant: None, request: None, operation }, until).await
     }
 
-    /// Changes something that has versions, and returns its new version.
+    /// Updates an identity, OAuth client, issuer or stream, and returns its new version.
     pub async fn change(
         &self,
         node: &Node,
@@ -177,18 +179,18 @@ impl Permit {
     }
 }
 
-/// A command, and where its reply goes.
+/// A command with its deadline and the sink for its reply.
 pub struct Submission {
     pub(crate) command: Command,
-    /// When its request arrived.
+    /// When the request arrived.
     pub(crate) received: Instant,
     pub(crate) deadline: Instant,
-    /// What the sink gets with the reply.
+    /// Passed to the sink with the reply, to identify the command.
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
 }
 
-/// A line of the audit log. If no reply has come when this is dropped, it is written then.
+/// A pending audit line. It is written when the reply arrives, or else on drop.
 pub(super) struct AuditEntry {
     audit: Arc<Audit>,
     actor: Actor,

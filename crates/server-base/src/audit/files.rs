@@ -1,8 +1,8 @@
-//! The audit log's files: lines with numbers and codes. `docs/reference/audit.md` has the format.
+//! The audit log's files, whose lines form a MAC chain. `docs/reference/audit.md` has the format.
 //!
 //! ```text
 //!  {"@timestamp":…,"event.sequence":8,"jeton.chain":…,"jeton.after":code of 7,"jeton.code":…}
-//!  └──────────────── what the code is made of ──────────────────────────────┘
+//!  └──────────────── bytes covered by the MAC ──────────────────────────────┘
 //! ```
 //!
 //! A full file is renamed to the next free number, `audit.jsonl.000001`, and a new one is begun.
@@ -22,8 +22,8 @@
 //! If the number of files is limited, the oldest one beyond the limit is removed. A line reports
 //! that before: a crash in between leaves a file that is removed after the next batch of lines.
 //!
-//! Numbers continue after the last genuine line, and after the last one that the cluster knows. So
-//! no number is used twice, whatever was cut off the file.
+//! Sequence numbers continue after the last authentic line, and after the last line that the
+//! cluster knows. So no number is reused, even if the file was truncated.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,10 +40,10 @@ use tracing::warn;
 
 use super::sealed;
 
-/// Digits in the number of a full file.
+/// Number of digits in the suffix of a rotated file.
 const NUMBER_DIGITS: usize = 6;
 
-/// The last line.
+/// The sequence number and MAC of the log's last line, with the log's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) key: KeyMaterial,
@@ -51,27 +51,27 @@ pub(super) struct Head {
     pub(super) code: Mac,
 }
 
-/// How much of the log is kept.
+/// Rotation, retention and encryption settings of the audit log.
 #[derive(Debug, Clone, Copy)]
 pub struct FileLimits {
-    /// A file of this length is full.
+    /// Size at which a file is rotated.
     pub file_bytes: u64,
-    /// Number of full files that are kept; 0: all.
+    /// Number of rotated files to retain, or 0 to retain all.
     pub files: usize,
     /// Whether lines are encrypted: see [`super::sealed`].
     pub encrypt: bool,
 }
 
-/// The open files of the audit log, and the end of its chain of codes.
+/// The files of the audit log, and the head of its MAC chain.
 pub(super) struct Log {
     disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
     limits: FileLimits,
-    /// There may be a file too many. Checked at the start, and whenever a file is full.
+    /// Whether the retention limit may be exceeded. Set at startup and after each rotation.
     untidy: bool,
-    /// The full file could not be renamed, and that was logged.
+    /// Whether the last rotation failed, so that the warning is logged only once.
     overfull: bool,
-    /// Where the last batch ended; `None`: unknown.
+    /// The file offset after the last batch, if known.
     end: Option<u64>,
     /// The last line; its number is 0 before the first.
     head: Head,
@@ -121,12 +121,12 @@ impl Log {
         let path = path.to_owned();
         let mut log =
             Self { disk, path, limits, untidy: true, overfull: false, end: None, head, chain };
-        // A file that can't be written fails the start.
+        // Fail at startup if the file can't be written.
         log.file()?;
         Ok(log)
     }
 
-    /// The last line.
+    /// Returns the head of the MAC chain.
     pub(super) fn head(&self) -> &Head {
         &self.head
     }
@@ -140,15 +140,16 @@ impl Log {
                 known = sequence,
                 "lines are missing at the end of the audit log"
             );
-            (self.head.sequence, self.head.code) = (sequence, code);
+            self.head.sequence = sequence;
+            self.head.code = code;
         }
     }
 
-    /// Writes lines durably. If that fails, none of them counts as written.
+    /// Appends lines and fsyncs them. On an error, none of them counts as written.
     pub(super) fn append(&mut self, lines: &[String]) -> io::Result<()> {
         let (mut file, mut at) = self.file()?;
         if self.head.sequence == 0 && at > 0 {
-            // The file of another node is no part of this log.
+            // The existing file belongs to another node's chain.
             self.put_aside()?;
             (file, at) = self.file()?;
         }
@@ -172,14 +173,15 @@ impl Log {
         }
         self.end = Some(at);
         if let Err(error) = file.write_at(text.as_bytes(), at).and_then(|()| file.sync()) {
-            // Cuts off everything that was written. If that fails now, the next attempt does it.
+            // Truncate the partial write. If that fails too, the next append truncates it.
             let _ = file.set_len(at);
             return Err(error);
         }
         let end = at + text.len() as u64;
-        (self.end, self.head) = (Some(end), head);
+        self.end = Some(end);
+        self.head = head;
         if end >= self.limits.file_bytes {
-            // The lines are written in any case. The next ones try it again.
+            // The lines are durable even if rotation fails. The next append retries the rotation.
             let failed = self.put_aside().err();
             if let Some(error) = failed.as_ref().filter(|_| !self.overfull) {
                 warn!(%error, "the full audit file can't be renamed: it keeps growing");
@@ -189,9 +191,9 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the oldest file if it is one too many, and the number of the last line that is lost
-    /// with it. Only full files with lines of this log count, and only lines before the next such
-    /// file are lost. So files of other programs never cause the removal of lines.
+    /// Returns the oldest file beyond the retention limit, and the last sequence number that its
+    /// removal loses. Only full files with lines of this log count, and only lines before the next
+    /// such file are lost. So files of other programs never cause the removal of lines.
     pub(super) fn outdated(&mut self) -> io::Result<Option<(PathBuf, u64)>> {
         if !self.untidy || self.limits.files == 0 {
             return Ok(None);
@@ -220,7 +222,7 @@ impl Log {
         self.disk.remove(file).inspect_err(|_| self.untidy = false)
     }
 
-    /// The current file, and where its next line goes.
+    /// Opens the current file, and returns it with the offset for the next line.
     fn file(&mut self) -> io::Result<(Arc<dyn DiskFile>, u64)> {
         let file = match self.disk.open(&self.path) {
             // Readable for other users, since a log shipper may run as one.
@@ -257,22 +259,23 @@ impl Log {
         if let Some(dir) = self.path.parent() {
             self.disk.sync_dir(dir)?;
         }
-        (self.end, self.untidy) = (None, true);
+        self.end = None;
+        self.untidy = true;
         Ok(())
     }
 }
 
-/// The last line of a file that was written with this key.
+/// Returns the last line whose MAC verifies with `key`.
 fn last_genuine(bytes: &[u8], key: &KeyMaterial) -> Option<Head> {
     bytes.rsplit(|byte| *byte == b'\n').find_map(|line| genuine(line, key))
 }
 
-/// The first line of a file that was written with this key.
+/// Returns the first line whose MAC verifies with `key`.
 fn first_genuine(bytes: &[u8], key: &KeyMaterial) -> Option<Head> {
     bytes.split(|byte| *byte == b'\n').find_map(|line| genuine(line, key))
 }
 
-/// Parses a line; `None` if it wasn't written with this key.
+/// Parses a line. Returns `None` unless its MAC verifies with `key`.
 fn genuine(line: &[u8], key: &KeyMaterial) -> Option<Head> {
     const CODE: &str = ",\"jeton.code\":\"";
     let opened = sealed::open(line, key);
@@ -294,7 +297,7 @@ fn key(disk: &dyn Disk, file: &Path) -> io::Result<Option<KeyMaterial>> {
     Ok(hex::decode_array(text.trim()).map(KeyMaterial))
 }
 
-/// All files of a log, the oldest first.
+/// Lists the log's files, oldest first.
 pub fn files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files: Vec<_> = asides(disk, path)?.into_iter().map(|(_, file)| file).collect();
     if disk.exists(path)? {
@@ -303,7 +306,7 @@ pub fn files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The full files, by their numbers.
+/// Lists the rotated files, sorted by number.
 fn asides(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -345,7 +348,7 @@ mod tests {
         format!("{{\"event.action\":\"{name}\"")
     }
 
-    /// Numbers and names of all genuine lines. Each must contain the code of the one before it.
+    /// Returns the number and action of each authentic line, and asserts that the MACs are chained.
     fn lines(disk: &MemDisk, key: &KeyMaterial) -> Vec<(u64, String)> {
         let mut before: Option<(u64, String)> = None;
         let mut found = Vec::new();

@@ -12,19 +12,19 @@ const TEXT_BYTES_MAX: usize = 1_024;
 /// Longest request that is logged, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 * 1_024;
 
-/// What refresh tokens, API keys and the secrets of OAuth clients begin with.
+/// Prefixes of refresh tokens, API keys and OAuth client secrets.
 const SECRET_PREFIXES: [&str; 3] = ["jrt_", "jkey_", "jsec_"];
-/// Fewer bytes behind such a prefix are a name.
+/// Minimum length of a secret after its prefix. Shorter strings are treated as names.
 const SECRET_BYTES_MIN: usize = 32;
 
 /// How an action ended.
 #[derive(Debug, Clone, Copy)]
 pub enum Outcome<'a> {
-    /// It was done.
+    /// The action took effect.
     Success,
-    /// It was not done.
+    /// The action had no effect.
     Failure { reason: &'a str, words: &'a str },
-    /// It may have been done or not.
+    /// The action may or may not have taken effect.
     Unknown,
 }
 
@@ -38,9 +38,9 @@ pub struct AuditEvent<'a> {
     pub tenant: Option<&'a str>,
     /// The request, without fields that must not be logged.
     pub request: Option<&'a Value>,
-    /// Its position in the replicated log.
+    /// The action's position in the replicated log.
     pub position: Option<u64>,
-    /// The number of equal actions that this line stands for.
+    /// The number of identical actions aggregated into this line.
     pub count: u64,
     /// The action is about to begin: another line reports its outcome.
     pub begins: bool,
@@ -61,7 +61,7 @@ impl<'a> AuditEvent<'a> {
     }
 }
 
-/// The line without its end: number and code follow it.
+/// Formats an event as an unclosed JSON object. The writer appends the sequence number and MAC.
 pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> String {
     let mut fields = Map::new();
     let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
@@ -142,7 +142,7 @@ pub(super) fn without_secrets(mut text: String) -> String {
     text
 }
 
-/// RFC 3339, in UTC.
+/// Formats a time as RFC 3339, in UTC.
 fn date_time(at: UnixMs) -> String {
     let at = i64::try_from(at.0).ok().and_then(DateTime::from_timestamp_millis);
     at.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)

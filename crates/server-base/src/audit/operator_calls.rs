@@ -1,5 +1,5 @@
-//! Calls of operators: each gets a line with its request and its outcome, which is on disk before
-//! the call is answered.
+//! Audits operators' calls. Each call gets a line with its request and outcome, which is fsynced
+//! before the response is sent.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use crate::calls::ResponseFuture;
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
 /// personal data of a subject.
 const AUDITED: [&str; 2] = ["/jeton.admin.v1.", "/jeton.v1.SubjectService/"];
-/// Exceptions. Any known caller may call the first four, and clients do so all the time. The last
-/// one would make each log longer than the lines that it has just checked.
+/// Methods that are exempt from auditing. Any known caller may call the first four, and clients do
+/// so constantly. Auditing the last would extend the log that it has just checked.
 const LEFT_OUT: [&str; 5] = [
     "/jeton.admin.v1.BrowseService/GetViewer",
     "/jeton.admin.v1.BrowseService/GetOverview",
@@ -27,7 +27,7 @@ const LEFT_OUT: [&str; 5] = [
 ];
 /// Largest request of an operator, in bytes.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
-/// Flag and length before a gRPC message.
+/// Size of the compression flag and length that precede a gRPC message.
 const HEAD_BYTES: usize = 5;
 
 /// Whether calls of this path get a line each.
@@ -36,7 +36,7 @@ pub(crate) fn is_audited(path: &str) -> bool {
 }
 
 impl Audit {
-    /// Answers a call and writes its line, even if the caller has gone meanwhile.
+    /// Runs a call's handler and writes its audit line, even if the caller disconnects.
     pub(crate) fn call(
         self: &Arc<Self>,
         actor: Actor,
@@ -97,7 +97,7 @@ pub(crate) fn is_refusal(failure: &Failure) -> bool {
     matches!(failure.code, Code::Unauthenticated | Code::PermissionDenied)
 }
 
-/// The outcome of a failed call.
+/// Converts a failure into an audit outcome.
 pub(crate) fn outcome_of(failure: &Failure) -> Outcome<'_> {
     match failure.code {
         Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => Outcome::Unknown,

@@ -1,18 +1,18 @@
-//! Bounds the lines of what callers can cause at will: refusals, and the ends of single logins.
-//! Beyond the quota of a second, equal events share a line.
+//! Rate-limits the audit lines that callers can trigger at will: refusals and single logouts.
+//! Beyond the per-second quota, identical events are aggregated into one line.
 
 use std::collections::HashMap;
 
 use super::Actor;
 use super::line::{AuditEvent, Outcome, cut};
 
-/// Events of a second that get a line each.
+/// Maximum number of individual lines per second.
 const LINES_MAX: u32 = 1_000;
-/// Different kinds of events that are counted beyond that. Later ones keep only their caller's
-/// name and their outcome.
+/// Maximum number of distinct aggregation keys. Further events keep only their caller's name and
+/// their outcome.
 const KINDS_MAX: usize = 1_000;
 
-/// What events have in common that share a line.
+/// The fields by which events are aggregated.
 #[derive(PartialEq, Eq, Hash)]
 struct EventKind {
     actor: Actor,
@@ -31,7 +31,7 @@ pub(super) struct LineQuota {
 }
 
 impl LineQuota {
-    /// Whether an event gets a line of its own. If not, it is counted.
+    /// Returns `true` if the event is within the quota. Otherwise aggregates the event.
     pub(super) fn take(&mut self, event: &AuditEvent<'_>) -> bool {
         if self.written < LINES_MAX {
             self.written += 1;
@@ -49,13 +49,15 @@ impl LineQuota {
         let is_done = matches!(event.outcome, Outcome::Success);
         let mut kind = EventKind { actor, tenant, action, reason, is_done };
         if self.counted.len() >= KINDS_MAX && !self.counted.contains_key(&kind) {
-            (kind.actor.from, kind.tenant, kind.action) = (None, None, String::new());
+            kind.actor.from = None;
+            kind.tenant = None;
+            kind.action = String::new();
         }
         *self.counted.entry(kind).or_default() += 1;
         false
     }
 
-    /// Passes on one event for each kind that was counted.
+    /// Calls `write` with one event for each aggregation key.
     pub(super) fn for_each_shared_line(self, write: impl Fn(&AuditEvent<'_>)) {
         for (EventKind { actor, tenant, action, reason, is_done }, count) in self.counted {
             let words = "refused so often that these calls share a line";

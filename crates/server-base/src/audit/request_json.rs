@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json};
 use crate::calls::descriptors::API;
 use crate::http_client::without_secrets;
 
-/// The only fields of bytes that are logged: they identify retries and logins, and prove nothing.
+/// The only bytes fields that are logged. They identify retries and logins, and are not secret.
 const IDS: [&str; 2] = ["request_id", "family_id"];
 /// The field with the text of a whole token, which some callers send.
 const TOKEN_TEXT: &str = "jeton.v1.PresentedToken.text";
@@ -18,8 +18,8 @@ const TOKEN_TEXT: &str = "jeton.v1.PresentedToken.text";
 /// The addresses of receivers, which may contain secrets.
 const URLS: [&str; 2] = ["push_url", "logout_url"];
 
-/// The request of a method, by its path. `None`: there is no such method, or the bytes are no such
-/// request.
+/// Converts the request of the method at `path` to JSON. Returns `None` if the method is unknown or
+/// the request is malformed.
 pub(super) fn of_call(path: &str, bytes: &[u8]) -> Option<Json> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     let service = API.get_service_by_name(service)?;
@@ -28,13 +28,13 @@ pub(super) fn of_call(path: &str, bytes: &[u8]) -> Option<Json> {
     Some(object(&message))
 }
 
-/// A message of the type `name`.
+/// Converts an encoded message of the type `name` to JSON.
 pub fn shown(name: &str, bytes: &[u8]) -> Option<Json> {
     let message = DynamicMessage::decode(API.get_message_by_name(name)?, bytes).ok()?;
     Some(object(&message))
 }
 
-/// The request of an operation.
+/// Converts an operation's request to JSON.
 pub fn operation(request: v1::operation::Request) -> Option<Json> {
     let bytes =
         pipeline::encode_operation(&v1::Operation { request: Some(request), ..Default::default() });

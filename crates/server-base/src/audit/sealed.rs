@@ -4,7 +4,7 @@
 //!  {"jeton.sealed":"…"}     base64 of nonce 12 ‖ ciphertext ‖ tag 16, AES-256-GCM
 //! ```
 //!
-//! Their key is derived from that of the log's codes. The codes cover the lines in clear.
+//! The encryption key is derived from the log's MAC key. The MACs cover the plaintext.
 
 use std::io;
 
@@ -41,7 +41,7 @@ pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
     Ok(sealed)
 }
 
-/// Decrypts a line; `None` if it is in clear, or was encrypted with another key.
+/// Decrypts a line. Returns `None` if it is plaintext, or was encrypted with another key.
 pub fn open(line: &[u8], key: &KeyMaterial) -> Option<Vec<u8>> {
     let sealed = line.strip_prefix(START.as_bytes())?.strip_suffix(END.as_bytes())?;
     let mut sealed = STANDARD.decode(sealed).ok()?;

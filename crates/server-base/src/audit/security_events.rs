@@ -152,9 +152,8 @@ impl EventLog {
     }
 }
 
-/// Logs that a successor was returned within the grace period, or adopted, for a caller at another
-/// device or address than the family's. Such an answer changes no replicated state, so only the
-/// node that answers logs it.
+/// Warns if a successor was replayed or adopted for a caller whose device or address differs from
+/// the family's. Such a reply changes no replicated state, so only the responding node logs it.
 pub(crate) fn answered(tenant: &TenantId, reply: &Reply) {
     let (rotated, origin_match, adopted) = match &reply.outcome {
         Ok(Done::Replayed(it)) => (&it.rotated, it.origin_match, false),
@@ -203,7 +202,7 @@ mod tests {
         }
     }
 
-    /// The log line of an event.
+    /// Logs the event, and returns the output.
     fn logged(event: &Event) -> String {
         let lines = CapturedLines::default();
         let writer = lines.clone();

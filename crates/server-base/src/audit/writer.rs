@@ -1,4 +1,4 @@
-//! The thread that writes the log. Lines that arrive while it writes are synced together.
+//! The audit log's writer thread. Lines that arrive during a write share one fsync (group commit).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use tracing::{error, info, warn};
 use super::files::{Head, Log};
 use crate::metrics::AuditLines;
 
-/// Lines that may wait for the disk. Further ones are lost, and counted.
+/// Capacity of the queue. Further lines are dropped, and counted as lost.
 const WAITING_MAX: usize = 8_192;
-/// Lines that are synced together.
+/// Maximum number of lines per fsync.
 const TOGETHER_MAX: usize = 256;
 /// How long a caller waits for its line to be written.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ pub(super) enum Job {
     Begin(Option<(u64, Mac)>),
     /// Notifies the sender when all earlier lines are written or lost.
     Flush(oneshot::Sender<bool>),
-    /// Tries whether the log can be written again.
+    /// Retries writing after a failure.
     Try,
 }
 
@@ -57,12 +57,12 @@ struct WriterState {
     failing: AtomicBool,
     head: Mutex<Head>,
     chain: ChainId,
-    /// Makes the lines that the log writes about itself.
+    /// Formats the lines that the log writes about itself.
     own: Box<dyn Fn(WriterEvent) -> String + Send + Sync>,
 }
 
 impl AuditWriter {
-    /// Starts the thread. `own` makes the lines that the log writes about itself.
+    /// Starts the thread. `format_event` formats the lines that the log writes about itself.
     pub(super) fn start(
         log: Log,
         counted: Arc<AuditLines>,
@@ -80,12 +80,12 @@ impl AuditWriter {
         Ok(Self { file, jobs, shared })
     }
 
-    /// The chain that it writes.
+    /// Returns the id of the log's MAC chain.
     pub(super) fn chain(&self) -> ChainId {
         self.shared.chain
     }
 
-    /// The key of its lines.
+    /// Returns the log's MAC key.
     pub(super) fn key(&self) -> KeyMaterial {
         self.shared.head.lock().key.clone()
     }
@@ -97,7 +97,7 @@ impl AuditWriter {
         matches!(timeout(PATIENCE, written).await, Ok(Ok(true)))
     }
 
-    /// Waits until all lines so far are written, but no longer than for a single one.
+    /// Waits up to [`WRITE_TIMEOUT`] until all queued lines are written.
     pub(super) async fn flush(&self) {
         let (done, written) = oneshot::channel();
         if self.jobs.try_send(Job::Flush(done)).is_err()
@@ -130,7 +130,7 @@ impl AuditWriter {
         failing
     }
 
-    /// The last line, if there is one.
+    /// Returns the head of the chain, or `None` before the first line.
     pub(super) fn head(&self) -> Option<Head> {
         Some(self.shared.head.lock().clone()).filter(|head| head.sequence > 0)
     }
@@ -210,7 +210,7 @@ fn write(log: &mut Log, jobs: Vec<Job>, shared: &WriterState) {
         Ok(()) => {
             *shared.head.lock() = log.head().clone();
             shared.counted.written.fetch_add(lines.len() as u64, Ordering::Relaxed);
-            // Lines that were lost in the meantime are reported by the next one.
+            // If more lines were lost meanwhile, the next batch reports them.
             if failing && shared.counted.lost.load(Ordering::Relaxed) == lost {
                 shared.failing.store(false, Ordering::Relaxed);
                 info!("the audit log can be written again");
@@ -224,7 +224,7 @@ fn write(log: &mut Log, jobs: Vec<Job>, shared: &WriterState) {
         }
     }
     for done in waiting {
-        // The caller may no longer wait.
+        // The caller may have timed out.
         let _ = done.send(written.is_ok());
     }
 }
@@ -252,12 +252,12 @@ mod tests {
         let failing = AtomicBool::new(false);
         let counted = Arc::default();
         let chain = ChainId::of(&head.key);
-        let own = |own| match own {
+        let formatter = |event| match event {
             WriterEvent::Gap(lost) => format!("{{\"lost\":{lost}"),
             WriterEvent::Removed(_) => panic!("no file is old"),
         };
         let shared =
-            WriterState { counted, failing, head: Mutex::new(head), chain, own: Box::new(own) };
+            WriterState { counted, failing, head: Mutex::new(head), chain, own: Box::new(formatter) };
 
         let (jobs, inbox) = sync_channel(WAITING_MAX + 4);
         for _ in 0..WAITING_MAX + 3 {

@@ -14,13 +14,13 @@ use tonic::metadata::MetadataMap;
 use crate::calls::failures::{leader, of_proposal, unexecuted};
 
 const HEADER: &str = "grpc-timeout";
-/// A shorter timeout counts as passed on arrival, since it leaves no time to do anything.
+/// A shorter timeout counts as expired on arrival, since it leaves no time to do anything.
 const LEAST: Duration = Duration::from_millis(1);
-/// A tenth of the caller's time is reserved for sending the answer, at most this. It also keeps the
-/// transport's own timer from firing first, whose error has no details.
+/// Upper bound of the tenth of a timeout that is reserved for sending the response. The margin also
+/// keeps the transport's timer, whose error has no details, from firing first.
 const TRAVEL_MAX: Duration = Duration::from_millis(50);
 
-/// When a unary call that arrived at `received` must be answered.
+/// Returns the deadline of a unary call that arrived at `received`.
 ///
 /// # Errors
 /// [`Failure`] if the header is missing or malformed, or if the deadline has passed (below 1 ms).
@@ -41,15 +41,15 @@ pub fn of_unary(metadata: &MetadataMap, received: Instant) -> Result<Instant, Fa
     Ok(received + without_travel(left.min(Duration::from_millis(DEADLINE_MS_MAX))))
 }
 
-/// The deadline of a call that changes something: see [`Node::write_deadline`].
+/// Returns the deadline of a write: see [`Node::write_deadline`].
 ///
 /// # Errors
-/// [`Failure`] if its caller may have given up while this node stood still.
+/// [`Failure`] if the caller may have given up while this node was stalled.
 pub fn of_write(node: &Node, received: Instant, deadline: Instant) -> Result<Instant, Failure> {
     node.write_deadline(received, deadline).map_err(|error| of_proposal(&error, leader(node)))
 }
 
-/// The time for the answer, without the part that is reserved for sending it.
+/// Shortens a timeout by the margin that is reserved for sending the response.
 pub fn without_travel(left: Duration) -> Duration {
     left - (left / 10).min(TRAVEL_MAX)
 }
@@ -60,20 +60,19 @@ pub fn is_passed(headers: &HeaderMap) -> bool {
     left(headers).is_some_and(|left| left < LEAST)
 }
 
-/// When a call that arrives now must be answered: after `wait`, or earlier if its deadline requires
-/// it.
+/// Returns the deadline of a call that arrives now, at most `timeout_max` away.
 pub fn within(headers: &HeaderMap, wait: Duration) -> Instant {
     Instant::now() + left(headers).map_or(wait, without_travel).min(wait)
 }
 
-/// The deadline passed before anything was executed.
+/// Returns the failure for a deadline that passed before anything was executed.
 pub fn expired() -> Failure {
     let words = "the deadline had passed when the request came in; it was not executed: allow more \
                  time";
     unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words)
 }
 
-/// The header's timeout, if it can be parsed.
+/// Returns the value of `grpc-timeout`, if it is valid.
 fn left(headers: &HeaderMap) -> Option<Duration> {
     parse(headers.get(HEADER)?.to_str().ok()?)
 }

@@ -1,4 +1,4 @@
-//! The gRPC failures that callers get instead of an answer.
+//! The gRPC failures that callers get instead of a response.
 //!
 //! | node | code | reason | not executed |
 //! |---|---|---|---|
@@ -8,7 +8,7 @@
 //! | read not fresh enough in time | `DEADLINE_EXCEEDED` | `NOT_FRESH_ENOUGH` | yes |
 //! | overloaded | `RESOURCE_EXHAUSTED`, `RetryInfo` | `OVERLOADED` | yes |
 //! | no connection left | `RESOURCE_EXHAUSTED`, `RetryInfo` | `OVERLOADED` | yes |
-//! | answers or pages not read | `RESOURCE_EXHAUSTED` | `SLOW_CONSUMER` | yes |
+//! | responses or pages not read | `RESOURCE_EXHAUSTED` | `SLOW_CONSUMER` | yes |
 //! | disk full | `RESOURCE_EXHAUSTED`, `RetryInfo` | `DISK_FULL` | yes |
 //! | too large | `INVALID_ARGUMENT` | `TOO_LARGE` | yes |
 //! | needs a later level | `FAILED_PRECONDITION` | `NOT_POSSIBLE_NOW` | yes |
@@ -34,10 +34,10 @@ use jeton_wire::{Failure, refusal, reply};
 use tonic::Code;
 use tracing::error;
 
-/// When to retry if there is no leader: about as long as an election takes.
+/// Retry delay while there is no leader: about the duration of an election.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(100);
 
-/// A failure of a request that was not executed at all, so a retry is safe.
+/// Builds a failure for a request that was not executed, and is safe to retry.
 pub fn unexecuted(
     code: Code,
     reason: &'static str,
@@ -46,7 +46,7 @@ pub fn unexecuted(
     Failure::new(code, reason, words).not_executed()
 }
 
-/// The failure of a command without a reply. `leader` is the leader's client address, if known.
+/// Converts a proposal error into a failure. `leader` is the leader's client address, if known.
 pub fn of_proposal(error: &ProposeError, leader: Option<String>) -> Failure {
     let words = error.to_string();
     match error {
@@ -94,8 +94,7 @@ pub fn of_proposal(error: &ProposeError, leader: Option<String>) -> Failure {
     }
 }
 
-/// The failure of a read that has no point to read at. Reads change nothing, so it was not
-/// executed.
+/// Converts a read error into a failure. Reads change nothing, so it is marked as not executed.
 pub fn of_read(error: &ReadError, leader: Option<String>) -> Failure {
     let words = error.to_string();
     match error {
@@ -113,7 +112,7 @@ pub fn of_read(error: &ReadError, leader: Option<String>) -> Failure {
     .leader(leader)
 }
 
-/// The failure of a membership change.
+/// Converts the error of a membership change into a failure.
 pub fn of_members(error: MembersError) -> Failure {
     let words = error.to_string();
     match error {
@@ -133,7 +132,7 @@ pub fn of_members(error: MembersError) -> Failure {
     }
 }
 
-/// The leader's client address. `None` if this node leads itself or doesn't know the leader.
+/// Returns the leader's client address, or `None` if the leader is this node or unknown.
 pub fn leader(node: &Node) -> Option<String> {
     let status = node.status();
     let leader = status.leader.filter(|leader| *leader != status.node)?;
@@ -141,15 +140,15 @@ pub fn leader(node: &Node) -> Option<String> {
     Some(member.member.client_addr)
 }
 
-/// The node has not started yet.
+/// Returns the failure for a node that has not started yet.
 pub fn not_started(progress: &StartProgress) -> Failure {
     let words = format!("this node has not started: {}; it was not executed", progress.why());
     let failure = unexecuted(Code::Unavailable, reason::NOT_STARTED, words);
     failure.retry_after(Duration::from_millis(100))
 }
 
-/// The connection was [beyond the limit](crate::connections::limit), and no other one closed in
-/// time.
+/// Returns the failure for a connection [beyond the limit](crate::connections::limit) that timed
+/// out waiting for a permit.
 pub fn no_connection_left() -> Failure {
     let words = "all client connections of this node are taken, as many as its setting \
                  connections_max allows; it was not executed: use another node";
@@ -157,8 +156,8 @@ pub fn no_connection_left() -> Failure {
     failure.retry_after(Duration::from_secs(1))
 }
 
-/// The connection has [too many unread answers](crate::resources::unread_responses). `what` names
-/// their kind.
+/// Returns the failure for a connection with [too many unread
+/// responses](crate::resources::unread_responses) of the given kind.
 pub fn not_taken(what: &str) -> Failure {
     let words = format!(
         "this connection has {what} that the client has not read; the request was not executed: \
@@ -167,7 +166,7 @@ pub fn not_taken(what: &str) -> Failure {
     unexecuted(Code::ResourceExhausted, reason::SLOW_CONSUMER, words)
 }
 
-/// A read has waited in vain for the costly reads of its tenant.
+/// Returns the failure for a read that timed out behind its tenant's costly reads.
 pub fn reads_too_costly() -> Failure {
     let words = "too many costly reads of this tenant are waiting; this one was not executed: send \
                  fewer at once, or read less with each";
@@ -175,22 +174,21 @@ pub fn reads_too_costly() -> Failure {
     failure.retry_after(Duration::from_secs(1))
 }
 
-/// The node is stopping.
+/// Returns the failure for a node that is shutting down.
 pub fn shutting_down() -> Failure {
     let words = "this node is stopping; it was not executed: ask another node";
     let failure = unexecuted(Code::Unavailable, reason::SHUTTING_DOWN, words);
     failure.retry_after(Duration::from_millis(100))
 }
 
-/// The state could not be read. The error is logged here, and the caller gets a general message.
-/// The node stops by itself.
+/// Logs a storage error, and returns a generic failure for the caller. The node stops by itself.
 pub fn unreadable(error: &TablesError) -> Failure {
     error!(%error, "the state could not be read");
     let words = "this node could not read its state; ask another node, and look at its log";
     unexecuted(Code::Unavailable, reason::STORAGE_FAILED, words)
 }
 
-/// A mutation took effect, but this node can't return its result.
+/// Returns the failure for a write that took effect, but whose result this node can't return.
 pub fn unshown(why: &Failure) -> Failure {
     if why.code == Code::DeadlineExceeded {
         return overdue();
@@ -200,7 +198,7 @@ pub fn unshown(why: &Failure) -> Failure {
     Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, words)
 }
 
-/// There was no answer by the deadline. It is unknown whether the operation was executed.
+/// Returns the failure for an operation that missed its deadline, with an unknown outcome.
 pub fn overdue() -> Failure {
     Failure::new(
         Code::DeadlineExceeded,
@@ -210,12 +208,12 @@ pub fn overdue() -> Failure {
     )
 }
 
-/// The failure for a thing that doesn't exist.
+/// Returns a `NOT_FOUND` failure with a custom message.
 pub fn nothing(words: &str) -> Failure {
     Failure { message: words.to_owned().into(), ..refusal::failure(Refusal::NotFound) }
 }
 
-/// The failure for an answer that could not be made. The reason is written to the log.
+/// Logs why a response could not be built, and returns an internal failure.
 pub fn not_created(why: &dyn Display) -> Failure {
     error!(%why, "an event for receivers could not be created");
     reply::bug("the response could not be created: see the log of this node")

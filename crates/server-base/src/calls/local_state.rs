@@ -34,7 +34,7 @@ pub async fn catch_up(node: &Node, until: Instant) -> Result<UnixMs, Failure> {
     reach(node, Consistency::Linearizable, until).await.map(|point| point.now)
 }
 
-/// The cluster's clock: see [`Node::time`].
+/// Returns the cluster's time: see [`Node::time`].
 pub async fn cluster_time(node: &Node, until: Instant) -> Result<UnixMs, Failure> {
     node.time(until).await.map_err(|error| failures::of_read(&error, failures::leader(node)))
 }

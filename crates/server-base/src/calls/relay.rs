@@ -1,12 +1,12 @@
-//! Lets the leader answer calls if this node can't keep up, and asks all members for what each of
-//! them knows. `RelayedCalls` in `jeton-server` is the other end.
+//! Relays calls from a lagging node to the leader, and broadcasts queries to all members.
+//! `RelayedCalls` in `jeton-server` is the receiving side.
 //!
 //! ```text
 //!   0, length of the path, path, message   ──►   0, message; or 1, `Failure`
 //! ```
 //!
-//! Operations are sent without this header: no message begins with a zero. A leader of an earlier
-//! release can't answer, and this node answers itself.
+//! Operations are sent without this header: no message begins with a zero. If the leader runs an
+//! earlier release without relaying, this node serves the call itself.
 
 use bytes::Bytes;
 use jeton_raft::Node;
@@ -17,7 +17,7 @@ use jeton_wire::rpc::client::Asks;
 use prost::Message as _;
 use tokio::time::Instant;
 
-/// The methods that the leader answers for a node that can't keep up. All of them only read.
+/// Read-only methods that a lagging node relays to the leader.
 const READS: [&str; 7] = [
     admin_v1::GetTenantRequest::PATH,
     admin_v1::ListTenantsRequest::PATH,
@@ -27,15 +27,15 @@ const READS: [&str; 7] = [
     admin_v1::ListIssuersRequest::PATH,
     admin_v1::ListStreamsRequest::PATH,
 ];
-/// The methods that a node calls for a part of its own answer. They only read, too.
+/// Read-only methods that a node calls on other members to assemble its own response.
 const PARTS: [&str; 3] = [
     admin_v1::GetOverviewRequest::PATH,
     admin_v1::WhoAmIRequest::PATH,
     v1::GetLoginHistoryRequest::PATH,
 ];
 
-/// Lets the leader answer a call, if this node can't keep up. `None`: it can, the method is not
-/// one of [`READS`], or the leader gave no answer.
+/// Relays a call to the leader. Returns `None` if this node isn't lagging, the method is not in
+/// [`RELAYED_READS`], or the leader didn't respond.
 pub async fn call(
     node: &Node,
     path: &str,
@@ -48,7 +48,7 @@ pub async fn call(
     ask(node, path, message, deadline).await
 }
 
-/// Lets the leader answer a call, whether or not this node keeps up.
+/// Sends a call to the leader, whether or not this node is lagging.
 pub(crate) async fn ask(
     node: &Node,
     path: &str,
@@ -59,7 +59,7 @@ pub(crate) async fn ask(
     Some(answer_in(answered))
 }
 
-/// Lets all other members answer one of [`PARTS`]. `None`: that member gave no answer.
+/// Sends one of [`SUBQUERIES`] to all other members. A member without a response yields `None`.
 pub async fn ask_others<Q: Asks>(
     node: &Node,
     message: &Q,
@@ -84,7 +84,7 @@ fn answer_in(mut answered: Bytes) -> Result<Bytes, Failure> {
     }
 }
 
-/// The leader's side: the path and the message of a call of one of [`READS`] or [`PARTS`].
+/// Decodes the path and message of a call in [`RELAYED_READS`] or [`SUBQUERIES`].
 pub fn called(read: &Bytes) -> Option<(&'static str, Bytes)> {
     let [0, len, rest @ ..] = &read[..] else { return None };
     let path = rest.get(..usize::from(*len))?;
@@ -92,7 +92,7 @@ pub fn called(read: &Bytes) -> Option<(&'static str, Bytes)> {
     Some((path, read.slice(2 + path.len()..)))
 }
 
-/// The leader's side: encodes the answer.
+/// Encodes the response to a relayed call.
 pub fn answered(answer: Result<Bytes, Failure>) -> Bytes {
     let (kind, message) = match answer {
         Ok(message) => (0, message),

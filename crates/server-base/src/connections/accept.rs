@@ -27,14 +27,14 @@ use crate::resources::unread_responses::{LOOK_EVERY, ReadingSpeed, TAKE_TIME};
 /// Connections that the system queues before they are accepted. Beyond them it drops a caller's
 /// first packet, which is resent after a second.
 const BACKLOG: u32 = 4_096;
-/// The pause after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
+/// Backoff after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Binds a socket without listening. Until the node serves, callers are refused instead of waiting.
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit it. Not all protocols find out that their client is lost.
+    // Accepted connections inherit keepalive. Some protocols can't detect a dead client without it.
     socket.set_keepalive(true)?;
     socket.bind(address)?;
     Ok(socket)
@@ -53,13 +53,13 @@ pub struct ClientPort {
     pub proxies: Proxies,
 }
 
-/// Where clients' connections come from.
+/// The source of client connections.
 pub enum Incoming {
     Tcp(TcpListener),
     Simulated(jeton_raft::Incoming),
 }
 
-/// The connections of a simulation.
+/// Returns a stream of simulated connections.
 pub fn accept_simulated(
     connections: jeton_raft::Incoming,
     limit: Arc<ConnectionLimit>,
@@ -72,7 +72,7 @@ pub fn accept_simulated(
     })
 }
 
-/// An endless stream of accepted connections.
+/// Returns an endless stream of accepted connections.
 pub fn accept(port: ClientPort) -> impl Stream<Item = io::Result<Connection>> {
     // Proxies' connections whose header has not arrived yet.
     let headers = FuturesUnordered::new();
@@ -109,7 +109,7 @@ impl ClientPort {
         }
     }
 
-    /// The next connection; `None` if it was lost.
+    /// Accepts the next connection. Returns `None` after an error.
     async fn accept(&self) -> Option<NewConnection> {
         let socket = self.limit.open.socket().await;
         let new = self.listener.accept().await;
@@ -163,19 +163,19 @@ async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
     }
 }
 
-/// A connection. Dropping it makes room for another.
+/// A client connection. Dropping it releases its permit.
 pub struct Connection {
     stream: Accepted,
-    /// What was read, and is returned again by the next reads.
+    /// Bytes consumed by protocol detection, which the next reads return again.
     put_back: Bytes,
     slot: Arc<ConnectionSlot>,
-    /// Frees its place. It comes after `stream`, which ends the probation when it is dropped.
+    /// Releases the permit. Declared after `stream`, whose drop must end the probation first.
     _place: ReleaseOnDrop,
-    /// Runs until the next check whether the caller reads its answers.
+    /// Timer for the next check that the caller reads its responses.
     look: Option<Pin<Box<Sleep>>>,
-    /// Runs while the caller accepts no byte that is written.
+    /// Runs while a write is blocked.
     blocked: Option<Pin<Box<Sleep>>>,
-    /// Counts it as open for the metrics.
+    /// Counts the connection as open in the metrics.
     _open: Holding,
 }
 
@@ -194,12 +194,12 @@ fn is_over(timer: &mut Option<Pin<Box<Sleep>>>, time: Duration, cx: &mut Context
 }
 
 impl Connection {
-    /// Whether the caller doesn't read its answers. Checked again as long as there are any.
+    /// Whether the caller has stopped reading. Schedules another check while responses are unread.
     fn is_ignored(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
             match self.slot.unread.taking() {
                 ReadingSpeed::Ignored => return true,
-                // A timer that already runs is kept for the next answer.
+                // Keep a running timer for the next response.
                 ReadingSpeed::Nothing => return false,
                 ReadingSpeed::Slowly => {}
             }
@@ -210,7 +210,7 @@ impl Connection {
         }
     }
 
-    /// `written`, or an error if the caller has accepted nothing for too long.
+    /// Passes on the result of a write, or fails once writes have been blocked for too long.
     fn unless_blocked(
         &mut self,
         cx: &mut Context<'_>,
@@ -237,7 +237,7 @@ impl Connection {
         Self { stream, put_back: Bytes::new(), slot, _place, look: None, blocked: None, _open }
     }
 
-    /// Waits until the handshake of TLS is over, if there is one.
+    /// Waits for the TLS handshake, if the connection uses TLS.
     pub async fn opened(&mut self) -> io::Result<()> {
         self.stream.opened().await
     }

@@ -1,14 +1,14 @@
 //! Limits how many connections clients may use at once.
 //!
-//! Every connection is accepted, and is on [`Probation`] at first. When its caller identifies
-//! itself, it takes one of `connections_max` places, and keeps it until it closes. Strangers take
-//! no place: they use the room that is left, and are closed when a caller or a newer connection
-//! needs it. Without access control, any complete request identifies its caller.
+//! Every connection is accepted, and is on [`Probation`] at first. When its caller authenticates,
+//! the connection takes one of `connections_max` permits, and holds it until it closes.
+//! Unauthenticated connections take no permit: they use spare capacity, and are closed when a
+//! caller or a newer connection needs it. Without access control, any complete request identifies
+//! its caller.
 //!
-//! While all places are taken, only the requests of operators, orchestrators and load balancers are
-//! answered on other connections. Otherwise a node full of healthy, idle clients would look
-//! unreachable, and be restarted. Any other call waits until a place is free. It is refused if none
-//! is free in time.
+//! While all permits are taken, other connections serve only the requests of operators,
+//! orchestrators and load balancers. Otherwise a node full of healthy, idle clients would look
+//! unreachable, and be restarted. Any other call waits for a permit, and is refused on timeout.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use tonic::codegen::http::Extensions;
 use crate::resources::accounts::{Account, Holding};
 use crate::resources::unread_responses::Unread;
 
-/// Paths that are answered on any connection: probes, metrics, and the status and repair of the
+/// Path prefixes that are exempt from the limit: probes, metrics, and the status and repair of the
 /// cluster.
 const ALWAYS_ANSWERED: [&str; 6] = [
     "/livez",
@@ -38,23 +38,23 @@ const ALWAYS_ANSWERED: [&str; 6] = [
 pub struct ConnectionLimit {
     connections_max: usize,
     free: Arc<Semaphore>,
-    /// All connections, with or without a place.
+    /// All connections, with or without a permit.
     pub(crate) open: Arc<OpenConnections>,
-    /// The limit for unread answers on all connections together, in bytes.
+    /// The limit for unread responses on all connections together, in bytes.
     unread_bytes_max: usize,
-    /// What all callers use together.
+    /// The total resource usage of all callers.
     pub node: Arc<Account>,
 }
 
 /// The sizes of a [`ConnectionLimit`].
 pub struct ConnectionSizes {
     pub connections_max: usize,
-    /// Connections that are kept beyond them. As many again may be closing; beyond those, a new one
-    /// is accepted only when one has closed.
+    /// Extra connections allowed beyond `connections_max`. The same number may be closing. After
+    /// that, a new connection is accepted only when another has closed.
     pub excess_max: usize,
     /// The limit for requests on all connections on probation together, in bytes.
     pub unidentified_bytes_max: usize,
-    /// The limit for unread answers on all connections together, in bytes.
+    /// The limit for unread responses on all connections together, in bytes.
     pub unread_bytes_max: usize,
 }
 
@@ -64,26 +64,26 @@ pub struct Remote {
     pub(crate) shown: Arc<Handshake>,
     /// The caller's address.
     pub from: Option<SocketAddr>,
-    /// It comes from this machine, even if a proxy here forwards it.
+    /// Whether the TCP peer is on this machine, even if that peer is a proxy.
     pub(crate) is_near: bool,
-    /// Its other end is a trusted proxy.
+    /// Whether the peer is a trusted proxy.
     pub is_proxys: bool,
-    /// The name of its callers if access control is off: their address, or network.
+    /// The address or network that identifies the caller if access control is off.
     pub(crate) address: Arc<str>,
-    /// Its users among the identities whose connections are limited.
+    /// Counts this connection against the limit of each identity that uses it.
     pub(crate) users: Users,
     /// `None` for the node's own calls.
     place: Option<Arc<Place>>,
 }
 
 impl Remote {
-    /// A connection whose other end is `from`.
+    /// Describes a connection whose peer address is `from`.
     pub(crate) fn new(shown: Arc<Handshake>, from: Option<SocketAddr>) -> Self {
         let is_near = from.is_some_and(|from| from.ip().to_canonical().is_loopback());
         Self { shown, is_near, ..Self::default() }.coming_from(from)
     }
 
-    /// The same connection for a caller with another address than its other end.
+    /// Returns a copy with a different caller address.
     pub(crate) fn coming_from(&self, from: Option<SocketAddr>) -> Self {
         let address = from.map(|from| network(from.ip()).to_string());
         Self {
@@ -97,13 +97,13 @@ impl Remote {
         }
     }
 
-    /// The same connection for one request of a caller that a proxy has named. Many callers share
-    /// the proxy's connections, so each counts as using one only during its call.
+    /// Returns a copy for one request that a proxy forwards for `caller`. Many callers share the
+    /// proxy's connections, so a connection counts against each only during its call.
     pub fn forwarded_for(&self, caller: IpAddr) -> Self {
         Self { users: Users::default(), ..self.coming_from(Some((caller, 0).into())) }
     }
 
-    /// Notes that the caller has identified itself: its connection takes a place, if one is free.
+    /// Records that the caller has identified itself, and takes a permit if one is free.
     pub fn identify(&self) {
         if let Some(place) = self.place.as_ref().filter(|place| !place.probation.has_passed()) {
             place.is_wanted.store(true, Ordering::Relaxed);
@@ -112,10 +112,10 @@ impl Remote {
     }
 }
 
-/// The users of a connection, as far as their connections are limited.
+/// Guards that count a connection against the connection limits of identities.
 pub(crate) type Users = Arc<Mutex<Vec<Holding>>>;
 
-/// The unit in which callers are counted: an IPv4 address, or an IPv6 network of 64 bits.
+/// Returns the key by which callers are counted: the IPv4 address, or the IPv6 /64 network.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (!0 << 64)).into(),
@@ -123,20 +123,20 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The state of one connection towards the limit. Its requests carry this with them.
+/// A connection's state under the limit, attached to each of its requests.
 pub struct ConnectionSlot {
     place: Arc<Place>,
-    /// Its unread answers.
+    /// The responses that the caller has not read yet.
     pub unread: Arc<Unread>,
     pub remote: Arc<Remote>,
 }
 
-/// A connection's claim to one of the places.
+/// A connection's claim to one of the `connections_max` permits.
 struct Place {
     connections_max: usize,
     free: Arc<Semaphore>,
     probation: Arc<Probation>,
-    /// Its caller has identified itself.
+    /// Whether the caller has identified itself.
     is_wanted: AtomicBool,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
@@ -171,12 +171,12 @@ impl ConnectionLimit {
         self.open.open().saturating_sub(self.connections_max)
     }
 
-    /// The limit, if more connections than that are open.
+    /// Returns the limit if it is exceeded.
     pub(crate) fn exceeded(&self) -> Option<usize> {
         (self.excess() > 0).then_some(self.connections_max)
     }
 
-    /// The state of a new connection.
+    /// Creates the slot for a new connection.
     pub(crate) fn admit(&self, remote: Remote, probation: Arc<Probation>) -> Arc<ConnectionSlot> {
         let place = Arc::new(Place {
             connections_max: self.connections_max,
@@ -193,7 +193,7 @@ impl ConnectionLimit {
     }
 }
 
-/// The unread answers on the connection of a request. The node's own requests have no connection.
+/// Returns the unread responses of a request's connection. Internal requests have no limit.
 pub fn unread(request: &Extensions) -> Arc<Unread> {
     let slot = request.get::<Arc<ConnectionSlot>>();
     slot.map_or_else(Unread::unbounded, |slot| Arc::clone(&slot.unread))
@@ -204,7 +204,7 @@ impl ConnectionSlot {
         &self.place.probation
     }
 
-    /// Whether this connection has a place, or would get one if its caller identified itself now.
+    /// Whether this connection has a permit, or would get one if its caller identified itself now.
     pub fn is_within_limit(&self) -> bool {
         if self.place.is_wanted.load(Ordering::Relaxed) {
             self.remote.identify();
@@ -213,12 +213,12 @@ impl ConnectionSlot {
         self.place.free.available_permits() > 0
     }
 
-    /// Whether a request for this path is answered now.
+    /// Whether a request for this path may be served now.
     pub fn allows(&self, path: &str) -> bool {
         self.is_within_limit() || ALWAYS_ANSWERED.iter().any(|begin| path.starts_with(begin))
     }
 
-    /// Waits until a place is free, and takes it if the caller has identified itself. Returns
+    /// Waits until a permit is free, and takes it if the caller has identified itself. Returns
     /// `false` if no other connection closed in time.
     pub async fn wait(&self, until: Instant) -> bool {
         let permit = timeout_at(until, Arc::clone(&self.place.free).acquire_owned()).await;
@@ -232,7 +232,7 @@ impl ConnectionSlot {
     }
 
     /// Frees the permits of a closed connection, even if something still refers to it. Its
-    /// probation must have been released, or a late request could take a place again.
+    /// probation must have been released, or a late request could take a permit again.
     pub(crate) fn release(&self) {
         self.place.permit.lock().take();
         self.remote.users.lock().clear();
@@ -241,7 +241,7 @@ impl ConnectionSlot {
 
 #[cfg(test)]
 impl ConnectionLimit {
-    /// A limit with this many places.
+    /// Creates a limit with this many permits.
     pub(crate) fn of(connections_max: usize) -> Self {
         let unidentified_bytes_max = usize::MAX;
         let unread_bytes_max = usize::MAX;

@@ -21,7 +21,7 @@ use tonic::codegen::http::HeaderMap;
 const HEADER_BYTES_MAX: usize = 4_096;
 /// Longest line of version 1.
 const LINE_BYTES_MAX: usize = 107;
-/// Time until an incomplete header is checked again. It doubles each time, up to the maximum.
+/// Initial delay before peeking at an incomplete header again. It doubles up to the maximum.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ impl Proxies {
         }
     }
 
-    /// The caller's address in the headers of a proxy's request, if there is one.
+    /// Returns the caller's address from a proxy's forwarding headers, if any.
     pub fn caller(&self, headers: &HeaderMap) -> Option<IpAddr> {
         let last = |name, read: fn(&str) -> Vec<Option<IpAddr>>| {
             let lines = headers.get_all(name).iter();
@@ -63,12 +63,12 @@ impl Proxies {
     }
 }
 
-/// The addresses in `X-Forwarded-For`, in their order. `None` is one that can't be parsed.
+/// Parses the addresses in `X-Forwarded-For`, in order. An invalid entry yields `None`.
 fn forwarded_for(line: &str) -> Vec<Option<IpAddr>> {
     line.split(',').map(address).collect()
 }
 
-/// The same for `Forwarded`.
+/// Parses the `for` addresses in `Forwarded`, in order. An invalid entry yields `None`.
 fn forwarded(line: &str) -> Vec<Option<IpAddr>> {
     let elements = line.split(',').map(|element| {
         let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
@@ -86,8 +86,8 @@ fn address(text: &str) -> Option<IpAddr> {
     address.ok().map(|address| address.to_canonical())
 }
 
-/// Reads the header that a proxy sends at the beginning of a connection. `None`: there is none, or
-/// the proxy itself is the caller.
+/// Consumes a PROXY protocol header, and returns the source address. Returns `None` if there is no
+/// header, or the proxy itself is the caller.
 pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     let mut seen = vec![0; HEADER_BYTES_MAX];
     let mut pause = LOOK_AGAIN;
@@ -100,8 +100,7 @@ pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<Soc
                 return Ok(from);
             }
             Header::Broken => return Err(io::ErrorKind::InvalidData.into()),
-            // Wait, since the system doesn't notify when more bytes follow those that are already
-            // there.
+            // Poll, because a socket with unread bytes doesn't signal the arrival of more.
             Header::Partial if len > 0 && len < HEADER_BYTES_MAX => {
                 tokio::time::sleep(pause).await;
                 pause = (2 * pause).min(LOOK_AGAIN_MAX);

@@ -9,8 +9,8 @@ use tracing::error;
 /// How often the files are checked.
 const REREAD_EVERY: Duration = Duration::from_secs(30);
 
-/// Calls `reread` regularly, as long as `read` is in use elsewhere. It runs on another thread,
-/// since a file may hang, and the next call waits for it.
+/// Calls `reread` periodically until `target` is dropped. Each call runs on another thread, since
+/// file I/O may hang, and calls never overlap.
 pub fn regularly<T: ?Sized + Send + Sync + 'static>(read: &Arc<T>, reread: fn(Arc<T>)) {
     let read = Arc::downgrade(read);
     tokio::spawn(async move {

@@ -11,11 +11,11 @@ use jeton_tls::waiting::Wait;
 /// The largest file that an operator writes. A device or a pipe may have no end.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// Why bytes are not text.
+/// An error in decoding a text file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TextError {
-    /// Not UTF-8, and without the mark of another encoding.
+    /// Invalid UTF-8, without the byte-order mark of another encoding.
     #[error("line {line} is not UTF-8: save the file as UTF-8")]
     Utf8 {
         /// The line, from 1.

@@ -1,5 +1,5 @@
 //! Chooses the proxy for an outgoing call, by `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
-//! `NO_PROXY`. A call never goes around a proxy just because its variable can't be understood.
+//! `NO_PROXY`. A call never bypasses a proxy just because its variable is malformed.
 
 use std::io;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 
 use super::secrets::has_torn_password;
 
-/// The proxy for an address, if any. `variable` reads the environment.
+/// Returns the proxy for a URI, if any. `env_var` looks up an environment variable.
 pub(super) fn proxy_for(
     uri: &Uri,
     variable: impl Fn(&str) -> Option<String>,
@@ -47,7 +47,8 @@ pub(super) fn is_loopback(uri: &Uri) -> bool {
     uri.host() == Some("localhost") || address(uri).is_some_and(|it| it.is_loopback())
 }
 
-/// Clouds hand out credentials at such addresses. A proxy would get those of its own machine.
+/// Whether the host is link-local. Clouds serve credentials there, and a proxy would fetch those of
+/// its own machine.
 fn is_link_local(uri: &Uri) -> bool {
     uri.host() == Some("metadata.google.internal")
         || matches!(address(uri), Some(IpAddr::V4(it)) if it.is_link_local())

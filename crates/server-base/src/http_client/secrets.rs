@@ -13,15 +13,15 @@ use super::proxies::proxy_for;
 const TOKEN_PART_BYTES: usize = 32;
 /// A word of this length is hidden if a secret contains it.
 const SECRET_PART_BYTES: usize = 6;
-/// A text is withheld if it has so many letters and digits of a secret in a row, in any form.
+/// A text is withheld if it shares a run of this length with a secret, after normalization.
 const SKELETON_BYTES: usize = 12;
 
-/// The scheme, host and port of an address.
+/// Returns the scheme, host and port of a URI.
 pub fn origin(uri: &Uri) -> String {
     format!("{}://{}", uri.scheme_str().unwrap_or_default(), host_and_port(uri))
 }
 
-/// A URL with `…` in place of all that may be a secret.
+/// Returns the URL's origin, with `…` for a path or query, which may contain secrets.
 pub fn without_secrets(url: &str) -> String {
     let is_sound = |uri: &Uri| uri.scheme().is_some() && !has_torn_password(url);
     let Some(uri) = url.parse().ok().filter(is_sound) else {
@@ -48,18 +48,18 @@ fn user_and_password(uri: &Uri) -> Option<(&str, &str)> {
     Some(both.split_once(':').unwrap_or((both, "")))
 }
 
-/// The user and password of a URL, as basic authentication sends them (RFC 7617).
+/// Encodes a URL's user and password for basic authentication (RFC 7617).
 pub(super) fn basic_credentials(uri: &Uri) -> Option<String> {
     let (user, password) = user_and_password(uri)?;
     Some(STANDARD.encode(Vec::from_iter(percent_decode_str(&format!("{user}:{password}")))))
 }
 
-/// The parts of a request that may be secrets, and the credentials of its proxy.
+/// Returns the parts of a request that may be secrets, and the credentials of its proxy.
 pub fn secrets_of<B>(request: &Request<B>) -> Vec<String> {
     secrets_with(request, |name| std::env::var(name).ok())
 }
 
-/// `variable` reads the environment.
+/// Collects a request's secrets, looking up the proxy variables with `env_var`.
 fn secrets_with<B>(request: &Request<B>, variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let uri = request.uri();
     let proxy = proxy_for(uri, variable).ok().flatten();
@@ -84,8 +84,8 @@ fn secrets_with<B>(request: &Request<B>, variable: impl Fn(&str) -> Option<Strin
         .collect()
 }
 
-/// A server's error without the tokens and `secrets` that it repeats. Their parts are hidden, too:
-/// an error may be cut off anywhere.
+/// Redacts tokens and `secrets` from a server's error text. Fragments are redacted, too, because
+/// the text may be truncated anywhere.
 pub fn without_tokens(text: &str, secrets: &[String]) -> String {
     let text = secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"));
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
@@ -109,13 +109,13 @@ pub fn without_tokens(text: &str, secrets: &[String]) -> String {
     if secrets.iter().any(is_repeated) { "(the text repeats a secret)".to_owned() } else { shown }
 }
 
-/// The letters and digits of a text in lower case, without the escapes of URLs, JSON and HTML.
+/// Reduces a text to its lowercase letters and digits, dropping URL, JSON and HTML escapes.
 fn skeleton(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let is_hex = |range| {
-            rest.get(range).is_some_and(|it: &str| it.bytes().all(|it| it.is_ascii_hexdigit()))
+            rest.get(range).is_some_and(|hex: &str| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
         };
         let bytes = match first {
             '%' if is_hex(1..3) => 3,

@@ -14,14 +14,14 @@ use super::REFUSAL_PAUSE;
 use crate::calls::failures::unexecuted;
 use crate::resources::accounts::{Account, Holding, Resource, refuse_at};
 
-/// After a pause, as many operations are accepted at once as otherwise within this time.
+/// After an idle period, this much time's worth of operations is accepted as a burst.
 const BURST: Duration = Duration::from_secs(1);
 /// Time between two refusals of one share.
 const REFUSAL_EVERY: Duration = Duration::from_millis(1);
 /// How often the log repeats the same warning for one share.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Whom a limit applies to. `None`: each one without an entry of its own.
+/// The target of a limit. `None` sets the default for all names without their own entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Limited {
     /// A caller: by its identity's name, or by its address if access control is off.
@@ -33,17 +33,17 @@ pub enum Limited {
 /// The limits of one identity or tenant at one node. `None`: unlimited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limit {
-    /// Whom it applies to.
+    /// The identity or tenant that the limits apply to.
     pub of: Limited,
     /// Operations per second.
     pub per_second: Option<u32>,
-    /// Operations that wait for their answer.
+    /// Operations that are waiting for their response.
     pub in_flight: Option<u32>,
     /// Connections that an identity uses at once.
     pub connections: Option<u32>,
 }
 
-/// One identity or tenant: its limits and what it uses.
+/// The limits and current usage of one identity or tenant.
 pub(super) struct Share {
     /// "identity" or "tenant".
     pub(super) what: &'static str,
@@ -55,12 +55,12 @@ pub(super) struct Share {
 
 /// Two leaky buckets: one at the limit, and one at four fifths of it.
 struct Pace {
-    /// When each is empty.
+    /// When the bucket will have drained.
     hard: Instant,
     soft: Instant,
     /// When the last refusal is sent.
     refused: Instant,
-    /// When the log last reported that this is near its limit, and that it was refused.
+    /// When the near-limit warning and the refusal warning were last logged.
     logged: [Option<Instant>; 2],
 }
 
@@ -77,7 +77,7 @@ impl ReachedLimit {
         self.words().0
     }
 
-    /// Its name, its unit, and what the caller can do.
+    /// Returns the limit's label, its unit, and advice for the caller.
     fn words(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::PerSecond => ("per_second", "operations a second", "repeat it after a pause"),
@@ -142,19 +142,19 @@ impl Share {
         Ok((counted, near))
     }
 
-    /// When the next refusal is sent: after the previous ones, but within a bounded time.
+    /// Schedules a refusal after the previous ones, with a bounded delay, and returns its time.
     pub(super) fn hold(&self, now: Instant) -> Instant {
         let refused = &mut self.pace.lock().refused;
         *refused = refuse_at(*refused, REFUSAL_EVERY, REFUSAL_PAUSE, now);
         *refused
     }
 
-    /// Whether it was busy recently or still holds something, and must be remembered.
+    /// Whether the share has recent traffic or open guards, and so must not be evicted.
     pub(super) fn is_pressed(&self, now: Instant) -> bool {
         Arc::strong_count(&self.account) > 1 || self.pace.lock().hard > now
     }
 
-    /// The limit in words.
+    /// Formats the limit with its unit.
     fn in_words(&self, met: ReachedLimit) -> String {
         let limit = match met {
             ReachedLimit::PerSecond => self.limit.per_second,
@@ -164,7 +164,7 @@ impl Share {
         format!("{} {}", limit.unwrap_or(u32::MAX), met.words().1)
     }
 
-    /// Logs that it is near its limit or beyond it, at most once per [`LOG_EVERY`].
+    /// Warns that the share is near or beyond its limit, at most once per [`LOG_INTERVAL`].
     pub(super) fn log(&self, met: ReachedLimit, refused: bool, now: Instant) {
         let logged = &mut self.pace.lock().logged[usize::from(refused)];
         if logged.is_some_and(|last| now < last + LOG_EVERY) {

@@ -1,8 +1,8 @@
-//! Keeps the numbers of active logins of this node up to date, beside everything else.
+//! Maintains this node's counts of active logins in the background.
 //!
-//! A background thread judges the rows that were written since its last look
-//! ([`jeton_core::read::login_counter`]), then counts. Applying only copies the keys of those rows.
-//! After a start, or if another node has sent the state, it first judges all rows.
+//! A thread evaluates the rows that were written since its last scan
+//! ([`jeton_core::read::login_counter`]), then counts. The apply path only copies the keys of those
+//! rows. After a start, or after receiving a snapshot, the thread first evaluates all rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use parking_lot::RwLock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-/// Time between two counts, at least.
+/// Minimum interval between two counts.
 const EVERY: Duration = Duration::from_secs(1);
-/// Rows that are judged at once. Applying waits meanwhile.
+/// Rows evaluated per view of the state, which blocks the apply path.
 const PAGE_ROWS: usize = 16;
-/// More bytes of keys than this are noted while nothing waits.
+/// Larger sets of keys are processed outside the view, so that they don't block the apply path.
 const KEYS_BYTES: usize = 16 << 10;
-/// How much longer than each piece of work the pause after it is.
+/// The delay after a step, as a multiple of the step's duration.
 const PAUSES: u32 = 4;
-/// The same, at most.
+/// Maximum interval between two counts.
 const REST_MAX: Duration = Duration::from_secs(3);
-/// How much longer than a count the time until the next one is, between these two.
+/// The interval between counts, as a multiple of a count's duration, within the bounds above.
 const RESTS: u32 = 50;
-/// If the counts are older than this, pauses are as long as the work.
+/// If the counts are older than this, the delay after a step shrinks to the step's duration.
 const LATE: Duration = Duration::from_secs(3);
-/// With more written rows to judge, the thread gives way to nobody: their keys take memory.
+/// With more pending rows than this, the thread stops yielding, because their keys take memory.
 const BACKLOG_MAX: usize = 50_000;
 
 /// The active logins of each tenant.
 pub(crate) type Counts = BTreeMap<TenantId, ActiveLogins>;
 
-/// The newest counts of this node; `None` until all rows were judged once.
+/// This node's latest counts, or `None` until the first full scan has finished.
 #[derive(Default)]
 pub struct LoginCounts(RwLock<Option<Arc<Counts>>>);
 
@@ -48,12 +48,12 @@ impl LoginCounts {
         self.0.read().clone()
     }
 
-    /// The counts of one tenant.
+    /// Returns the counts of one tenant.
     pub fn of(&self, tenant: &TenantId) -> Option<ActiveLogins> {
         self.newest()?.get(tenant).cloned()
     }
 
-    /// Counts until it is dropped.
+    /// Updates the counts periodically until the future is dropped.
     pub async fn run(node: Node, newest: Arc<Self>) {
         let mut counter = None;
         let mut counted = None::<Instant>;
@@ -74,14 +74,14 @@ impl LoginCounts {
                         background::let_others_first();
                     }
                     let counts = count_step(&mut counter, &of, point.now);
-                    // Nobody waits any more when the server stops.
+                    // The receiver is gone if the server is stopping.
                     let _ = sender.send((counter, counts));
                 });
                 let done = match started {
                     Ok(()) => receiver.await.ok(),
                     Err(_) => None,
                 };
-                // Without a counter, the next look begins with all rows.
+                // Without a counter, the next step starts a full scan.
                 let (kept, counts) = done.unwrap_or((None, Ok(None)));
                 counter = kept;
                 match counts {
@@ -107,7 +107,7 @@ impl LoginCounts {
     }
 }
 
-/// Judges rows for a step's work. Returns the counts if nothing is due any more.
+/// Evaluates rows within one step's budget. Returns the counts once no rows are pending.
 fn count_step(
     counter: &mut Option<LoginCounter>,
     node: &Node,

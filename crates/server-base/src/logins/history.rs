@@ -4,21 +4,21 @@
 //! ```text
 //!  apply ─▶ events and erasures, of limited number ─▶ a thread ─▶ jeton_storage::history
 //!                                                      ▲
-//!                                           questions ─┘
+//!                                           queries ───┘
 //! ```
 //!
 //! Entries are blocks of many events, encrypted: a block costs sled as much as an event. New events
 //! are written once a second, in their order. Once a minute they are written again, sorted into
-//! buckets by a hash of tenant and subject, and replace the former, so that a question reads
+//! buckets by a hash of tenant and subject, and replace the former, so that a query reads
 //! little. The key for hashes and encryption is random, and stored in a file that is encrypted if
 //! the node has `encryption_keys`. No entry contains a token, a digest or a seal.
 //!
 //! A crash may leave events in both forms: they count once.
 //!
-//! One pass over the files does all erasures that wait. None must be lost. If too many wait, or if
-//! the node has missed commands because it received a newer state, the whole history is removed.
-//! The erased events leave the files when their days are copied: see `compactor`.
-//! After a start, the erasures that the state still remembers are repeated.
+//! One pass over the files applies all pending erasures, and none may be lost. If too many are
+//! pending, or if the node has missed commands because it received a snapshot, the whole history is
+//! removed. Erased events leave the files when their days are compacted: see `compactor`. After a
+//! start, the erasures that the state still records are repeated.
 
 mod block;
 mod compactor;
@@ -47,25 +47,25 @@ use tracing::warn;
 
 use thread::HistoryThread;
 
-/// Events that wait for the thread, which takes them once a second.
+/// Maximum number of queued events. The thread drains the queue once a second.
 const WAITING_MAX: usize = 32_768;
-/// Erasures that wait for it.
+/// Maximum number of queued erasures.
 const ERASED_MAX: usize = 1 << 20;
 /// Erasures that are read from the state at once. Applying commands waits meanwhile.
 const ERASED_PAGE: usize = 1_000;
-/// Questions that wait for it.
+/// Capacity of the thread's job queue.
 const JOBS_MAX: usize = 1_024;
-/// Events in one answer.
+/// Maximum number of events in one response.
 pub const EVENTS_MAX: usize = 1_000;
 
-/// Whose events; without a subject, the reuses of all.
+/// Selects a subject's events or, without a subject, all reuse events of the tenant.
 type Whose = (TenantId, Option<SubjectId>);
 
 /// This node's history of logins, and the thread that writes it.
 pub struct History {
     jobs: SyncSender<Job>,
     shared: Arc<WriterQueue>,
-    /// Until the thread starts.
+    /// The thread's state and inbox, until [`Self::start`] takes them.
     keeper: Mutex<Option<(HistoryThread, Receiver<Job>)>>,
 }
 
@@ -76,13 +76,13 @@ struct WriterQueue {
     lost: Arc<AtomicU64>,
 }
 
-/// What waits for the thread.
+/// Changes that are queued for the history thread.
 #[derive(Default)]
 struct Waiting {
-    /// Everything that is written must be removed first.
+    /// Whether the stored history must be removed first.
     is_void: bool,
     events: Vec<(TenantId, SubjectId, LoginEvent)>,
-    /// Whose events must be removed, up to which position.
+    /// Subjects to erase, each up to a position.
     erased: Vec<Erasure>,
 }
 
@@ -92,18 +92,18 @@ enum Job {
     Close(oneshot::Sender<()>),
 }
 
-/// The part of an answer that this node knows.
+/// This node's result for a history query.
 #[derive(Default)]
 pub struct Found {
     pub events: Vec<v1::LoginEvent>,
-    /// From when on the history is complete; 0: there is none.
+    /// The time since which the history is complete, or 0 if there is no history.
     pub since_unix_ms: u64,
     pub lost: u64,
 }
 
 impl History {
-    /// The history below `data_dir`, of this many days. Events wait until [`Self::start`]. Those
-    /// that are dropped are added to `lost`.
+    /// Creates a history in `data_dir` with a retention of `days`. Events are queued until
+    /// [`Self::start`]. Dropped events are counted in `lost`.
     pub fn new(data_dir: &Path, days: u64, clock: Arc<dyn Clock>, lost: Arc<AtomicU64>) -> Self {
         let (jobs, inbox) = sync_channel(JOBS_MAX);
         let shared = Arc::new(WriterQueue { lost, ..WriterQueue::default() });
@@ -113,7 +113,7 @@ impl History {
         Self { jobs, shared, keeper: Mutex::new(Some((keeper, inbox))) }
     }
 
-    /// Removes the history of a node that keeps none any more.
+    /// Removes the history's files, for a node whose history has been turned off.
     pub fn remove(data_dir: &Path) {
         let dir = data_dir.join(LOGINS);
         match RealDisk.remove_dir_all(&dir) {
@@ -172,22 +172,21 @@ impl History {
 
     /// Removes everything: this node has missed commands.
     pub(crate) fn void(&self) {
-        // What waits may concern subjects whose erasure was missed.
+        // Queued events may belong to subjects whose erasure was missed.
         *self.shared.waiting.lock() = Waiting { is_void: true, ..Waiting::default() };
     }
 
-    /// Returns events. `None`: they can't be read.
+    /// Returns the matching events, or `None` if the thread is busy or has stopped.
     pub async fn find(&self, whose: Whose) -> Option<Found> {
         let (sender, found) = oneshot::channel();
         self.jobs.try_send(Job::Find(whose, sender)).ok()?;
         found.await.ok()
     }
 
-    /// Takes the events of all subjects that were erased so far out of the files, without the usual
-    /// pause.
+    /// Compacts the files immediately, removing the events of all subjects erased so far.
     ///
     /// # Errors
-    /// If some are still there.
+    /// Fails if erased events may remain in the files.
     pub async fn compact(&self) -> io::Result<()> {
         let (sender, done) = oneshot::channel();
         match self.jobs.try_send(Job::Compact(sender)) {
@@ -198,7 +197,7 @@ impl History {
         }
     }
 
-    /// Writes what is left, and closes the files.
+    /// Writes the pending events, and closes the files.
     pub async fn close(&self) {
         let (sender, closed) = oneshot::channel();
         if self.jobs.try_send(Job::Close(sender)).is_ok() {

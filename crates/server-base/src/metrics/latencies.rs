@@ -1,4 +1,4 @@
-//! How long operations take at this node: from their arrival until their answer is ready.
+//! How long operations take at this node: from their arrival until their response is ready.
 
 use jeton_raft::Durations;
 use jeton_wire::operation::Kind;
@@ -17,16 +17,16 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Counts an operation that is answered now.
+    /// Records the latency of an operation that has just completed.
     pub(crate) fn add(&self, kind: Kind, received: Instant) {
         self.0[kind as usize].add(received.elapsed());
     }
 
-    /// Each histogram, and whether its operations may wait for other callers.
+    /// Returns each histogram, and whether its operations may wait for other callers.
     pub(super) fn all(&self) -> impl Iterator<Item = (&Durations, bool)> {
         Kind::ALL
             .iter()
-            .map(|it| (&self.0[*it as usize], matches!(it, Kind::Acquire | Kind::Await)))
+            .map(|kind| (&self.0[*kind as usize], matches!(kind, Kind::Acquire | Kind::Await)))
     }
 
     /// Writes the histograms of all kinds that have occurred.

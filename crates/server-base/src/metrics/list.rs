@@ -8,19 +8,19 @@ use jeton_raft::Status;
 
 use super::page::Page;
 
-/// Whether a metric may go down.
+/// A Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Type {
     /// Only goes up, and starts at 0 with the process.
     Counter,
-    /// A value of this moment.
+    /// A current value, which may go up or down.
     Gauge,
-    /// Counts by length, up to 10 s, with their number and sum.
+    /// Durations in buckets of up to 10 s, with their count and sum.
     Histogram,
 }
 
 impl Type {
-    /// The kind, as the exposition spells it.
+    /// Returns the type's name in the exposition format.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -36,18 +36,18 @@ impl Type {
 pub struct Metric {
     /// The name that is scraped.
     pub name: &'static str,
-    /// Whether it may go down.
+    /// The Prometheus metric type.
     pub kind: Type,
     /// Names of its labels.
     pub labels: &'static [&'static str],
-    /// What it counts or measures.
+    /// The unit of the metric's values.
     pub unit: &'static str,
-    /// Its meaning, in lines.
+    /// The lines of the help text.
     pub help: &'static [&'static str],
 }
 
 impl Metric {
-    /// Its meaning as one line.
+    /// Returns the help text as one line.
     #[must_use]
     pub fn sentence(&self) -> String {
         self.help.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ")
@@ -72,10 +72,10 @@ macro_rules! metrics {
         pub const METRICS: &[Metric] = &[$($id),*];
 
         /// Writes the metrics that come from a node's status.
-        pub(super) fn show(page: &mut Page, status: &Status) {
+        pub(super) fn render(page: &mut Page, status: &Status) {
             $( $(
                 let value = |$status: &Status| $value;
-                page.one(&$id, value(status));
+                page.scalar(&$id, value(status));
             )? )*
         }
     };
@@ -198,10 +198,10 @@ metrics! {
     Gauge APPLIED = "jeton_raft_applied_index", [], "entries", |s| s.applied;
     /// Voters.
     Gauge VOTERS = "jeton_raft_voters", [], "members",
-        |s| s.members.iter().filter(|it| it.voter).count();
+        |s| s.members.iter().filter(|member| member.voter).count();
     /// Learners.
     Gauge LEARNERS = "jeton_raft_learners", [], "members",
-        |s| s.members.iter().filter(|it| !it.voter).count();
+        |s| s.members.iter().filter(|member| !member.voter).count();
     /// How many entries a member lacks. Only on the leader.
     Gauge LAG = "jeton_raft_member_lag_entries", ["member"], "entries";
     /// Whether the leader can reach a member: 1, or 0. Only on the leader; other nodes report
@@ -297,7 +297,7 @@ metrics! {
     Gauge BACKUP_TRIAL_TIME = "jeton_backup_trial_time_seconds", [], "seconds since 1970";
 }
 
-/// The reference of all metrics, `docs/reference/metrics.md`.
+/// Generates the reference of all metrics, `docs/reference/metrics.md`.
 #[must_use]
 pub fn reference() -> String {
     let mut page = String::from(

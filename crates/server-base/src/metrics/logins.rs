@@ -4,7 +4,7 @@ use super::list;
 use super::page::Page;
 use crate::logins::counts::Counts;
 
-/// Writes the counts; their sums only, unless the reader may see names.
+/// Writes the counts by tenant and client, or only totals without `include_names`.
 pub(super) fn show(page: &mut Page, counts: Option<&Counts>, names: bool) {
     let counted = || counts.into_iter().flatten();
     let families = |page: &mut Page, tenant, client, count: u64| {

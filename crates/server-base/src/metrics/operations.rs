@@ -1,4 +1,4 @@
-//! Counts the outcomes of operations when their answers are sent. Each costs two additions to
+//! Counts the outcomes of operations when their results are sent. Each costs two additions to
 //! atomic cells, without a lock or an allocation. Failures are rare, and go to a [`Tally`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ const ROTATIONS: [&str; 4] = ["rotated", "replayed", "adopted", "superseded"];
 /// Counts of operations, by their kind and outcome.
 pub struct Operations {
     cells: Vec<AtomicU64>,
-    /// In the order of [`ROTATIONS`].
+    /// In the order of [`ROTATION_OUTCOMES`].
     rotations: [AtomicU64; ROTATIONS.len()],
     failures: Tally,
 }
@@ -105,7 +105,7 @@ impl Operations {
     }
 }
 
-/// The label of a refusal's code: `CODE_REVOKED` is `revoked`.
+/// Returns the label for an outcome, such as `revoked` for `CODE_REVOKED`.
 fn outcome_name(outcome: usize) -> String {
     if outcome == 0 {
         return "ok".to_owned();

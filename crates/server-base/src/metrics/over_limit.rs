@@ -16,11 +16,11 @@ use tonic::{Code, Status};
 use super::list;
 use super::page::Page;
 
-/// Pairs of tenant and limit. Further ones are counted without their tenant.
+/// Maximum number of (tenant, limit) series. Further refusals are counted without their tenant.
 const SERIES_MAX: usize = 4_096;
 /// Each pair is logged at most once in this time.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// The limit of a request that is refused before its tenant is known.
+/// The limit label for oversized requests, which may be refused before their tenant is known.
 pub const REQUEST_SIZE: &str = "REQUEST_SIZE";
 
 /// Refusals by tenant and limit. The tenant is empty if it is not known.
@@ -87,7 +87,7 @@ impl OverLimit {
         }
     }
 
-    /// The same for the outcome of a command, or of the operation that stopped a transaction.
+    /// Counts a command's outcome if a limit refused the command or stopped its transaction.
     pub(crate) fn count_outcome(&self, tenant: &str, outcome: &Result<Done, Refusal>) {
         match outcome {
             Err(refused) => self.count_refusal(tenant, refused),
@@ -100,7 +100,7 @@ impl OverLimit {
         }
     }
 
-    /// Writes the counts; their sums by limit, unless the reader may see `names`.
+    /// Writes the counts by tenant and limit, or only by limit without `include_names`.
     pub(super) fn show(&self, page: &mut Page, names: bool) {
         let all = self.0.lock();
         let mut shown: BTreeMap<[&str; 2], u64> = BTreeMap::new();

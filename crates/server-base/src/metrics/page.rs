@@ -70,7 +70,7 @@ impl Page {
         self.sample(metric, &[], value);
     }
 
-    /// The same for a value that may be unknown: the metric then has no sample.
+    /// Writes a metric without labels. If the value is `None`, the metric has no sample.
     pub(crate) fn optional(&mut self, metric: &Metric, value: Option<impl Display>) {
         self.begin(metric);
         if let Some(value) = value {

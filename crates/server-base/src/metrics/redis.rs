@@ -1,4 +1,4 @@
-//! Commands of the Redis protocol. All names come from the program or are tenants, so they are few.
+//! Metrics of the Redis protocol. Labels are static names or tenants, so their cardinality is low.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,12 +34,12 @@ impl RedisCommands {
         self.answered.lock().values().sum()
     }
 
-    /// Counts a command that Jeton doesn't have.
+    /// Counts an unsupported command.
     pub fn refuse(&self, command: &'static str, library: &'static str) {
         *self.refused.lock().entry((command, library)).or_default() += 1;
     }
 
-    /// Counts what an entry has found out about sessions.
+    /// Adds a command's unreadable sessions and late saves to its tenant's counts.
     pub fn count_sessions(&self, tenant: &TenantId, ran: &KeysRan) {
         if ran.unreadable > 0 || ran.late > 0 {
             let mut sessions = self.sessions.lock();

@@ -9,7 +9,7 @@ use super::page::Page;
 
 /// Writes all metrics of a node's status.
 pub(super) fn show(page: &mut Page, status: &Status) {
-    list::show(page, status);
+    list::render(page, status);
     let leads = status.leader == Some(status.node);
     let members = || status.members.iter().filter(|_| leads).map(|it| (it.id.to_string(), it));
     let lag = members().filter_map(|(id, member)| Some((id, member.health.lag_entries?)));

@@ -9,16 +9,16 @@ use super::page::Page;
 
 /// Names beyond this many are counted together, since the number of labels must be bounded.
 const NAMES_MAX: usize = 64;
-/// The name under which those are counted.
+/// The label for all names beyond [`NAMES_MAX`].
 const OTHER: &str = "other";
 
-/// Counts names that the program itself chose.
+/// Counters by name. The names come from the program, never from callers.
 #[derive(Debug, Default)]
 pub struct Tally(Mutex<BTreeMap<String, u64>>);
 
 impl Tally {
-    /// Shows these names from now on, as 0. An alert doesn't see an increase if the first sample of
-    /// a series is 1.
+    /// Initializes these counters to 0, because an alert sees no increase if the first sample of a
+    /// series is 1.
     pub fn begin(&self, names: &[&str]) {
         let mut counts = self.0.lock();
         for name in names {

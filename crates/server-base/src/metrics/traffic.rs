@@ -15,7 +15,7 @@ use super::Metrics;
 
 const SAMPLE_MS: u64 = 10_000;
 const KEPT_MS: u64 = 3_600_000;
-/// Until this long after its end, other nodes may still lack a sample.
+/// A sample is displayed only this long after its end, when all nodes should have taken it.
 const SETTLED_MS: u64 = 1_000;
 
 /// The samples of one node.
@@ -49,7 +49,7 @@ impl Traffic {
         self.samples.lock().iter().cloned().collect()
     }
 
-    /// The time by which samples are taken.
+    /// Returns the current time of the sampling clock.
     pub fn now(&self) -> UnixMs {
         self.clock.get().map(|clock| clock.wall()).unwrap_or_default()
     }
@@ -74,15 +74,16 @@ pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
     sums.into_iter().map(finish).collect()
 }
 
-/// Everything since the start.
+/// Returns the cumulative counts since the node started.
 fn totals(metrics: &Metrics) -> TrafficSample {
     let mut all = TrafficSample {
         failures: metrics.operations.failures(),
-        active_logins: metrics.logins.newest().map(|it| it.values().map(|it| it.families).sum()),
+        active_logins: metrics.logins.newest().map(|counts| counts.values().map(|logins| logins.families).sum()),
         ..TrafficSample::default()
     };
     for (durations, may_wait) in metrics.latencies.all().chain([(&metrics.redis.took, false)]) {
-        let (calls, timed) = (durations.count(), durations.up_to().map(|(_, calls)| calls));
+        let calls = durations.count();
+        let timed = durations.up_to().map(|(_, calls)| calls);
         let calls_by_duration = if may_wait { Vec::new() } else { timed.chain([calls]).collect() };
         let part = TrafficSample { calls, calls_by_duration, ..TrafficSample::default() };
         combine(&mut all, &part, u64::saturating_add);

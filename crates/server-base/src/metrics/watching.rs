@@ -16,7 +16,7 @@ pub struct Watching {
 }
 
 impl Watching {
-    /// Counts one more watcher, until the holding is dropped.
+    /// Counts a watcher until the returned guard is dropped.
     pub fn open(&self) -> Holding {
         self.open.take(Resource::Watches, 1)
     }

@@ -5,7 +5,7 @@
 //!  message ─▶ admit, decode, verify macs ─▶ Permit::submit ─────▶ queue ─▶ responses ─▶ message
 //!                 │                                                 ▲
 //!                 ├─ reads of one message share one barrier ────────┤
-//!                 └─ unknown tenant or key: barrier, second look ───┘
+//!                 └─ unknown tenant or key: barrier, second check──┘
 //! ```
 //!
 //! Operations usually have no tasks of their own. The reads of a message get one together if they
@@ -51,7 +51,7 @@ use crate::traces::otlp::SpanExporter;
 /// Executes the operations of all connections.
 pub struct Dispatcher {
     services: Arc<Services>,
-    /// Exports traces of calls, if this node does.
+    /// The trace exporter, if tracing is enabled.
     spans: Option<Arc<SpanExporter>>,
     keys: Arc<MacKeys>,
     lock_waiters: Arc<LockWaiters>,
@@ -110,7 +110,8 @@ impl Dispatcher {
         }
     }
 
-    /// Takes operations whose caller this node would refuse, or can't identify: it may lag.
+    /// Dispatches operations after a read barrier, because a lagging node may wrongly refuse their
+    /// caller or fail to identify it.
     fn take_after_catch_up(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
@@ -150,8 +151,8 @@ impl Dispatcher {
         self.services.access.refused_in(trace, path, who, tenant.as_ref(), failure)
     }
 
-    /// Admits and starts operations. Those that the caller may not run go to `forbid`. Nothing else
-    /// in them is checked before: callers without permission must not learn whether they are valid.
+    /// Admits and starts operations, passing forbidden ones to `on_forbidden`. Validation comes
+    /// later, so that callers without permission don't learn whether a request is valid.
     fn take_all(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
@@ -173,7 +174,7 @@ impl Dispatcher {
                     let action = Action::operation(request, caller.who());
                     self.services.admission.admit(&caller.who, Some(named), action)
                 }
-                // It fails below, for all callers.
+                // An empty request fails validation below, for all callers.
                 None => Ok(Permit::of_node()),
             };
             let taken = match admitted.map_err(|denial| *denial) {
@@ -316,7 +317,7 @@ impl Dispatcher {
         permit.submit(&self.services.node, submission);
     }
 
-    /// The refusal of a mutation whose tokens this node could verify only after a barrier.
+    /// Verifies a write's tokens again after a read barrier, and returns the refusal, if any.
     fn refusal_of(&self, write: &Write, tenant: &TenantId) -> Result<Option<Refusal>, Failure> {
         Ok(match self.verify_macs(write, tenant)? {
             MacCheck::Genuine => None,
@@ -336,8 +337,8 @@ impl Dispatcher {
         read_state(&self.services.node, |rows, _| read::is_moving_in(rows, tenant))
     }
 
-    /// A refusal that never entered the log. Its position is the last one that this node has
-    /// applied. Revoking a token that doesn't exist succeeds (RFC 7009 §2.2).
+    /// Builds a refusal without a log entry, at this node's last applied position. Revoking a token
+    /// that doesn't exist succeeds (RFC 7009 §2.2).
     fn refuse(&self, kind: Kind, refusal: Refusal) -> Result<Response, Failure> {
         let (position, at) =
             read_state(&self.services.node, |_, meta| Ok((meta.position, meta.clock)))?;
@@ -348,7 +349,7 @@ impl Dispatcher {
         operation::reply(kind, Reply { position, at, outcome }, None)
     }
 
-    /// Converts what is ready into results.
+    /// Converts a queue's completed and expired operations into results.
     pub fn results(&self, ready: Ready, caller: &Arc<ResponseQueue>) -> Vec<v1::OperationResult> {
         let applied =
             |(pending, reply): &Replied| Some((pending.tag, reply.as_ref().ok()?.position));
@@ -386,8 +387,8 @@ impl Dispatcher {
         results
     }
 
-    /// The response to a reply of the node. `None` if something has to be done first: then the
-    /// response passes through the queue again.
+    /// Converts a reply into a response. Returns `None` if follow-up work is needed, whose response
+    /// then passes through the queue again.
     fn respond(
         &self,
         pending: Pending,
@@ -420,7 +421,7 @@ fn run(work: impl Future<Output = ()> + Send + 'static) {
     }
 }
 
-/// An operation that has arrived.
+/// An incoming operation's metadata, and the queue for its response.
 struct Call {
     /// Chosen by the caller.
     tag: u64,

@@ -12,15 +12,15 @@ use crate::logins::history::History;
 use crate::operations::lock_waiters::LockWaiters;
 use crate::services::feed::Feeds;
 
-/// Passes each event of the node to all that need it.
+/// Forwards each of the node's events to all consumers.
 #[derive(Default)]
 pub struct EventFanout {
     pub log: EventLog,
     pub lock_waiters: Arc<LockWaiters>,
     pub feeds: Arc<Feeds>,
-    /// `None`: this node keeps none.
+    /// The history of logins, if it is enabled.
     pub history: Option<Arc<History>>,
-    /// Those of the Redis protocol, once the port is open.
+    /// Subscribers of the Redis protocol. Set once the port is open.
     pub subscribers: OnceLock<Arc<dyn EventSink>>,
 }
 
@@ -28,7 +28,8 @@ impl EventSink for EventFanout {
     fn event(&self, event: Event) {
         self.feeds.touch(&event);
         self.log.write(&event);
-        if let (true, Some(history)) = (event.erases, &self.history)
+        if event.erases
+            && let Some(history) = &self.history
             && let EventKind::Cutoff { subject: Some(subject), .. } = &event.kind
         {
             history.erase(&event.tenant, subject, event.position);

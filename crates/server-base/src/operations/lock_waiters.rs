@@ -2,17 +2,18 @@
 //!
 //! ```text
 //!  caller ◀─ slot stays open ──┐
-//!  reply QUEUED ──▶ by place ──┤◀── notice of apply: settled ── answered at once
+//!  reply QUEUED ──▶ by entry ──┤◀── notice of apply: settled ── answered at once
 //!  Await        ──▶ by lock  ──┘◀── notice of apply: changed ── checked by the task
 //! ```
 //!
-//! A caller that waits for a lock has a place in the replicated queue. This module only stores
+//! A caller that waits for a lock has an entry in the replicated queue. This module only stores
 //! which callers to notify. The command that finds the lock free grants it, and every node that
-//! applies that command notifies its own callers. A crash of a node loses nothing that matters: the
-//! caller asks another node under the same request id, and finds its place or its grant.
+//! applies that command notifies its own callers. A node's crash loses nothing that matters: the
+//! caller retries at another node under the same request id, and finds its entry or its grant.
 //!
-//! If a caller disconnects or runs out of time, its place is given up after [`LINGER`], unless it
-//! has asked another node meanwhile. Apply decides that by where it asked last.
+//! If a caller disconnects or times out, its entry is withdrawn after [`WITHDRAW_DELAY`], unless it
+//! has retried at another node meanwhile. The state machine decides that by the caller's latest
+//! request.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -36,13 +37,13 @@ use crate::admission::Permit;
 use crate::calls::failures::{self, unreadable};
 use crate::operations::response_queue::{ResponseQueue, Slot};
 
-/// How often the node looks for callers that have gone, and for passed deadlines.
+/// Interval between scans for disconnected callers and expired deadlines.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a lost caller has to ask another node before its place is given up.
+/// How long a lost caller has to retry at another node before its queue entry is withdrawn.
 const LINGER: Duration = Duration::from_secs(2);
 /// A node that has not been ready for this time sends its waiting callers to another one.
 const UNREADY_MAX: Duration = Duration::from_secs(2);
-/// How long giving up a place may take.
+/// Timeout for the command that withdraws a queue entry.
 const WITHDRAW_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Identifies an `Acquire`.
@@ -54,7 +55,7 @@ pub(crate) struct AcquireName {
 }
 
 impl AcquireName {
-    /// The name of a command; `None` if it is no `Acquire`.
+    /// Returns the command's key, or `None` if it is not an `Acquire`.
     pub(crate) fn of(command: &Command) -> Option<Self> {
         let Operation::Acquire(acquire) = &command.operation else { return None };
         let tenant = command.tenant.clone()?;
@@ -63,7 +64,7 @@ impl AcquireName {
     }
 }
 
-/// Receives the reply to an `Acquire`. An answer is passed on to the caller. If the caller was
+/// Receives the reply to an `Acquire`, and forwards a final reply to the caller. If the caller was
 /// queued, its slot stays open until the lock is granted or refused.
 pub(crate) struct AcquireReplies {
     pub(crate) name: AcquireName,
@@ -100,7 +101,7 @@ impl WaitingCaller {
         Self { queue: Arc::downgrade(queue), slot, until }
     }
 
-    /// Its queue, unless the caller has gone.
+    /// Returns the caller's response queue, unless the caller has disconnected.
     fn queue(&self) -> Option<Arc<ResponseQueue>> {
         self.queue.upgrade().filter(|queue| !queue.is_abandoned())
     }
@@ -115,7 +116,7 @@ impl WaitingCaller {
 /// A caller that waits for a lock.
 struct Waiting {
     name: AcquireName,
-    /// The position of its request through this node.
+    /// The position of the request that the caller sent through this node.
     asked: Position,
     by: WaitingCaller,
 }
@@ -131,7 +132,7 @@ pub(crate) struct Awaiting {
 struct Inner {
     acquires: HashMap<Position, Vec<Waiting>>,
     flights: HashMap<(TenantId, LockName), Vec<Awaiting>>,
-    /// Places whose notice may have arrived before they were added here.
+    /// Queue entries whose notice may have arrived before they were registered here.
     fresh: Vec<Position>,
     changed: HashSet<(TenantId, LockName)>,
     jumped: bool,
@@ -159,8 +160,8 @@ pub struct LockWaiters {
 }
 
 impl LockWaiters {
-    /// The lock's guard, to add a caller. `None` if the server stops: the caller is then answered
-    /// with that.
+    /// Locks the state to add a caller. During shutdown, fails the caller instead and returns
+    /// `None`.
     fn room_for(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, Inner>> {
         let inner = self.inner.lock();
         if !inner.closed {
@@ -171,7 +172,8 @@ impl LockWaiters {
         None
     }
 
-    /// Adds a caller that got the place `place`. Its slot stays open until the place is settled.
+    /// Registers a caller that was queued at `queued_at`. Its slot stays open until the lock is
+    /// granted or refused.
     fn enter(&self, place: Position, waiting: Waiting) {
         let Some(mut inner) = self.room_for(&waiting.by) else { return };
         inner.fresh.push(place);
@@ -190,7 +192,7 @@ impl LockWaiters {
         self.more.notify_one();
     }
 
-    /// Receives a notice of apply about a lock.
+    /// Handles a notice from the state machine about a lock.
     pub(crate) fn notice(&self, notice: LeaseNotice) {
         match notice {
             LeaseNotice::Settled { place, reply } => self.settle(place, &reply),
@@ -212,7 +214,7 @@ impl LockWaiters {
         self.more.notify_one();
     }
 
-    /// Answers the callers that wait at this place.
+    /// Sends the reply to all callers that wait on this queue entry.
     fn settle(&self, place: Position, reply: &Reply) {
         let mut inner = self.inner.lock();
         for waiting in inner.acquires.remove(&place).unwrap_or_default() {
@@ -225,7 +227,8 @@ impl LockWaiters {
         }
     }
 
-    /// Answers all callers, and accepts no more. They ask another node, and keep their places.
+    /// Fails all waiters, and accepts no more. They keep their queue entries, and retry at another
+    /// node.
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
@@ -249,8 +252,8 @@ impl LockWaiters {
         }
     }
 
-    /// Removes callers that have gone or run out of time, and gives up places whose callers have
-    /// not returned in time.
+    /// Removes disconnected and timed-out callers, and withdraws the queue entries whose delay has
+    /// passed.
     fn look_through(&self, node: &Node) {
         let now = Instant::now();
         let mut inner = self.inner.lock();
@@ -274,7 +277,7 @@ impl LockWaiters {
         }
     }
 
-    /// Checks places that may have been settled before they were added here.
+    /// Checks queue entries that may have been settled before they were registered here.
     fn look_at_places(&self, node: &Node, places: Vec<Position>) {
         for place in places {
             let name = self.inner.lock().acquires.get(&place).map(|w| w[0].name.clone());
@@ -285,7 +288,7 @@ impl LockWaiters {
             match seen {
                 Ok(Some(reply)) => self.settle(place, &reply),
                 Ok(None) => {}
-                // The failure is logged there. The caller waits until its deadline.
+                // Only log the error. The caller waits until its deadline.
                 Err(error) => drop(unreadable(&error)),
             }
         }
@@ -323,7 +326,7 @@ impl LockWaiters {
         }
     }
 
-    /// When to check next without a notice.
+    /// Returns when the task must run next even without a notice, or `None` if it is idle.
     fn next_look(&self, tick: Instant) -> Option<Instant> {
         let inner = self.inner.lock();
         if inner.is_empty() {
@@ -351,7 +354,7 @@ impl LockWaiters {
                 let mut fresh = std::mem::take(&mut inner.fresh);
                 let mut changed = std::mem::take(&mut inner.changed);
                 let over =
-                    inner.flights.iter().filter(|(_, a)| a.iter().any(|a| a.by.until <= now));
+                    inner.flights.iter().filter(|(_, waiters)| waiters.iter().any(|waiter| waiter.by.until <= now));
                 changed.extend(over.map(|(key, _)| key.clone()));
                 if all {
                     fresh = inner.acquires.keys().copied().collect();

@@ -1,5 +1,5 @@
-//! The tenants' keys on this node. They verify macs before a command is proposed, and make macs for
-//! tokens after it was applied.
+//! Caches the tenants' keys on this node. They verify MACs before a command is proposed, and
+//! compute the MACs of new tokens after it is applied.
 //!
 //! A tenant's name never gets two keys with one number, so decoded keys stay valid. They are read
 //! from the state again only if a key is missing. A missing key proves nothing, since this node may
@@ -19,18 +19,18 @@ use parking_lot::RwLock;
 
 use crate::calls::local_state::read_state;
 
-/// Whether a token is one of the tenant's: by its mac, or for opaque tokens by its digest.
+/// The result of verifying a token: by its MAC or, for an opaque token, by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MacCheck {
-    /// Its mac is right, or its digest known.
+    /// The MAC is valid, or the digest is known.
     Genuine,
-    /// Its mac is wrong, under a key that this node knows.
+    /// The MAC is invalid under a key that this node knows.
     Forged,
     /// This node doesn't know the tenant, the key, or the digest.
     Unknown,
 }
 
-/// A copy of the tenants' keys for macs.
+/// A cache of the tenants' MAC keys.
 pub(crate) struct MacKeys {
     pub(crate) node: Node,
     tenants: RwLock<HashMap<TenantId, Arc<TenantKeys>>>,
@@ -67,8 +67,8 @@ impl MacKeys {
         })
     }
 
-    /// The mac of an issued token whose secret has this digest. `None` if this node doesn't know
-    /// the key yet.
+    /// Computes the MAC of an issued token whose secret has this digest. Returns `None` if this
+    /// node doesn't know the key yet.
     pub(crate) fn mac(
         &self,
         tenant: &TenantId,
@@ -79,22 +79,22 @@ impl MacKeys {
         self.with(tenant, |keys| keys.mac(kid, token.family, token.generation, digest))
     }
 
-    /// The secret from which this node derives the tenant's families that it creates for callers.
-    /// `None` if it doesn't know the tenant.
+    /// Returns the secret from which nodes derive the families that they mint for callers, or
+    /// `None` if the tenant is unknown.
     pub(crate) fn pepper(&self, tenant: &TenantId) -> Result<Option<[u8; 32]>, Failure> {
         // The cache may hold the keys of a deleted tenant with this name, and all nodes must agree.
         let keys = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
         Ok(keys.as_ref().and_then(TenantKeys::pepper))
     }
 
-    /// The refusal of a token that is still [`MacCheck::Unknown`] after a barrier: there is no such
-    /// tenant, or no such key.
+    /// Returns the refusal for a token that is still [`MacCheck::Unknown`] after a read barrier:
+    /// either the tenant or the key doesn't exist.
     pub(crate) fn why_unknown(&self, tenant: &TenantId) -> Result<Refusal, Failure> {
         let known = self.with(tenant, |_| Some(()))?;
         Ok(known.map_or(Refusal::TenantUnknown, |()| Refusal::NotFound))
     }
 
-    /// Calls `ask` with the cached keys, then with those in the state.
+    /// Calls `lookup` with the cached keys and, on a miss, with the keys in the state.
     fn with<R>(
         &self,
         tenant: &TenantId,
@@ -107,7 +107,7 @@ impl MacKeys {
         let fresh = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
         let Some(fresh) = fresh else { return Ok(None) };
         let answer = ask(&fresh);
-        // Stored only if it contained the key: many tokens with unknown keys cause no writes.
+        // Cache only on a hit, so that a flood of tokens with unknown keys takes no write lock.
         if answer.is_some() {
             self.tenants.write().insert(tenant.clone(), Arc::new(fresh));
         }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  mint: true      ─▶ family, secret ─────────┐
-//!  token.text, no  ─▶ successor, sealed for ──┼─▶ as any other operation ─▶ answer with the token
+//!  token.text, no  ─▶ successor, sealed for ──┼─▶ as any other operation ─▶ response with token
 //!  successor          the token's holder      │
 //!                                             └─ the secret stays in memory until then
 //! ```
@@ -52,8 +52,8 @@ impl std::fmt::Debug for MintedToken {
     }
 }
 
-/// Mints the token that a request leaves to the node. The request then contains only what may be
-/// stored.
+/// Mints a token if the request asks the node to, and rewrites the request to contain only digests
+/// and seals.
 pub(crate) fn mint(
     keys: &MacKeys,
     request: &mut Request,
@@ -96,7 +96,7 @@ fn first(keys: &MacKeys, create: &mut v1::CreateFamilyRequest) -> Result<MintedT
 }
 
 /// Mints the successor of a token that was presented as text. `None` if there was no text, or if it
-/// can't be a token of this tenant: then the state machine answers.
+/// can't be a token of this tenant: then the state machine decides.
 fn successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Failure> {
     let Some(text) = rotate.token.as_ref().map(|token| &token.text).filter(|it| !it.is_empty())
     else {
@@ -139,7 +139,7 @@ fn opaque(secret: &[u8; SECRET_BYTES]) -> (Token, SecretDigest) {
 }
 
 impl MintedToken {
-    /// Writes the token into the answer, if the operation issued one.
+    /// Writes the token into the response, if the operation issued one.
     pub(crate) fn add_token(&self, mut response: Response) -> Result<Response, Failure> {
         match &mut response {
             Response::CreateFamily(r) => {

@@ -1,5 +1,5 @@
-//! An operation that waits for its answer: its caller's tag, and what the answer needs beyond the
-//! node's reply.
+//! The state of an in-flight operation: its caller's tag, and the data needed to build its response
+//! from the node's reply.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::admission::Permit;
 use crate::operations::minting::MintedToken;
 
-/// An operation that waits for its answer.
+/// An operation that waits for its response.
 #[derive(Clone)]
 pub(crate) struct Pending {
     /// Chosen by the caller.
@@ -24,28 +24,28 @@ pub(crate) struct Pending {
     pub(crate) received: Instant,
     /// When the caller stops waiting.
     pub(crate) deadline: Instant,
-    /// What the answer needs beyond the node's reply.
+    /// The work needed to turn the node's reply into a response.
     pub(crate) needs: Followup,
     /// The token that this node has minted for the operation.
     pub(crate) minted: Option<Arc<MintedToken>>,
-    /// It counts towards the limits until it is answered, and is logged then.
+    /// Counts the operation against the limits until it completes, and writes its audit line.
     pub(crate) permit: Permit,
 }
 
-/// What an answer needs beyond the node's reply.
+/// Data that must be added to the node's reply to build the response.
 #[derive(Debug, Clone)]
 pub(crate) enum Followup {
     Nothing,
-    /// The mac of the issued token.
+    /// The MAC of the issued token.
     Mac(IssuedSecret),
-    /// The macs of all tokens that a transaction issues.
+    /// The MACs of all tokens that a transaction issues.
     Macs(Arc<Parts>),
-    /// The number of revoked items. If there was no room for the revocation, it is tried again.
+    /// The number of revoked items. The revocation is retried if too many sweeps are pending.
     Count(Arc<MatchingRevocation>),
 }
 
 impl Followup {
-    /// What the answer to a mutation needs that arrived at `received`.
+    /// Determines the follow-up for a write that arrived at `received`.
     pub(crate) fn of(command: &Command, tenant: &TenantId, received: Instant) -> Self {
         let mac = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });
         match &command.operation {
@@ -75,7 +75,7 @@ pub(crate) struct IssuedSecret {
     pub(crate) digest: SecretDigest,
 }
 
-/// What the answer to a transaction needs.
+/// The operations of a transaction's two branches, for building its response.
 #[derive(Debug)]
 pub(crate) struct Parts {
     pub(crate) tenant: TenantId,
@@ -84,13 +84,13 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// The operations that were to run. `held` is whether all comparisons held.
+    /// Returns the operations of the branch that was chosen.
     pub(crate) fn branch(&self, held: bool) -> &[PendingPart] {
         if held { &self.then } else { &self.otherwise }
     }
 }
 
-/// What the answer to one operation of a transaction needs.
+/// The data needed to build the response to one operation of a transaction.
 #[derive(Debug)]
 pub(crate) struct PendingPart {
     pub(crate) kind: Kind,
@@ -116,6 +116,6 @@ pub(crate) struct MatchingRevocation {
     pub(crate) matching: Criteria,
     /// The command as it arrived.
     pub(crate) command: Command,
-    /// When it arrived. The request's age counts on while it waits for room.
+    /// When the request arrived. Its age keeps growing across retries.
     pub(crate) received: Instant,
 }

@@ -1,5 +1,5 @@
-//! Answers the reads of one message. Reads with the same consistency share one barrier. After it,
-//! they are answered from this node's own rows.
+//! Serves the reads of one message. Reads with the same consistency share one read barrier, and are
+//! then served from this node's rows.
 
 pub(crate) mod local;
 pub(crate) mod queries;
@@ -27,7 +27,7 @@ use crate::operations::response_queue::{ResponseQueue, Slot};
 use crate::resources::read_pacing::{PacedReads, ReadPacer};
 use rows::{ReadError, RowReader};
 
-/// What is needed to answer reads.
+/// Serves read operations.
 pub(crate) struct Reader {
     pub(crate) keys: Arc<MacKeys>,
     pub(crate) lock_waiters: Arc<LockWaiters>,
@@ -51,24 +51,24 @@ pub(crate) struct PendingRead {
 /// The response to a read, or why there is none.
 type ReadResult = Result<Response, ReadError>;
 
-/// How a read is answered.
+/// How a read is executed.
 #[expect(
     clippy::large_enum_variant,
-    reason = "it lives for a moment, and a box would be made anew"
+    reason = "the value is short-lived, and a box would cost an allocation"
 )]
 enum ReadPlan<'a> {
-    /// Answered by one or two looks at the rows.
+    /// Already served, with one or two accesses to the rows.
     Now(ReadResult),
-    /// Needs many short looks.
+    /// Runs in many short steps.
     Later(BoxFuture<'a, ReadResult>),
-    /// The same, for a page of a listing.
+    /// Runs in many short steps, and needs a permit for a page of a listing.
     Page(BoxFuture<'a, ReadResult>),
     /// Answered later: the caller waits for a flight, in [`LockWaiters`].
     WhenLanded,
 }
 
 impl Reader {
-    /// Answers all reads of a message.
+    /// Serves all reads of a message.
     pub(crate) async fn answer(&self, mut asking: Vec<PendingRead>, caller: &Arc<ResponseQueue>) {
         if self.keys.node.local_checks().setting(|setting| setting.is_on) {
             for read in std::mem::take(&mut asking) {
@@ -166,7 +166,7 @@ impl Reader {
         }
     }
 
-    /// Answers one read. All kinds of queries are listed here, and only here.
+    /// Starts one read. This is the only place that dispatches on all kinds of queries.
     fn answer_one<'a>(
         &'a self,
         asking: &'a PendingRead,

@@ -1,21 +1,21 @@
-//! The pending operations of one caller, and the answers that are ready to be sent. A pipeline has
-//! one queue; so has each unary call.
+//! The pending operations of one caller, and the responses that are ready to be sent. Each pipeline
+//! and each unary call has one queue.
 //!
 //! ```text
 //!  open ──▶ slot ──(node: reply)──▶ replies ─┐
 //!     └──(read done: complete)──────▶ done ───┴─▶ next() ─▶ one message
 //! ```
 //!
-//! Once the table of slots has grown, neither a slot nor an answer costs an allocation. Answers
-//! that become ready together are sent together. A slot is answered exactly once: later answers to
-//! it are dropped.
+//! Once the slot table has grown, neither a slot nor a response costs an allocation. Responses that
+//! become ready together are sent together. A slot completes exactly once: later responses for it
+//! are dropped.
 //!
-//! Refusals by a limit are sent after a pause, and count as held until then.
+//! Refusals by a limit are delayed, and occupy the queue until they are sent.
 //!
-//! If a caller doesn't read its answers, the server soon stops reading its requests. The limits are
-//! the number of operations held and the bytes of their answers. The size of an answer is unknown
-//! before it arrives, so one that may contain stored values counts as [`VALUE_WEIGHT`] others until
-//! then.
+//! The queue applies backpressure: if a caller doesn't read its responses, the server soon stops
+//! reading its requests. Both the number of operations and the bytes of their responses are
+//! limited. A response's size is unknown in advance, so a pending operation that may return stored
+//! values counts as [`VALUE_WEIGHT`] operations.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,17 +42,17 @@ use crate::resources::accounts::{Account, Holding, Resource};
 use crate::resources::unread_responses::{ROOM_PAUSE, Unread};
 use crate::traces::traced_calls::TracedCalls;
 
-/// The node itself answers at the deadline, with more details. Only if it doesn't within this time
-/// is the operation answered without it.
+/// How long after its deadline the queue fails an operation. Normally the node replies at the
+/// deadline, with more details.
 const OVERDUE: Duration = Duration::from_secs(1);
-/// How often the queue looks for overdue operations.
+/// Interval between scans for overdue operations.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// The weight of an operation whose answer may contain stored values. It lets one connection hold
-/// about 500 such answers, of 64 KiB each.
+/// The weight of an operation whose response may contain stored values. It lets one connection hold
+/// about 500 such responses, of 64 KiB each.
 const VALUE_WEIGHT: usize = 16;
 
-/// How many other operations a pending operation counts as.
+/// Returns how much of the queue's capacity a pending operation takes.
 fn weight(kind: Kind) -> usize {
     match kind {
         Kind::Consume | Kind::LookUpRecord | Kind::Transact => VALUE_WEIGHT,
@@ -60,14 +60,14 @@ fn weight(kind: Kind) -> usize {
     }
 }
 
-/// Identifies a pending operation, also towards the node. Never reused within a response queue.
+/// Identifies a pending operation, and serves as its tag at the node. Unique within a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot(pub(crate) u64);
 
 /// A reply of the node, with the operation that it answers.
 pub(crate) type Replied = (Pending, Result<Reply, ProposeError>);
 
-/// What is ready to be sent.
+/// A batch of results that are ready to be sent.
 #[derive(Default)]
 pub struct Ready {
     /// Replies that have yet to be converted into results.
@@ -76,11 +76,11 @@ pub struct Ready {
     pub(crate) done: Vec<v1::OperationResult>,
     /// Operations that were not answered in time.
     pub(crate) overdue: Vec<Pending>,
-    /// The caller's memory that these take until they are sent.
+    /// The memory that the batch occupies until it is sent.
     pub room: Room,
 }
 
-/// Memory that results take.
+/// The byte count and page permits of unsent results, released on drop.
 #[derive(Default)]
 pub struct Room {
     held: Option<Holding>,
@@ -88,7 +88,7 @@ pub struct Room {
 }
 
 impl Room {
-    /// The bytes of the results, which count towards what the caller has not read.
+    /// Returns the guard that counts the results' bytes as unread.
     pub fn bytes(&mut self, unread: &Unread) -> &mut Holding {
         self.held.get_or_insert_with(|| unread.hold(0))
     }
@@ -102,7 +102,7 @@ impl Ready {
 
 #[derive(Default)]
 struct Entry {
-    /// How often this place was used. It makes slots unique.
+    /// Incremented on each reuse of the entry, which makes slots unique.
     uses: u32,
     pending: Option<Pending>,
 }
@@ -121,10 +121,10 @@ struct Inner {
     later: VecDeque<(Instant, v1::OperationResult)>,
     room: Room,
     closed: bool,
-    /// The status that ends the stream after all answers.
+    /// The status that ends the stream after all responses.
     end: Option<Status>,
     abandoned: bool,
-    /// When to look for overdue operations next, however busy the queue is.
+    /// When to scan for overdue operations next, however busy the queue is.
     look_at: Option<Instant>,
 }
 
@@ -157,7 +157,7 @@ impl Inner {
         Some(pending)
     }
 
-    /// Removes and returns the operations that were not answered in time, if it is time to look.
+    /// Removes and returns the overdue operations, if a scan is due.
     fn overdue(&mut self, now: Instant) -> Vec<Pending> {
         if now < *self.look_at.get_or_insert(now + LOOK_EVERY) {
             return Vec::new();
@@ -171,12 +171,12 @@ impl Inner {
     }
 }
 
-/// The pending operations of one caller, and its answers that are ready.
+/// The pending operations of one caller, and its unsent responses.
 pub struct ResponseQueue {
     inner: Mutex<Inner>,
     ready: Notify,
     room: Notify,
-    /// Answers that the caller has not read. While they take much memory, nothing more is read.
+    /// The connection's unread responses. While they exceed their limit, no requests are read.
     pub unread: Arc<Unread>,
     held_max: usize,
     latencies: Arc<Latencies>,
@@ -192,7 +192,7 @@ pub(crate) struct Gauge {
 }
 
 impl ResponseQueue {
-    /// Creates a queue with room for `held_max` operations and answers.
+    /// Creates a queue for up to `capacity` operations and responses.
     pub(crate) fn new(
         held_max: usize,
         gauge: Gauge,
@@ -213,7 +213,7 @@ impl ResponseQueue {
         })
     }
 
-    /// The caller.
+    /// Returns the caller that the queue belongs to.
     pub fn who(&self) -> &Caller {
         &self.who.caller
     }
@@ -238,7 +238,7 @@ impl ResponseQueue {
         Slot((u64::from(place.uses) << 32) | at as u64)
     }
 
-    /// Answers an operation whose reply has already left the queue, once `response` is ready.
+    /// Completes an operation whose reply has already left the queue, once `response` is ready.
     pub(crate) fn complete_later(
         self: &Arc<Self>,
         pending: Pending,
@@ -249,12 +249,12 @@ impl ResponseQueue {
         tokio::spawn(async move { queue.complete(slot, response.await) });
     }
 
-    /// Answers an operation that has a slot.
+    /// Closes a slot, and queues its response.
     pub(crate) fn complete(&self, slot: Slot, result: Result<Response, Failure>) {
         self.complete_page(slot, result, None);
     }
 
-    /// The same, with the permit for a page of a listing.
+    /// Closes a slot, and queues its response with the page permit that it holds until it is sent.
     pub(crate) fn complete_page(
         &self,
         slot: Slot,
@@ -275,13 +275,14 @@ impl ResponseQueue {
         self.ready.notify_one();
     }
 
-    /// Waits until there is room for more answers. Returns `false` if there is none in time, or if
-    /// the caller no longer reads answers.
+    /// Waits until the connection may buffer more responses. Returns `false` on timeout, or if the
+    /// queue was abandoned.
     pub(crate) async fn has_room(&self, until: Instant) -> bool {
         self.unread.room(until).await && !self.is_abandoned()
     }
 
-    /// The same for a page of a listing.
+    /// Acquires a permit for a page of a listing. Returns `None` on timeout, or if the queue was
+    /// abandoned.
     pub(crate) async fn page(&self, until: Instant) -> Option<OwnedSemaphorePermit> {
         self.unread.piped_page(until).await.filter(|_| !self.is_abandoned())
     }
@@ -292,13 +293,13 @@ impl ResponseQueue {
         self.ready.notify_one();
     }
 
-    /// Answers an operation that never had a slot.
+    /// Queues the response to an operation that never had a slot.
     pub(crate) fn answer(&self, tag: u64, result: Result<Response, Failure>) {
         self.inner.lock().done.push(result_of(tag, result));
         self.ready.notify_one();
     }
 
-    /// Sends the refusal of an operation that exceeded a limit, after a pause.
+    /// Sends the refusal of an operation that exceeded a limit, after a delay.
     pub(crate) fn hold_off(&self, tag: u64, LimitRefusal { failure, until }: LimitRefusal) {
         let later = &mut self.inner.lock().later;
         let at = later.back().map_or(until, |(last, _)| until.max(*last));
@@ -306,7 +307,8 @@ impl ResponseQueue {
         self.ready.notify_one();
     }
 
-    /// Accepts no more operations. If `end` is an error, the stream ends with it after all answers.
+    /// Accepts no more operations. The stream ends with `final_status`, if any, after all
+    /// responses.
     pub fn close(&self, end: Option<Status>) {
         let mut inner = self.inner.lock();
         inner.closed = true;
@@ -320,7 +322,7 @@ impl ResponseQueue {
         self.inner.lock().end.take()
     }
 
-    /// Drops all answers, since the caller no longer reads them.
+    /// Drops all responses, since the caller no longer reads them.
     pub fn abandon(&self) {
         let mut inner = self.inner.lock();
         inner.abandoned = true;
@@ -335,19 +337,18 @@ impl ResponseQueue {
         self.room.notify_waiters();
     }
 
-    /// Whether the caller no longer reads answers.
+    /// Whether the caller no longer reads responses.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.inner.lock().abandoned
     }
 
-    /// Whether no operation is pending and no answer waits.
+    /// Whether no operation is pending and no response waits.
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.inner.lock().held() == 0
     }
 
-    /// Waits until there is room for more operations. Returns `false` if the caller no longer reads
-    /// answers.
+    /// Waits until the queue can accept more operations. Returns `false` if it was abandoned.
     pub async fn room(&self) -> bool {
         loop {
             let mut freed = std::pin::pin!(self.room.notified());
@@ -362,14 +363,12 @@ impl ResponseQueue {
                     return true;
                 }
             }
-            // Room freed on other streams of the connection notifies nobody here: check again after
-            // a pause.
+            // Poll, because memory freed by the connection's other streams sends no notification.
             let _ = timeout(ROOM_PAUSE, freed).await;
         }
     }
 
-    /// Waits for what is ready next. Returns `None` once the queue is closed and everything was
-    /// sent.
+    /// Waits for the next batch of results. Returns `None` once the queue is closed and drained.
     pub async fn next(&self) -> Option<Ready> {
         loop {
             let look_at = {
@@ -404,7 +403,7 @@ impl ResponseQueue {
     }
 }
 
-/// An answer as its protobuf message.
+/// Wraps a response or failure in its protobuf message.
 pub(crate) fn result_of(tag: u64, result: Result<Response, Failure>) -> v1::OperationResult {
     let response = result.unwrap_or_else(|failure| Response::Failure(failure.into()));
     v1::OperationResult { tag, response: Some(response) }
@@ -551,7 +550,7 @@ mod tests {
         assert!(timeout(soon, queue.room()).await.is_err(), "{} bytes lie there", unread.holds());
         drop(queue.next().await);
         assert!(timeout(soon, queue.room()).await.is_ok(), "they were taken");
-        // An answer that may contain a value counts before it arrives.
+        // A response that may contain a value counts before it arrives.
         for tag in 0..1_000 / VALUE_WEIGHT as u64 + 1 {
             queue.open(Pending { kind: Kind::LookUpRecord, ..pending(tag) });
         }

@@ -1,4 +1,4 @@
-//! Converts replies of the node into responses, and adds the macs of the tokens that were issued. A
+//! Converts replies of the node into responses, and adds the MACs of the tokens that were issued. A
 //! transaction may issue several.
 
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use crate::calls::failures;
 use crate::operations::mac_keys::MacKeys;
 use crate::operations::pending::{Followup, IssuedSecret, Parts, Pending};
 
-/// Converts the node's replies into responses, with the macs of new tokens.
+/// Converts the node's replies into responses, with the MACs of new tokens.
 #[derive(Clone)]
 pub(crate) struct ResponseWriter {
     pub(crate) keys: Arc<MacKeys>,
 }
 
-/// A response, or the unchanged reply if this node doesn't know the key for its mac.
+/// A response, or the unchanged reply if this node doesn't know the key for its MAC.
 #[expect(clippy::large_enum_variant, reason = "a box would cost every answer an allocation")]
 pub(crate) enum WriteResult {
     Response(Response),
     KeyUnknown(Reply),
 }
 
-/// The mac of the token that a reply issues, if it issues one. The outer `None`: this node doesn't
-/// know the key yet.
+/// The MAC of the token that a reply issues. `Some(None)` if the reply needs no MAC, and `None` if
+/// this node doesn't know the key yet.
 type IssuedMac = Option<Option<Mac>>;
 
 impl ResponseWriter {
@@ -90,8 +90,8 @@ impl ResponseWriter {
         Ok(WriteResult::Response(Response::Transact(response)))
     }
 
-    /// The macs of the issued tokens, with one entry for each operation. `None` if this node
-    /// doesn't know one of the keys yet.
+    /// Computes the MACs of a transaction's tokens, with one entry per operation. Returns `None` if
+    /// this node doesn't know one of the keys yet.
     fn macs_for(
         &self,
         parts: &Parts,
@@ -124,7 +124,7 @@ impl ResponseWriter {
     }
 }
 
-/// Logs an event for the answer to each operation.
+/// Logs the security events of a reply, including those of a transaction's operations.
 pub(crate) fn audit(pending: &Pending, reply: &Reply) {
     match (&pending.needs, &reply.outcome) {
         (Followup::Mac(minted), _) => security_events::answered(&minted.tenant, reply),

@@ -1,8 +1,8 @@
-//! Revocations by criteria, between the node's reply and the answer: counts what was revoked, and
-//! retries a revocation that found no room.
+//! Follow-up work for revocations by criteria: counts what was revoked, and retries a revocation
+//! that was refused because too many sweeps are pending.
 //!
-//! A revocation is in force before anything is counted. If counting takes too long, the answer
-//! contains no count: that never makes a revocation fail.
+//! A revocation is in force before anything is counted. If counting times out, the response omits
+//! the count, and the revocation still succeeds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +23,13 @@ use crate::operations::response_queue::ResponseQueue;
 use crate::resources::read_pacing::PacedReads;
 use crate::services::Services;
 
-/// Longest time that the answer to a revocation waits for its count.
+/// Timeout for counting the logins that a revocation has ended.
 const COUNT_WITHIN: Duration = Duration::from_secs(2);
-/// Part of a deadline that is reserved for sending the answer.
+/// Part of a deadline that is reserved for sending the response.
 const WAY_BACK: Duration = Duration::from_millis(100);
 
-/// Returns the reply if it can be answered now. Otherwise takes over: it counts, or retries.
-/// It does not retry while the node stops.
+/// Returns the reply if it can be sent now. Otherwise starts a count or a retry, and returns
+/// `None`. A draining node doesn't retry.
 pub(crate) fn settle(
     services: &Services,
     pending: &Pending,
@@ -69,7 +69,7 @@ pub(crate) fn settle(
     Some(Reply { position, at, outcome })
 }
 
-/// Retries when there may be room. Returns `false` if the caller doesn't wait that long.
+/// Schedules a retry after `retry_after`. Returns `false` if that would miss the deadline.
 fn try_again(
     node: &Node,
     pending: &Pending,

@@ -19,7 +19,7 @@ use crate::operations::dispatcher::Dispatcher;
 use crate::operations::response_queue::ResponseQueue;
 use jeton_core::ids::millis;
 
-/// Answers a call of an operation.
+/// Handles a unary gRPC call of an operation.
 pub async fn call(
     dispatcher: Arc<Dispatcher>,
     kind: Kind,
@@ -43,7 +43,7 @@ pub async fn ask<M: Asks>(
     until: Instant,
     message: M,
 ) -> Result<M::Response, Failure> {
-    let kind = Kind::at(M::PATH).ok_or_else(|| reply::bug("this is no operation"))?;
+    let kind = Kind::at(M::PATH).ok_or_else(|| reply::bug("this is not an operation"))?;
     let mut request = Request::new(message.encode_to_vec().into());
     request.set_timeout(until.saturating_duration_since(Instant::now()));
     request.extensions_mut().insert(Arc::clone(caller));

@@ -3,15 +3,15 @@
 //!
 //! | account of | counts | until |
 //! |---|---|---|
-//! | a connection ([`crate::resources::unread_responses`]) | bytes of answers | they were read |
+//! | a connection ([`crate::resources::unread_responses`]) | response bytes | they were read |
 //! | an identity or a tenant ([`crate::limits`]) | connections, operations | they end |
 //! | the node | all of that, for metrics and to find overloading callers | |
 //!
-//! The owners of the accounts decide how much a caller may use, and how it is refused. Where
-//! callers wait for room (within `connections_max`, and for pages of listings), semaphores are
-//! used: an account lets nobody wait. An operation that may bring a large answer weighs more in its
-//! [queue](crate::operations::response_queue), but not here: that is an estimate, and this counts
-//! what exists.
+//! The owners of the accounts decide how much a caller may use, and how it is refused. Accounts
+//! never block: where callers wait for capacity (`connections_max`, pages of listings), semaphores
+//! are used. An operation that may return a large response weighs more in its
+//! [queue](crate::operations::response_queue), but not here, because accounts count actual usage
+//! rather than estimates.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,44 +20,44 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What callers use.
+/// A kind of resource that accounts track.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Resource {
     /// Open connections.
     Connections,
-    /// Operations that wait for their answer.
+    /// Operations that wait for their response.
     Operations,
-    /// Bytes of answers that are ready, but not read by their caller.
+    /// Bytes of responses that are ready, but not read by their caller.
     AnswerBytes,
     /// Streams of revocations.
     Watches,
 }
 
-/// What a caller uses now.
+/// The current resource usage of a caller, or of the whole node.
 #[derive(Debug, Default)]
 pub struct Account {
     taken: [AtomicUsize; 4],
-    /// Counts the same for the whole node.
+    /// The node's account, which also receives every change.
     node: Option<Arc<Account>>,
 }
 
 impl Account {
-    /// The account of a caller of this node.
+    /// Creates a caller's account under the node's account.
     pub(crate) fn of_caller(node: &Arc<Self>) -> Arc<Self> {
         Arc::new(Self { node: Some(Arc::clone(node)), ..Self::default() })
     }
 
-    /// How much is in use.
+    /// Returns the amount in use.
     pub(crate) fn taken(&self, what: Resource) -> usize {
         self.taken[what as usize].load(Ordering::Relaxed)
     }
 
-    /// How much all callers of the node use.
+    /// Returns the amount that all callers of the node use together.
     pub(crate) fn taken_by_all(&self, what: Resource) -> usize {
         self.node.as_deref().unwrap_or(self).taken(what)
     }
 
-    /// Counts `amount` as used until the holding is dropped.
+    /// Counts `amount` as used until the guard is dropped.
     pub(crate) fn take(self: &Arc<Self>, what: Resource, amount: usize) -> Holding {
         let mut holding = Holding { account: Arc::clone(self), what, amount: 0 };
         holding.add(amount);
@@ -68,7 +68,7 @@ impl Account {
     pub(crate) fn take_one(self: &Arc<Self>, what: Resource, max: usize) -> Option<Holding> {
         let before = self.add(what, 1);
         let one = Holding { account: Arc::clone(self), what, amount: 1 };
-        // One too many is dropped, and so given back, at once.
+        // Beyond the limit, dropping the guard undoes the increment.
         (before < max).then_some(one)
     }
 
@@ -96,7 +96,7 @@ pub struct Holding {
 }
 
 impl Holding {
-    /// Counts nothing yet.
+    /// Creates a guard with an amount of zero.
     pub(crate) fn none(account: Arc<Account>, what: Resource) -> Self {
         Self { account, what, amount: 0 }
     }
@@ -107,13 +107,13 @@ impl Holding {
         self.amount += more;
     }
 
-    /// Gives back a part of the amount.
+    /// Releases a part of the amount.
     pub(crate) fn give_back(&mut self, part: usize) {
         self.account.give_back(self.what, part);
         self.amount -= part;
     }
 
-    /// Splits off `amount`, and counts more if there was less.
+    /// Moves `amount` into a new guard, acquiring the difference if this guard holds less.
     pub fn part(&mut self, amount: usize) -> Self {
         let moved = amount.min(self.amount);
         self.amount -= moved;
@@ -122,7 +122,7 @@ impl Holding {
         part
     }
 
-    /// Whether it counts in this account.
+    /// Whether the guard counts against this account.
     pub(crate) fn is_of(&self, account: &Arc<Account>) -> bool {
         Arc::ptr_eq(&self.account, account)
     }
@@ -136,14 +136,13 @@ impl Drop for Holding {
     }
 }
 
-/// Callers that are remembered by name.
+/// Maximum number of entries in a per-caller map.
 pub(crate) const CALLERS_MAX: usize = 10_000;
 /// The longest delay of a refusal.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Makes room for one more caller by forgetting those that need not be known. If less than half of
-/// them can go, all are forgotten. Otherwise a caller that keeps inventing names would cause a
-/// search each time.
+/// Evicts unneeded entries from a full map. If at least half remain, clears the map, so that a
+/// caller that keeps inventing names can't force a scan on every insertion.
 pub(crate) fn make_room<K, V>(callers: &mut HashMap<K, V>, is_needed: impl Fn(&V) -> bool) {
     if callers.len() < CALLERS_MAX {
         return;
@@ -154,8 +153,8 @@ pub(crate) fn make_room<K, V>(callers: &mut HashMap<K, V>, is_needed: impl Fn(&V
     }
 }
 
-/// When to send the next refusal: `behind` after the last one, at least `pause` from now, and at
-/// most [`PAUSE_MAX`] from now.
+/// Returns when to send the next refusal: `interval` after the last one, but between `delay_min`
+/// and [`REFUSAL_DELAY_MAX`] from now.
 pub(crate) fn refuse_at(last: Instant, behind: Duration, pause: Duration, now: Instant) -> Instant {
     (last + behind).clamp(now + pause, now + PAUSE_MAX)
 }

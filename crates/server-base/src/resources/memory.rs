@@ -7,11 +7,11 @@ use rustix::process::{Resource, getrlimit};
 /// Assumed if the system doesn't report a limit.
 const UNKNOWN: u64 = 2 << 30;
 
-/// Below this much memory, half of it is too little for requests and answers.
+/// Below this much memory, half of it is too little for requests and responses.
 const SMALL: u64 = 3 << 29;
 
-/// Half of the memory that this process may use, or a third of a small one. The rest is for the
-/// log's cache, for requests and answers, and for the system's file cache.
+/// Returns the state's memory budget: half of what this process may use, or a third if memory is
+/// low. The rest is for the log's cache, requests and responses, and the page cache.
 pub fn for_state() -> usize {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = [machine(), cgroup(&groups, Path::new("/sys/fs/cgroup")), resource_limit()];
@@ -19,14 +19,14 @@ pub fn for_state() -> usize {
     usize::try_from(least / if least < SMALL { 3 } else { 2 }).unwrap_or(usize::MAX)
 }
 
-/// The bytes of memory that this process uses now.
+/// Returns the resident set size of this process.
 pub fn resident() -> Option<usize> {
     let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
     Some(pages.split(' ').nth(1)?.parse::<usize>().ok()? * rustix::param::page_size())
 }
 
-/// What `ulimit -d` and `ulimit -v` leave for use. They also count memory that the allocator has
-/// reserved or given back, which can be more than is in use.
+/// Estimates the usable memory under `ulimit -d` and `ulimit -v`. Those limits also count memory
+/// that the allocator has reserved or freed, which can exceed the memory in use.
 fn resource_limit() -> Option<u64> {
     let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
     limits.into_iter().flatten().min().map(|bytes| bytes / 5 * 2)

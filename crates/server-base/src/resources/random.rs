@@ -2,7 +2,7 @@
 
 use jeton_wire::{Failure, reply};
 
-/// Returns random bytes that nobody can guess.
+/// Returns cryptographically secure random bytes.
 pub fn random<const N: usize>() -> Result<[u8; N], Failure> {
     let mut bytes = [0; N];
     match getrandom::fill(&mut bytes) {

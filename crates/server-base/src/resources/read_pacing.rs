@@ -1,9 +1,9 @@
-//! Meters reads, and paces costly ones by tenant. While a read looks at rows, it occupies a thread
-//! that serves all callers, and the node applies nothing.
+//! Meters reads, and paces costly ones by tenant. While a read scans rows, it occupies a thread
+//! that serves all callers, and blocks the apply path.
 //!
-//! A costly look adds to its tenant's [`WorkDebt`] on this node. While the tenant is in debt, reads
-//! of the same caller and kind wait in line, and run one at a time. All other reads never wait.
-//! A tenant that has the node for itself only leaves time for its own other callers.
+//! A costly step adds to its tenant's [`WorkDebt`] on this node. While the tenant is in debt, reads
+//! of the same caller and kind are queued, and run one at a time. Other reads never wait. The only
+//! active tenant is paced just enough to leave time for its other callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::calls::failures;
 
-/// The rows of one look.
+/// A view of the rows that charges reads to a step's budget.
 pub type MeteredRows<'a, 's> = Metered<'a, &'a View<'s>>;
 
-/// The costly reads of a tenant that is alone take one part of a thread's time in this many.
+/// The only active tenant is charged this multiple of its read time, so it gets half a thread.
 const TIME_PARTS_ALONE: u32 = 2;
 
-/// What the costly reads of each tenant have taken lately, and who waits for a turn.
+/// Tracks each tenant's recent read cost, and queues its costly readers.
 #[derive(Default)]
 pub struct ReadPacer(Mutex<Readers>);
 
@@ -41,7 +41,7 @@ struct Readers {
     costly: BTreeMap<TenantId, CostlyTenant>,
 }
 
-/// A costly look.
+/// The cost of a read step that exceeded the ordinary budget.
 struct CostlyRead {
     work: Work,
     took: Duration,
@@ -52,7 +52,7 @@ struct CostlyRead {
 #[derive(Default)]
 struct CostlyTenant {
     debt: WorkDebt,
-    /// The callers and kinds of its costly reads.
+    /// The caller ids and operation kinds of the tenant's costly reads.
     readers: BTreeSet<(u64, &'static str)>,
     line: Arc<tokio::sync::Mutex<()>>,
 }
@@ -69,17 +69,18 @@ pub struct PacedReads<'a> {
     pub pacer: &'a ReadPacer,
     pub node: &'a Node,
     pub tenant: &'a TenantId,
-    /// The number by which the caller takes turns.
+    /// The caller's id for fair scheduling.
     pub caller: u64,
     pub kind: &'static str,
 }
 
-/// The next reader in line waits until this is dropped.
+/// Permission to run one step. The next queued reader waits until it is dropped.
 pub(crate) type ReadTurn = Option<OwnedMutexGuard<()>>;
 
 impl ReadPacer {
     fn add(&self, tenant: &TenantId, reader: (u64, &'static str), look: &CostlyRead) {
-        let (Readers { recent, costly: tenants }, now) = (&mut *self.0.lock(), Instant::now());
+        let Readers { recent, costly: tenants } = &mut *self.0.lock();
+        let now = Instant::now();
         tenants.retain(|id, known| id == tenant || known.is_busy(now));
         let known = tenants.entry(tenant.clone()).or_default();
         if !known.is_busy(now) {
@@ -93,7 +94,7 @@ impl ReadPacer {
         known.readers.insert(reader);
     }
 
-    /// Waits until a reader may look at rows. `None`: the deadline came first.
+    /// Waits until a reader may run a step. Returns `None` if the deadline passes first.
     async fn turn(
         &self,
         tenant: &TenantId,
@@ -117,19 +118,19 @@ impl ReadPacer {
             }
             Some(turn)
         };
-        // Few reads get here: the others need no room for this.
+        // Box the slow path, so that the future stays small for all other reads.
         Box::pin(timeout_at(until, wait)).await.ok()
     }
 }
 
 impl PacedReads<'_> {
-    /// Waits until the next look may run. Keep the result until it has.
+    /// Waits until the next step may run. Hold the permit until the step has finished.
     pub async fn turn(&self, until: Instant) -> Result<ReadTurn, Failure> {
         let turn = self.pacer.turn(self.tenant, (self.caller, self.kind), until).await;
         turn.ok_or_else(failures::reads_too_costly)
     }
 
-    /// Runs one look with a budget of `max`.
+    /// Runs one step with a budget of `max`.
     pub fn read_rows<T>(
         &self,
         max: Work,

@@ -1,5 +1,5 @@
-//! Equal shares of something scarce. Whoever has used up its share waits for itself, and is in
-//! nobody else's way.
+//! Equal shares of a scarce resource. An owner that has exhausted its share waits without blocking
+//! other owners.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -7,19 +7,19 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The shares of those who use them now.
+/// One semaphore per active owner, all of the same size.
 pub struct Shares<Owner> {
     each: u32,
     used: Mutex<BTreeMap<Owner, Weak<Semaphore>>>,
 }
 
 impl<Owner: Ord + Clone> Shares<Owner> {
-    /// Shares of `each` units.
+    /// Creates shares of `share_size` units each.
     pub fn new(each: u32) -> Self {
         Self { each, used: Mutex::default() }
     }
 
-    /// Waits for some units of a share, or for all of it if it has fewer.
+    /// Acquires `units` from the owner's share, or the whole share if it is smaller.
     pub async fn take(&self, owner: &Owner, units: u32) -> OwnedSemaphorePermit {
         let permit = self.of(owner).acquire_many_owned(units.min(self.each)).await;
         permit.expect("nobody closes a share")

@@ -1,5 +1,5 @@
-//! Threads for work that takes much processor time, so that connections are served meanwhile. A
-//! tenant gets one for every two cores.
+//! Runs CPU-bound work on blocking threads, so that connections are served meanwhile. Each tenant
+//! may use one thread for every two cores.
 
 use std::num::NonZero;
 
@@ -8,7 +8,7 @@ use jeton_wire::{Failure, reply};
 
 use crate::resources::shares::Shares;
 
-/// Runs work that takes much processor time, with a share of threads for each tenant.
+/// Runs CPU-bound work, with a share of threads for each tenant.
 pub struct Threads(Shares<TenantId>);
 
 impl Default for Threads {
@@ -26,7 +26,7 @@ impl Threads {
         tenant: &TenantId,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        // The work keeps its thread even if its caller leaves.
+        // The work holds its permit even if the caller is cancelled.
         let thread = self.0.take(tenant, 1).await;
         let done = tokio::task::spawn_blocking(move || (work(), drop(thread)).0);
         done.await.map_err(|error| {

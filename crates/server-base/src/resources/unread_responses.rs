@@ -1,16 +1,16 @@
-//! Answers that are ready, but that their caller has not read yet.
+//! Limits the memory of responses that their caller has not read yet.
 //!
 //! Over HTTP/2 a caller may request much, read nothing, and still answer pings. Therefore
 //!
-//! - an answer leaves memory piece by piece, as its caller reads it;
+//! - a response leaves memory chunk by chunk, as its caller reads it;
 //! - only a few pages of listings are in memory for one connection, and a limited number of other
 //!   bytes. The next ones are read from storage when the caller has read those;
-//! - a connection is closed if answers wait on it and the caller has read nothing for
-//!   [`TAKE_TIME`];
-//! - if the answers on all connections take too much memory together, nothing more is read for
-//!   connections above their share. These are closed after [`CROWDED_TAKE_TIME`].
+//! - a connection is closed if responses wait on it and the caller has read nothing for
+//!   [`READ_STALL_TIMEOUT`];
+//! - if the responses on all connections take too much memory together, nothing more is read for
+//!   connections above their share. These are closed after [`PRESSURE_STALL_TIMEOUT`].
 //!
-//! Pipelines count here, too. Other streams have their own limits, like the patience of a watch.
+//! Pipelines count here, too. Other streams have their own limits, such as a watch's send timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,24 +30,23 @@ use crate::resources::accounts::{Account, Holding};
 
 /// Pages that one caller may have in memory: enough to keep a connection busy.
 pub(crate) const PAGES_MAX: usize = 16;
-/// With so many bytes of answers on a connection, nothing more is read for it: all its pages, and
-/// as much again.
+/// Limit for one connection's unread bytes, twice the size of all its pages. Beyond it, nothing
+/// more is read for the connection.
 const OWN_BYTES: usize = 32 << 20;
-/// How long answers may wait while the caller reads no byte of them.
+/// A connection is closed if its caller reads no byte of a pending response for this long.
 pub(crate) const TAKE_TIME: Duration = Duration::from_secs(30);
-/// The same for connections above their share while the answers on all connections take too much
-/// memory.
+/// The shorter stall timeout for connections above their share under memory pressure.
 const CROWDED_TAKE_TIME: Duration = Duration::from_secs(1);
-/// A connection's share in that case.
+/// A connection's share under memory pressure.
 const SHARE_BYTES: usize = 1 << 20;
 /// How often a connection checks whether its caller reads.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often a read that waits for room checks again.
+/// Polling interval while a read waits for capacity.
 pub(crate) const ROOM_PAUSE: Duration = Duration::from_millis(5);
 /// Bytes that the transport gets at once. It keeps them in memory until the caller has read them.
 const PIECE_BYTES: usize = 16 * 1024;
 
-/// Services whose answers are streams with their own limits, as parts of their paths.
+/// Path fragments of services whose responses are streams with their own limits.
 const STREAMS: [&str; 5] = [
     "AuditService/ReadAuditLog",
     "WatchService/",
@@ -56,10 +55,10 @@ const STREAMS: [&str; 5] = [
     "grpc.reflection.v1.ServerReflection/",
 ];
 
-/// The unread answers of one connection.
+/// The unread responses of one connection.
 pub struct Unread {
     account: Arc<Account>,
-    /// The limit for the answers on all connections together, in bytes.
+    /// The limit for the responses on all connections together, in bytes.
     bytes_max: usize,
     /// Permits for pages: of single calls, and of pipelines. They are separate, since a pipeline
     /// may need a page while a call has one.
@@ -69,11 +68,11 @@ pub struct Unread {
 
 struct HeldResponses {
     count: usize,
-    /// When the caller last read something, or when the first answer became ready.
+    /// When the caller last read something, or when the first response became ready.
     taken: Instant,
 }
 
-/// A ready answer, which counts as unread until this is dropped.
+/// Counts a response as unread until it is dropped.
 struct HeldResponse {
     unread: Arc<Unread>,
     _bytes: Holding,
@@ -82,28 +81,29 @@ struct HeldResponse {
 impl Drop for HeldResponse {
     fn drop(&mut self) {
         let mut answers = self.unread.answers.lock();
-        (answers.count, answers.taken) = (answers.count - 1, Instant::now());
+        answers.count -= 1;
+        answers.taken = Instant::now();
     }
 }
 
-/// How a caller reads its answers.
+/// Whether a caller is reading its responses.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReadingSpeed {
-    /// There are none.
+    /// No responses are pending.
     Nothing,
-    /// There are some, and the caller reads them.
+    /// Responses are pending, and the caller has read recently.
     Slowly,
-    /// There are some, and the caller has read nothing for too long.
+    /// Responses are pending, and the caller has read nothing within the timeout.
     Ignored,
 }
 
-/// Whether the answer to a call is such a stream.
+/// Whether the method returns a stream with its own limits.
 pub fn is_stream(path: &str) -> bool {
     STREAMS.iter().any(|service| path.contains(service))
 }
 
-/// Whether the answer to a call may be as large as a page of a listing: a page, or the JSON answers
-/// to several operations.
+/// Whether the method's response may be as large as a page: a listing, or the JSON responses to
+/// several operations.
 pub fn is_page(path: &str) -> bool {
     if path == "/v1/PipelineService/Pipeline" {
         return true;
@@ -119,17 +119,17 @@ impl Unread {
         Arc::new(Self { account, bytes_max, pages: [pages(), pages()], answers })
     }
 
-    /// For callers without a connection: the node itself.
+    /// Creates a tracker without a node-wide limit, for the node's own calls.
     pub(crate) fn unbounded() -> Arc<Self> {
         Self::new(Arc::default(), usize::MAX)
     }
 
-    /// Waits until there is room for one more page. Returns `None` if there is none in time.
+    /// Acquires a page permit for a unary call. Returns `None` on timeout.
     pub async fn page(&self, until: Instant) -> Option<OwnedSemaphorePermit> {
         room_in(&self.pages[0], until).await
     }
 
-    /// The same for a pipeline.
+    /// Acquires a page permit for a pipeline. Returns `None` on timeout.
     pub(crate) async fn piped_page(&self, until: Instant) -> Option<OwnedSemaphorePermit> {
         room_in(&self.pages[1], until).await
     }
@@ -146,13 +146,13 @@ impl Unread {
         true
     }
 
-    /// Whether an answer of this size may lie here now.
+    /// Whether a response of this size may be buffered now.
     pub fn takes(&self, bytes: usize) -> bool {
         bytes < SHARE_BYTES || !self.is_crowded()
     }
 
-    /// For a write to which the caller accepts no byte: returns when it must be given up, because
-    /// the answers on all connections take too much memory.
+    /// Resolves when a blocked write must be aborted, because the connection exceeds its share
+    /// under memory pressure.
     pub async fn in_the_way(&self) {
         loop {
             sleep(CROWDED_TAKE_TIME).await;
@@ -162,7 +162,7 @@ impl Unread {
         }
     }
 
-    /// Whether the answers on all connections take too much memory together.
+    /// Whether the responses on all connections take too much memory together.
     fn is_crowded(&self) -> bool {
         self.account.taken_by_all(AnswerBytes) >= self.bytes_max
     }
@@ -183,7 +183,7 @@ impl Unread {
         self.account.take(AnswerBytes, bytes)
     }
 
-    /// Counts one more ready answer.
+    /// Counts a response as unread until the returned guard is dropped.
     fn lie(self: &Arc<Self>, bytes: usize) -> HeldResponse {
         let mut answers = self.answers.lock();
         if answers.count == 0 {
@@ -194,7 +194,7 @@ impl Unread {
         HeldResponse { unread: Arc::clone(self), _bytes: self.hold(bytes) }
     }
 
-    /// Wraps the body of an answer, which counts as unread until the caller has read all of it.
+    /// Wraps the body of a response, which counts as unread until the caller has read all of it.
     pub fn count_until_read(
         self: &Arc<Self>,
         mut body: Body,
@@ -211,7 +211,7 @@ impl Unread {
         Body::new(CountedBody { body, first, rest: Bytes::new(), unread, lying, _page: page })
     }
 
-    /// How the caller reads its answers.
+    /// Returns whether the caller is idle, reading or stalled.
     pub(crate) fn taking(&self) -> ReadingSpeed {
         let answers = self.answers.lock();
         let is_in_the_way = self.is_crowded() && self.is_full();
@@ -241,7 +241,7 @@ struct CountedBody {
     /// The rest of the frame that is being sent.
     rest: Bytes,
     unread: Arc<Unread>,
-    /// `None` while the caller waits for more.
+    /// Counts the current frame as unread. `None` while the next frame is pending.
     lying: Option<HeldResponse>,
     _page: Option<OwnedSemaphorePermit>,
 }

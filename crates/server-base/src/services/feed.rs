@@ -22,7 +22,7 @@ use crate::metrics::Watching;
 
 /// Entries that the watchers of a tenant share. Older ones are read from the rows.
 const TAIL_MAX: usize = 4_096;
-/// Rows that one look reads. Applying commands waits meanwhile.
+/// Rows that one step reads. Applying commands waits meanwhile.
 const ROWS_A_LOOK: usize = 64;
 
 /// All feeds that are watched on this node.
@@ -57,16 +57,16 @@ type FeedRead = (Vec<FeedEntry>, Position, FeedClock);
 
 /// The next step of a watcher.
 pub enum Next {
-    /// These entries, in order.
+    /// The next entries, in order.
     Entries(Vec<Arc<FeedEntry>>),
-    /// No entries up to the position that this node has applied; with the clock there.
+    /// There are no more entries up to this applied position. Includes the clock at that position.
     Nothing(Position, FeedClock),
     /// The feed no longer reaches back to the watcher's position.
     Compacted,
 }
 
 impl Feeds {
-    /// The feed of a tenant, shared with its other watchers.
+    /// Returns the tenant's feed, creating it for the first watcher.
     pub(crate) fn of(
         &self,
         node: &Node,
@@ -89,7 +89,7 @@ impl Feeds {
         Ok(feed)
     }
 
-    /// Notes an event that may add an entry to a feed. The entry is not visible yet.
+    /// Records an event that may add an entry to a feed. The entry is not visible yet.
     pub(crate) fn touch(&self, event: &Event) {
         if Change::is_in(event.family, &event.kind) {
             let mut touched = self.touched.lock();
@@ -99,7 +99,7 @@ impl Feeds {
         }
     }
 
-    /// Notifies the watchers of all noted entries, which are visible now.
+    /// Wakes the watchers of all touched feeds, whose new entries are now visible.
     pub(crate) fn wake_touched(&self) {
         let touched = std::mem::take(&mut *self.touched.lock());
         touched.iter().for_each(|tenant| self.wake(tenant));
@@ -124,8 +124,8 @@ impl Feed {
         self.wakes.subscribe()
     }
 
-    /// The next step of a watcher that has received everything up to `after`, at the time `at`. It
-    /// reflects at least the position `seen`.
+    /// Returns the next step for a watcher whose cursor is the position `after` at the time `at`.
+    /// The result reflects at least `min_position`.
     pub fn next(
         &self,
         node: &Node,

@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
 const NO_ADDRESS: &str = "is not the address of a collector: write http://collector:4318/v1/traces";
-/// Each of these turns traces off.
+/// Environment variables and values that disable tracing.
 const OFF: [(&str, &str); 3] = [
     ("OTEL_SDK_DISABLED", "true"),
     ("OTEL_TRACES_EXPORTER", "none"),
@@ -20,7 +20,7 @@ const OFF: [(&str, &str); 3] = [
 /// A variable's name and value.
 type Variable = (String, String);
 
-/// Where spans go, and how.
+/// The endpoint and export settings of the OTLP collector.
 pub struct Collector {
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
@@ -28,11 +28,11 @@ pub struct Collector {
     pub(super) timeout: Duration,
     /// How often spans are sent.
     pub(super) every: Duration,
-    /// Attributes of this node, which override its own.
+    /// Resource attributes, which override the node's defaults.
     pub(super) resource: BTreeMap<String, String>,
 }
 
-/// What is wrong with a collector's address.
+/// Returns an error message if the collector's URL is invalid.
 pub fn problem(url: &str) -> Option<String> {
     (!url.is_empty() && parse(url).is_none()).then(|| NO_ADDRESS.to_owned())
 }
@@ -42,10 +42,11 @@ fn parse(url: &str) -> Option<Uri> {
 }
 
 impl Collector {
-    /// The collector at `url`, or else that of the environment. `None`: traces are off.
+    /// Configures the collector at `url`, or else from the environment. Returns `None` if tracing
+    /// is off.
     ///
     /// # Errors
-    /// Names the variable that is wrong.
+    /// Fails with the name of an invalid variable.
     pub fn find(
         url: &str,
         authorities: &Path,

@@ -1,4 +1,4 @@
-//! Replaces names of fields in texts for callers that use JSON.
+//! Rewrites field names in error messages for callers that use JSON.
 
 use std::borrow::Cow;
 

@@ -20,7 +20,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 
 use super::{Field, Kind, Shape, TABLES};
 
-/// Error texts that contain no data of the caller, so they may be returned.
+/// Error messages that contain no request data, and are safe to return.
 const TWICE: &str = "a member appears twice";
 const TOO_MANY: &str = "there are too many elements: send less at once";
 const ONE_OF: &str = "only one of several members may be set";
@@ -51,11 +51,11 @@ impl Parsed {
     }
 }
 
-/// Parses a message of a shape.
+/// Parses JSON into an encoded message of the given schema.
 ///
 /// # Errors
-/// Where the JSON is wrong, and why. Errors never contain values, since these may be secrets, but
-/// they may contain names of fields.
+/// Returns the position and the cause if the JSON is invalid. The error may contain field names,
+/// but never values, which may be secrets.
 pub(in super::super) fn parse(shape: &Shape, json: &[u8]) -> Result<Parsed, String> {
     let all = All { left: Cell::new(PARTS_MAX), has_proto_names: Cell::new(false) };
     let mut bytes = Vec::with_capacity(json.len());
@@ -84,7 +84,7 @@ fn problem(error: &serde_json::Error) -> String {
     }
 }
 
-/// Counts for the whole body.
+/// Parser state shared by all values of a request body.
 struct All {
     /// Members and elements that may still follow.
     left: Cell<usize>,
@@ -99,7 +99,7 @@ impl All {
     }
 }
 
-/// Writes data with its length before it. The length is known only afterwards.
+/// Runs `write`, and prefixes its output with the length as a varint.
 fn with_length<T, E>(
     out: &mut Vec<u8>,
     write: impl FnOnce(&mut Vec<u8>) -> Result<T, E>,
@@ -121,7 +121,7 @@ fn with_length<T, E>(
     Ok(written)
 }
 
-/// An object that is a message. Its value is the set of present fields.
+/// Visitor that encodes a JSON object as a message, and returns the set of present fields.
 struct Message<'a> {
     shape: &'a Shape,
     out: &'a mut Vec<u8>,
@@ -175,7 +175,7 @@ impl<'de> Visitor<'de> for Message<'_> {
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// The index of the field with this name.
+/// Returns the index of the field with this name.
 fn place_of<E: Error>(name: &str, shape: &Shape, all: &All) -> Result<usize, E> {
     let Some(at) = shape.by_name.get(name) else {
         let name = if name.len() <= NAME_BYTES_MAX { name } else { "(a long one)" };
@@ -188,7 +188,7 @@ fn place_of<E: Error>(name: &str, shape: &Shape, all: &All) -> Result<usize, E> 
     Ok(*at)
 }
 
-/// A member's value, or an element of it. Returns whether there is a value: `null` is none.
+/// Visitor that encodes a member's value or a list element. Returns `false` for `null`.
 struct Value<'a> {
     field: &'a Field,
     /// An element can't be `null` or a list.

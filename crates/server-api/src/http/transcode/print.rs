@@ -9,7 +9,7 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::{Field, Kind, Shape, TABLES};
 
-/// The bytes are not a message of the expected shape.
+/// The bytes are not a message of the expected schema.
 #[derive(Debug)]
 pub(in super::super) struct Garbled;
 
@@ -22,7 +22,7 @@ impl From<DecodeError> for Garbled {
 /// Prints a message, including fields that are 0 or empty: callers need not know proto3's defaults.
 ///
 /// # Errors
-/// [`Garbled`] if the bytes are no such message.
+/// Returns [`MalformedMessage`] if the bytes don't match the schema.
 pub(in super::super) fn print(
     shape: &Shape,
     message: &[u8],
@@ -90,7 +90,7 @@ fn print_field(
         return print_texts(found, json);
     }
     if !field.repeated {
-        // If there are several, the last one counts.
+        // If a singular field occurs several times, the last value wins.
         return print_value(&field.kind, found.last().map(|(_, raw)| *raw), json);
     }
     json.push(b'[');
@@ -172,5 +172,5 @@ fn write_quoted<T: serde::Serialize>(json: &mut Vec<u8>, value: &T) {
 }
 
 fn write<T: serde::Serialize + ?Sized>(json: &mut Vec<u8>, value: &T) {
-    serde_json::to_writer(json, value).expect("memory takes numbers and texts");
+    serde_json::to_writer(json, value).expect("serializing a scalar into a Vec can't fail");
 }

@@ -1,15 +1,15 @@
-//! Compares both directions with `prost-reflect`, for messages of all types, and tests what is
-//! refused.
+//! Compares parsing and printing with `prost-reflect` for every message type, and tests invalid
+//! input.
 
 use jeton_wire::parts::PARTS_MAX;
 use jeton_wire::pb::v1;
 use prost::Message as _;
-use prost_reflect::{DynamicMessage, Kind as Of, MapKey, SerializeOptions, Value as Any};
+use prost_reflect::{DynamicMessage, Kind as ProtoKind, MapKey, SerializeOptions, Value as Any};
 use serde_json::{Value, json};
 
 use super::*;
 
-/// Random numbers that are the same in every run (xorshift64*).
+/// A deterministic random number generator (xorshift64*).
 struct Draw(u64);
 
 impl Draw {
@@ -33,23 +33,23 @@ impl Draw {
             .into()
     }
 
-    fn value(&mut self, kind: &Of, depth: usize) -> Any {
+    fn value(&mut self, kind: &ProtoKind, depth: usize) -> Any {
         match kind {
-            Of::Bool => Any::Bool(self.below(2) == 1),
-            Of::Int32 => Any::I32(self.of(&[0, 1, -1, i32::MIN, i32::MAX])),
-            Of::Uint32 => Any::U32(self.of(&[0, 1, 200, u32::MAX])),
-            Of::Uint64 => Any::U64(self.of(&[0, 1, 1 << 53, u64::MAX])),
-            Of::Sint64 => Any::I64(self.of(&[0, 1, -1, i64::MIN, i64::MAX])),
-            Of::String => Any::String(self.text()),
-            Of::Bytes => {
+            ProtoKind::Bool => Any::Bool(self.below(2) == 1),
+            ProtoKind::Int32 => Any::I32(self.of(&[0, 1, -1, i32::MIN, i32::MAX])),
+            ProtoKind::Uint32 => Any::U32(self.of(&[0, 1, 200, u32::MAX])),
+            ProtoKind::Uint64 => Any::U64(self.of(&[0, 1, 1 << 53, u64::MAX])),
+            ProtoKind::Sint64 => Any::I64(self.of(&[0, 1, -1, i64::MIN, i64::MAX])),
+            ProtoKind::String => Any::String(self.text()),
+            ProtoKind::Bytes => {
                 let len = self.of(&[0, 1, 2, 3, 16, 200]);
                 Any::Bytes((0..len).map(|_| self.next() as u8).collect())
             }
-            Of::Enum(values) => {
+            ProtoKind::Enum(values) => {
                 let known: Vec<i32> = values.values().map(|it| it.number()).collect();
                 Any::EnumNumber(self.of(&known))
             }
-            Of::Message(message) => Any::Message(self.message(message, depth + 1)),
+            ProtoKind::Message(message) => Any::Message(self.message(message, depth + 1)),
             other => panic!("{other:?} is not in the API"),
         }
     }
@@ -123,7 +123,7 @@ fn lengths_take_as_many_bytes_as_they_need() {
     }
 }
 
-/// The message that a JSON request is parsed into, printed as JSON.
+/// Parses `json` as the named message, and prints the result as JSON again.
 fn sent(message: &str, json: &Value) -> Result<Value, String> {
     let shape = shape(message);
     let mut printed = Vec::new();

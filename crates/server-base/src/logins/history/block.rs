@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-/// Subjects are distributed over this many.
+/// Number of buckets that subjects are hashed into.
 const BUCKETS: u16 = 4_096;
-/// The key of unsorted blocks begins with this.
+/// Key prefix of unsorted blocks.
 pub(super) const UNSORTED: Prefix = [0xff; 2];
 const HASH_BYTES: usize = 16;
 
-/// The beginning of a block's key: a bucket, or [`UNSORTED`].
+/// The prefix of a block's key: a bucket, or [`UNSORTED_PREFIX`].
 pub(super) type Prefix = [u8; 2];
-/// Whose an event in a block is.
+/// The keyed hash of an event's tenant and subject.
 pub(super) type Hash = [u8; HASH_BYTES];
 
-/// Where the events of these subjects may be.
+/// Returns the key prefixes of all blocks that may contain events of these subjects.
 pub(super) fn prefixes<'a>(hashes: impl Iterator<Item = &'a Hash>) -> Vec<Vec<u8>> {
     let all: BTreeSet<Prefix> = hashes.map(bucket).chain([UNSORTED]).collect();
     all.into_iter().map(Vec::from).collect()
@@ -30,7 +30,7 @@ pub(super) fn append(block: &mut Vec<u8>, of: &[u8], event: &[u8]) {
     block.extend_from_slice(event);
 }
 
-/// The events of a block, each with its subject.
+/// Iterates over a block's pairs of subject hash and encoded event.
 pub(super) fn events(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
         let (of, rest) = block.split_at_checked(HASH_BYTES)?;

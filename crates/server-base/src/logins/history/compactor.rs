@@ -1,7 +1,7 @@
-//! Decides when days are copied, which takes erased events and earlier keys out of their files.
+//! Schedules compaction, which copies each day's files without erased events and old keys.
 //!
-//! One pass serves all erasures before it. The pause after it grows with its length, so that any
-//! number of erasures takes only a small part of the node's time.
+//! One pass covers all earlier erasures. The delay after a pass grows with its duration, so that
+//! any number of erasures takes only a small part of the node's time.
 
 use std::io;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use tracing::warn;
 
 use super::secrets::Secrets;
 
-/// A pause is this many times as long as the pass before it, within these bounds.
+/// The delay after a pass, as a multiple of the pass's duration, within the bounds below.
 const PAUSE_FACTOR: u32 = 9;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
-/// The shortest pause after a failure.
+/// Minimum delay after a failed pass.
 const FAILURE_PAUSE: Duration = Duration::from_secs(60);
-/// How long days are copied before new events and questions have their turn.
+/// How long compaction runs before it yields to new events and queries.
 const TURN: Duration = Duration::from_millis(200);
 
 /// Receives the result of a pass.
@@ -27,17 +27,17 @@ pub(super) type Caller = oneshot::Sender<io::Result<()>>;
 
 /// Runs the passes of one history.
 pub(super) struct Compactor {
-    /// Days may need a pass.
+    /// Whether a pass may be needed.
     is_due: bool,
     not_before: Instant,
-    /// When the running pass began, and who waits for it.
+    /// The start time and waiters of the running pass.
     running: Option<(Instant, Vec<Caller>)>,
-    /// They wait for the next pass, which needs no pause.
+    /// Waiters for the next pass. If there are any, it starts without delay.
     callers: Vec<Caller>,
 }
 
 impl Compactor {
-    /// The first pass begins at once: it does what the last process has left.
+    /// Creates a compactor whose first pass starts at once, to finish the previous process's work.
     pub(super) fn new() -> Self {
         Self { is_due: true, not_before: Instant::now(), running: None, callers: Vec::new() }
     }
@@ -49,12 +49,12 @@ impl Compactor {
         self.callers.extend(caller);
     }
 
-    /// Whether the next turn should follow at once.
+    /// Whether a pass is running or awaited, so that the next slice should follow at once.
     pub(super) fn is_busy(&self) -> bool {
         self.running.is_some() || !self.callers.is_empty()
     }
 
-    /// Copies for a short time, if there is anything to do now.
+    /// Compacts for one time slice, if a pass is running or due.
     pub(super) fn turn(&mut self, days: &mut History, secrets: &mut Secrets) {
         let now = Instant::now();
         let mut planned = Ok(true);
@@ -75,7 +75,8 @@ impl Compactor {
         let mut pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         if let Err(error) = &result {
             warn!(%error, "erased events or earlier keys are still in the history's files");
-            (self.is_due, pause) = (true, pause.max(FAILURE_PAUSE));
+            self.is_due = true;
+            pause = pause.max(FAILURE_PAUSE);
         }
         if has_work {
             self.not_before = Instant::now() + pause;
@@ -88,7 +89,7 @@ impl Compactor {
     }
 }
 
-/// Continues a pass until this time. Returns whether it needs another turn.
+/// Continues a pass until the deadline. Returns whether work remains.
 fn copy(days: &mut History, secrets: &mut Secrets, until: Instant) -> io::Result<bool> {
     while days.compact(|entry| secrets.recode(entry))? {
         if Instant::now() >= until {

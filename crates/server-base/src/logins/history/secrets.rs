@@ -48,17 +48,17 @@ pub(super) struct Secrets {
     earlier: Vec<EarlierKeys>,
 }
 
-/// What is left of a secret that was replaced.
+/// The keys derived from a secret that has been replaced.
 struct EarlierKeys {
     names: Key,
-    /// `None`: no block needs it any more.
+    /// The encryption key, or `None` once no block needs it.
     values: Option<Key>,
-    /// No later day has hashes of this key.
+    /// The last day that may contain hashes made with `name_key`.
     last_day: u64,
 }
 
 impl Secrets {
-    /// Makes the key of an empty history.
+    /// Generates and stores the key of an empty history.
     pub(super) fn create(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Self> {
         disk.create_dir_all(dir)?;
         let secrets = Self::new(disk, dir, random()?, Vec::new());
@@ -66,14 +66,14 @@ impl Secrets {
         Ok(secrets)
     }
 
-    /// Reads the keys of a history from the first to the last of these days. Replaces them if the
-    /// disk has other keys now.
+    /// Reads the keys of a history that spans `days` (first, last). Replaces them if the disk's
+    /// keys have changed.
     pub(super) fn read(disk: &Arc<dyn Disk>, dir: &Path, days: (u64, u64)) -> io::Result<Self> {
         let path = dir.join(LOGINS_KEY);
         let content = Zeroizing::new(disk.open(&path)?.read_all()?);
         let (secret, mut earlier) = decode(&content).ok_or(io::ErrorKind::InvalidData)?;
         earlier.retain(|keys| keys.values.is_some() || keys.last_day >= days.0);
-        // A crash may have left it, with any of the earlier keys.
+        // A crash may have left a temporary file that contains retired keys.
         disk::remove_if_exists(disk.as_ref(), &path.with_extension("tmp"))?;
         let must_replace = match disk.encryption() {
             // Release 0.2.0 kept its secret for ever, also one that had been in clear.
@@ -123,24 +123,24 @@ impl Secrets {
         self.earlier.iter().any(|keys| keys.values.is_some())
     }
 
-    /// Forgets the earlier keys for values, after all blocks were [recoded](Self::recode).
+    /// Discards the retired value keys, after all blocks were [re-encrypted](Self::reencrypt).
     pub(super) fn finish_change(&mut self) -> io::Result<()> {
         let values: Vec<_> = self.earlier.iter_mut().map(|keys| keys.values.take()).collect();
         let mark = self.dir.join(LOGINS_REKEYING);
         let done = self.write().and_then(|()| disk::remove_if_exists(self.disk.as_ref(), &mark));
         if done.is_err() {
-            // So that it is tried again.
+            // Restore the keys, so that the next pass retries.
             self.earlier.iter_mut().zip(values).for_each(|(keys, values)| keys.values = values);
         }
         done
     }
 
-    /// The hash in new events.
+    /// Returns the subject's hash under the current key.
     pub(super) fn hash(&self, tenant: &TenantId, subject: Option<&SubjectId>) -> Hash {
         hash(&self.names, tenant, subject)
     }
 
-    /// The hashes in all events, new or old.
+    /// Returns the subject's hashes under the current key and all retired keys.
     pub(super) fn hashes(&self, tenant: &TenantId, subject: Option<&SubjectId>) -> Vec<Hash> {
         let earlier = self.earlier.iter().map(|keys| hash(&mac_key(&keys.names), tenant, subject));
         earlier.chain([self.hash(tenant, subject)]).collect()
@@ -156,15 +156,15 @@ impl Secrets {
         Ok(block)
     }
 
-    /// `None`: it is damaged.
+    /// Decrypts a block with the current or a retired key. Returns `None` if it is corrupt.
     pub(super) fn open(&self, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let mut earlier = self.earlier.iter().filter_map(|keys| keys.values.as_ref());
         open(&self.cipher, key, sealed)
             .or_else(|| earlier.find_map(|values| open(&cipher(values), key, sealed)))
     }
 
-    /// A block for the copy of its day, encrypted with the current key. `None`: it is empty or
-    /// damaged, or there is no randomness.
+    /// Returns the block encrypted with the current key, for compaction. Returns `None` if it is
+    /// empty or corrupt, or if no nonce can be generated.
     pub(super) fn recode(&self, (key, sealed): Entry) -> Option<Entry> {
         let block = self.open(&key, &sealed).filter(|block| !block.is_empty())?;
         let sealed = if self.are_changing() { self.seal(&key, block).ok()? } else { sealed };
@@ -193,7 +193,7 @@ fn decode(content: &[u8]) -> Option<(Key, Vec<EarlierKeys>)> {
     Some((Key::new(*secret), earlier.collect::<Option<_>>()?))
 }
 
-/// The keys for names and for values.
+/// Derives the keys for hashing names and encrypting values.
 fn derive(secret: &Key) -> (Key, Key) {
     let derive = |what: &[u8]| {
         let derived = hmac::sign(&mac_key(secret), what);

@@ -13,7 +13,7 @@ use super::block::{Hash, append, events, prefixes};
 use super::secrets::Secrets;
 use super::{EVENTS_MAX, Whose};
 
-/// The newest events, and from when on the history is complete.
+/// Returns the newest matching events, and the time since which the history is complete.
 pub(super) fn find(
     days: &mut history::History,
     secrets: &Secrets,
@@ -57,7 +57,7 @@ pub(super) fn erase(
         ends.get(*of).is_none_or(is_later)
     };
     days.rewrite(&prefixes(ends.keys()), |(key, value)| {
-        // One that can't be read could contain them.
+        // Empty an unreadable block, because it could contain erased events.
         let Some(block) = secrets.open(key, value) else {
             return (!value.is_empty()).then(Vec::new);
         };
@@ -66,7 +66,7 @@ pub(super) fn erase(
         }
         let mut left = Vec::new();
         events(&block).filter(is_left).for_each(|(of, event)| append(&mut left, of, event));
-        // Without randomness, all are removed.
+        // If no nonce can be generated, drop the whole block.
         Some(secrets.seal(key, left).unwrap_or_default())
     })
 }

@@ -21,14 +21,14 @@ use super::{Found, Job, Waiting, WriterQueue};
 
 /// How often new events are written.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
-/// The same while days are copied.
+/// How long the thread waits for a job between slices of compaction.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-/// How long it waits after an erasure that failed.
+/// Backoff after a failed erasure.
 const ERASE_PAUSE: DurationMs = DurationMs::from_secs(60);
 
-/// What the thread needs.
+/// The configuration and shared state of the history thread.
 pub(super) struct HistoryThread {
-    /// From when on events wait in the queue.
+    /// When events started to be queued.
     pub(super) since: UnixMs,
     pub(super) dir: PathBuf,
     pub(super) days: u64,
@@ -49,7 +49,7 @@ impl HistoryThread {
             Err(error) => return warn!(%error, "there is no history of logins"),
         };
         let mut compactor = Compactor::new();
-        // Reported with the first events that can't be written.
+        // An error is reported when the first write fails.
         let _ = days.begin(self.since);
         let mut writer = Writer::new(self.since);
         let mut lost = 0;
@@ -80,7 +80,7 @@ impl HistoryThread {
             let must_erase = !erased.is_empty() && (now >= erase_at || is_asked);
             let must_sort =
                 must_erase || !matches!(job, Ok(Job::Find(..)) | Err(RecvTimeoutError::Timeout));
-            // So that a history without events begins, too, and old days are removed.
+            // Start the current day even without events, which also removes expired days.
             let begun = days.begin(now);
             let written = writer.write(&secrets, &mut days, now, must_sort);
             match begun.and(written) {
@@ -151,7 +151,7 @@ impl HistoryThread {
         })
     }
 
-    /// Returns whether everything is removed.
+    /// Removes the whole history, and returns whether that succeeded.
     fn clear(&self, days: &mut history::History) -> bool {
         let cleared = days.clear();
         if let Err(error) = &cleared {

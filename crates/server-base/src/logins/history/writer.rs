@@ -14,19 +14,19 @@ use prost::Message as _;
 use super::block::{Hash, Prefix, UNSORTED, append, bucket, events};
 use super::secrets::Secrets;
 
-/// How often events are sorted, and how many at most.
+/// How often events are sorted into buckets, unless [`UNSORTED_EVENTS_MAX`] is reached first.
 const SORT_EVERY: DurationMs = DurationMs::from_secs(60);
 const UNSORTED_MAX: usize = 32_768;
-/// A block is written once it is that long. sled stores much longer ones in files of their own.
+/// Target size of a block. sled stores much larger values in separate files.
 const BLOCK_BYTES: usize = 4_096;
 
-/// Makes blocks of events.
+/// Buffers events, and writes them as encrypted blocks.
 pub(super) struct Writer {
     unsorted: Vec<u8>,
     buckets: BTreeMap<Prefix, Vec<u8>>,
     /// Events in `buckets`.
     count: usize,
-    /// Unsorted blocks that are written, which `buckets` replace.
+    /// Keys of the stored unsorted blocks, which the next sort replaces.
     replaced: Vec<Vec<u8>>,
     next_sort: UnixMs,
     last_key: u64,
@@ -57,8 +57,8 @@ impl Writer {
         let event = login::encode(&event);
         self.append(&secrets.hash(&tenant, Some(&subject)), &event);
         if matches!(event.kind, Some(Kind::Reused(_))) {
-            // An erasure would not find what names the subject here. The family leads to the
-            // subject only through the state.
+            // Erasure doesn't cover this copy, so omit fields that identify the subject. The family
+            // id leads to the subject only through the state.
             let v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, .. } =
                 event;
             let rest = v1::LoginEvent::default();
@@ -76,7 +76,7 @@ impl Writer {
         self.count += 1;
     }
 
-    /// Writes what is new. If it is time, or `must_sort`, also sorts.
+    /// Writes new events. Also sorts them into buckets if that is due, or if `must_sort` is set.
     pub(super) fn write(
         &mut self,
         secrets: &Secrets,
@@ -106,7 +106,7 @@ impl Writer {
         let mut entries = Vec::new();
         self.blocks(secrets, UNSORTED, &unsorted, now, &mut entries)?;
         self.replaced.extend(entries.iter().map(|(key, _)| key.clone()));
-        // If this fails, they may still be written when they are sorted.
+        // If this write fails, the next sort may still store the events.
         days.put(now, entries, Vec::new())
     }
 

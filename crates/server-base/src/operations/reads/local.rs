@@ -1,4 +1,4 @@
-//! Answers checks without a round, if the cluster allows that and the answer is "active".
+//! Serves checks without a read-index round, if local checks are on and the result is "active".
 
 use jeton_core::access::AccessClaims;
 use jeton_core::command::RecordName;
@@ -17,7 +17,7 @@ use super::rows::{ReadError, RowReader};
 use super::{PendingRead, Reader, queries};
 use crate::operations::response_queue::ResponseQueue;
 
-/// Whether a request may be a check. One that names a consistency gets that one.
+/// Whether a request is eligible for a local check. A request with an explicit consistency is not.
 pub(crate) fn may_be_check(request: &Request) -> bool {
     let consistency = match request {
         Request::CheckAccess(it) => it.consistency,
@@ -29,13 +29,13 @@ pub(crate) fn may_be_check(request: &Request) -> bool {
 }
 
 impl Reader {
-    /// Answers a read if this node may do so by itself. Returns whether it has.
+    /// Serves a read locally if that is allowed. Returns whether it was served.
     pub(super) async fn check_locally(&self, asking: &PendingRead, caller: &ResponseQueue) -> bool {
         let kind = match &asking.read.query {
             // With no claim, client libraries ask for the cluster's position.
             Query::Access(tokens) if !tokens.contains(&AccessClaims::default()) => None,
             Query::Session(_) => None,
-            // By an index key, even the creation of a record would end an answer.
+            // Not by an index key: there, even creating a record would invalidate the result.
             Query::Record { kind, by: RecordName::Key(_), include_suspended: false } => Some(kind),
             _ => return false,
         };
@@ -48,7 +48,7 @@ impl Reader {
         response.map(|response| caller.complete(asking.slot, Ok(response))).is_some()
     }
 
-    /// Everything but "active" is left to a round, errors too.
+    /// Returns the response if the result is "active". Other results and errors need a round.
     async fn if_active(
         &self,
         asking: &PendingRead,

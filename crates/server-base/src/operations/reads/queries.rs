@@ -1,4 +1,4 @@
-//! Answers the different queries: each function reads rows, and converts them into a response.
+//! Executes the queries: each function reads rows, and converts them into a response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +84,7 @@ fn genuine(rows: &RowReader<'_>, keys: &MacKeys, presented: Token<'_>) -> Result
     }
 }
 
-/// Access tokens that one look checks, unless its budget is spent. Most take a handful of rows.
+/// Access tokens checked per step, unless its budget runs out. Most take a handful of rows.
 const CHECKS_A_LOOK: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
@@ -143,7 +143,7 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
     Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
 }
 
-/// Rows of an index that a count reads at most. Beyond them, the result is "at least".
+/// Maximum number of index rows that a count scans. Beyond that, the result is a lower bound.
 const ROWS_A_COUNT: u32 = 100_000;
 
 pub(super) async fn families(rows: RowReader<'_>, asked: &FamilyPageQuery) -> ReadResult {
@@ -213,7 +213,7 @@ fn session_bytes(view: &SessionView) -> usize {
     256 + names + pairs.sum::<usize>()
 }
 
-/// How long the command that renews a record may take.
+/// Timeout for the command that renews a record.
 const RENEW_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, by: &RecordName) -> ReadResult {
@@ -272,7 +272,7 @@ pub(super) fn lock(rows: &RowReader<'_>, lock: &LockName) -> ReadResult {
     Ok(Response::GetLock(get_lock::reply(rows.read, &lock)))
 }
 
-/// The result of a flight. `None` if it is still in progress, and the caller wants to wait.
+/// Returns a flight's result, or `None` if it is in progress and the caller wants to wait.
 pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightQuery) -> Option<ReadResult> {
     let FlightQuery { lock, after, wait } = asked;
     let flight =
@@ -284,7 +284,7 @@ pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightQuery) -> Option<ReadRe
     }
 }
 
-/// The caller, as one that waits for the result.
+/// Builds the waiter for a caller that awaits a flight's result.
 pub(super) fn awaiting(
     asking: &PendingRead,
     asked: &FlightQuery,

@@ -24,7 +24,7 @@ pub(crate) fn handed_on(request: v1::operation::Request, deadline: Instant) -> B
     pipeline::encode_operation(&v1::Operation { deadline_ms, request, ..v1::Operation::default() })
 }
 
-/// The leader's side: decodes an operation, if it only reads.
+/// Decodes a relayed operation on the leader. Returns `None` unless it is a read.
 pub fn asked(read: Bytes) -> Option<v1::Operation> {
     let operation = pipeline::decode_operation(read).ok()?;
     let asked = operation::decode(operation.request.clone());
@@ -32,7 +32,7 @@ pub fn asked(read: Bytes) -> Option<v1::Operation> {
 }
 
 impl Reader {
-    /// Lets the leader answer a read. If it can't, this node answers.
+    /// Relays a read to the leader, and falls back to serving it locally.
     pub(super) async fn relay(&self, mut asking: PendingRead, caller: &Arc<ResponseQueue>) {
         let mut room = None;
         if unread_responses::is_page(asking.kind.path()) {
@@ -77,7 +77,7 @@ mod tests {
             ..Default::default()
         };
         let write = v1::operation::Request::RequireReauthentication(write);
-        assert!(relay::called(&read).is_none(), "it is no other call");
+        assert!(relay::called(&read).is_none(), "an operation has no relay header");
         assert!(asked(read).is_some());
         assert!(asked(handed_on(write, soon)).is_none(), "it changes something");
     }

@@ -1,8 +1,8 @@
 //! Reads rows for one caller, after its barrier.
 //!
-//! Applying commands waits while rows are read. So a query with many rows uses many short looks,
+//! Applying commands waits while rows are read. So a query with many rows uses many short steps,
 //! each at a later position than the one before. Every index has an order that never changes.
-//! Therefore a row that matches all the time is found exactly once. Each look has a budget, and
+//! Therefore a row that matches all the time is found exactly once. Each step has a budget, and
 //! costly ones are [paced](crate::resources::read_pacing).
 
 use jeton_core::budget::Work;
@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use crate::calls::failures::{self, unreadable};
 use crate::resources::read_pacing::{MeteredRows, PacedReads};
 
-/// Rows that one look reads.
+/// Rows that one step reads.
 pub(crate) const ROWS_A_LOOK: u32 = 32;
-/// Rows that are read for one page if few of them match.
+/// Maximum number of rows scanned for one page, however few of them match.
 const ROWS_A_PAGE: u32 = 20_000;
 
 /// Why a read has no result.
@@ -46,9 +46,9 @@ impl From<Failure> for ReadError {
 pub(crate) struct RowReader<'a> {
     pub(super) reads: PacedReads<'a>,
     pub(crate) tenant: &'a TenantId,
-    /// The time that decides lifetimes.
+    /// The time against which lifetimes are evaluated.
     pub(crate) now: UnixMs,
-    /// How fresh the result is, for the answer.
+    /// The freshness of the read, which the response reports.
     pub(crate) read: v1::ReadMark,
     deadline: Instant,
 }
@@ -59,7 +59,7 @@ impl<'a> RowReader<'a> {
         Self { reads, tenant: reads.tenant, now: point.now, read: mark(point), deadline }
     }
 
-    /// Runs the only look of a read, whose turn has come.
+    /// Runs a single-step read. The caller must already hold the pacer's permit.
     pub(crate) fn read_rows<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
@@ -67,8 +67,7 @@ impl<'a> RowReader<'a> {
         self.look_within(Work::COMMAND, question)
     }
 
-    /// Runs the next one of many looks. Other tasks on this thread, and the thread that applies
-    /// commands, run before it.
+    /// Yields to other tasks and to the apply thread, then runs the next step of a long read.
     pub(crate) async fn next_look<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
@@ -77,7 +76,7 @@ impl<'a> RowReader<'a> {
         self.look_in_turn(question).await
     }
 
-    /// The same, but others run before it only if its tenant is in debt.
+    /// Runs one step, waiting first only if the tenant is in debt.
     pub(crate) async fn look_in_turn<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
@@ -86,7 +85,7 @@ impl<'a> RowReader<'a> {
         self.look_within(Work::STEP, |rows, _| question(rows))
     }
 
-    /// Runs one look, unless the deadline has passed.
+    /// Runs one step, unless the deadline has passed.
     fn look_within<T>(
         &self,
         max: Work,
@@ -98,8 +97,8 @@ impl<'a> RowReader<'a> {
         Ok(self.reads.read_rows(max, question).map_err(|error| unreadable(&error))??)
     }
 
-    /// Reads a page of at most `rows_max` rows after `after`. `look` returns up to a number of rows
-    /// after a key.
+    /// Reads a page of at most `rows_max` rows after the cursor `after`. `read_batch` returns a
+    /// limited number of rows after a key.
     pub(crate) async fn page<Row, Key>(
         &self,
         mut after: Option<Key>,
@@ -132,7 +131,7 @@ impl<'a> RowReader<'a> {
     }
 }
 
-/// How fresh an answer at this point is.
+/// Returns the freshness mark for a response read at this point.
 pub(crate) fn mark(point: &ReadPoint) -> v1::ReadMark {
     let age = point.age.map(millis);
     operation::mark(point.position, age.map(DurationMs))
