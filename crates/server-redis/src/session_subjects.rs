@@ -1,4 +1,4 @@
-//! The setting `redis_subjects`: gives each command the rules by which its keys get their owners.
+//! Implements `redis_subjects`: attaches the rules that determine key owners to each command.
 
 use bytes::Bytes;
 use jeton_core::budget::{Budget, Work};
@@ -10,11 +10,11 @@ use jeton_core::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
 use jeton_core::reply::RedisAnswer;
 use jeton_raft::Node;
 
-/// The rules, each for one tenant or for all.
+/// The configured owner rules. A rule without a tenant applies to all tenants.
 pub(crate) struct SessionSubjects(Vec<(Option<TenantId>, OwnerRule)>);
 
 impl SessionSubjects {
-    /// The entries must have passed the check of the settings.
+    /// Parses the entries of `redis_subjects`, which must already be validated.
     pub(crate) fn new(entries: &[String]) -> Self {
         Self(entries.iter().filter_map(|entry| OwnerRule::parse(entry).ok()).collect())
     }
@@ -24,24 +24,24 @@ impl SessionSubjects {
         rules.map(|(_, rule)| rule.clone()).collect()
     }
 
-    /// Answers `JETON.SUBJECTS`: the tenant's rules, written as entries of the setting.
+    /// Returns the reply to `JETON.SUBJECTS`: the tenant's rules in the syntax of the setting.
     pub(crate) fn entries_of(&self, tenant: &TenantId) -> RedisAnswer {
         let entry = |rule: &OwnerRule| RedisAnswer::Text(rule.to_string().into());
         RedisAnswer::List(self.rules_of(tenant).iter().map(entry).collect())
     }
 
-    /// Whether an entry with `names=unique` is for this name, in any tenant.
+    /// Returns whether a rule with `names=unique` matches this key name in any tenant.
     pub(crate) fn may_close(&self, name: &[u8]) -> bool {
         self.0.iter().any(|(_, rule)| rule.closes_names && name.starts_with(rule.prefix.as_bytes()))
     }
 
-    /// Adds the tenant's rules to a command, as far as the level allows that.
+    /// Attaches the tenant's rules to a command, in the form that the cluster level supports.
     pub(crate) fn add_to(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
         let mut rules = self.rules_of(tenant);
         if rules.is_empty() {
             return;
         }
-        // If the level can't be read, rules are right: a lower level refuses them.
+        // If the level can't be read, sending the rules is safe: a lower level refuses them.
         let level = node.view(|rows, _| level::in_force(rows)).unwrap_or(Level::KNOWN);
         for rule in &mut rules {
             rule.closes_names &= level >= Level::OF_CLOSED_NAMES;
@@ -54,8 +54,8 @@ impl SessionSubjects {
     }
 }
 
-/// During an upgrade, older members can't read values. So this node names the owners of the values
-/// that the commands contain.
+/// Extracts the owners from the values in the commands. This is needed during an upgrade, because
+/// older members can't parse values.
 fn name_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
     let budget = Budget::new(Work::UNLIMITED);
     for (name, value) in run.steps.iter().flat_map(values) {

@@ -1,4 +1,4 @@
-//! A server's life: configuration → build → run → drain.
+//! The server lifecycle: configuration → build → run → drain.
 //!
 //! ```text
 //!  build   check the configuration ─ bind the ports ─ lock the directory ─ listen for clients
@@ -45,11 +45,11 @@ pub struct App {
     starting: Starting,
     incoming: accept::Incoming,
     client_addr: SocketAddr,
-    /// Why the node does not serve; `None` while it does.
+    /// The reason why the node is not ready, or `None` while it serves.
     why_not: watch::Sender<Option<String>>,
 }
 
-/// What a server has before its node has started.
+/// The server components that are built before the node starts.
 struct Parts {
     config: Config,
     clock: Arc<dyn Clock>,
@@ -64,7 +64,7 @@ struct Parts {
     spans: Option<Arc<SpanExporter>>,
 }
 
-/// Why a running server ended by itself.
+/// An error that stopped a running server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
@@ -76,19 +76,19 @@ pub enum RunError {
     Serve(#[source] tonic::transport::Error),
     /// The node had to stop: its disk or log failed.
     #[error(
-        "the node failed and stopped: {why}. Check its disk and log, then restart or replace it"
+        "the node failed and stopped: {reason}. Check its disk and log, then restart or replace it"
     )]
     Node {
-        /// What failed.
+        /// The cause of the failure.
         why: Arc<str>,
     },
 }
 
 impl App {
-    /// Checks the configuration, takes the ports and the directory, and begins to start the node.
+    /// Validates the configuration, binds the ports, locks the data directory, and begins startup.
     ///
     /// # Errors
-    /// [`StartError`] contains what was wrong and what to do.
+    /// Returns a [`StartError`] that describes the problem and how to fix it.
     pub fn build(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::build_on(Arc::new(RealDisk), config)
     }
@@ -96,7 +96,7 @@ impl App {
     /// Like [`App::build`], but on another disk, for tests.
     ///
     /// # Errors
-    /// Those of [`App::build`].
+    /// See [`App::build`].
     pub fn build_on(
         disk: Arc<dyn Disk>,
         config: Config,
@@ -109,7 +109,7 @@ impl App {
     /// Like [`App::build`], but with other clocks or disks, for tests.
     ///
     /// # Errors
-    /// Those of [`App::build`].
+    /// See [`App::build`].
     pub fn build_with(
         seams: Seams,
         config: Config,
@@ -117,11 +117,11 @@ impl App {
         Box::pin(Self::open(seams, None, config))
     }
 
-    /// Like [`App::build`], in a simulated world. `clients` are their connections; those of peers
-    /// are in `seams`.
+    /// Builds a server for a simulation. Client connections arrive through `clients`, and peer
+    /// connections through `seams`.
     ///
     /// # Errors
-    /// Those of [`App::build`].
+    /// See [`App::build`].
     pub fn build_simulated(
         seams: Seams,
         clients: Incoming,
@@ -130,8 +130,8 @@ impl App {
         Box::pin(Self::open(seams, Some(clients), config))
     }
 
-    /// Returns a function that reloads certificates and keys. If it gets a configuration, it also
-    /// applies the settings in [`TAKEN_ANEW`].
+    /// Returns a function that reloads certificates and keys. Given a configuration, it also
+    /// applies the [`RELOADABLE_SETTINGS`].
     pub fn rereading(&self) -> impl Fn(Option<&Config>) + Send + Sync + 'static {
         let certificates = self.parts.certificates.clone();
         let token_keys = self.parts.token_keys.clone();
@@ -149,13 +149,13 @@ impl App {
         }
     }
 
-    /// The address of the client port. If port 0 was configured, it contains the chosen port.
+    /// Returns the bound client address, with the actual port if port 0 was configured.
     #[must_use]
     pub fn client_addr(&self) -> SocketAddr {
         self.client_addr
     }
 
-    /// Why the node does not serve; `None` while it does.
+    /// Subscribes to the reason why the node is not ready. The value is `None` while it serves.
     #[must_use]
     pub fn why_not(&self) -> watch::Receiver<Option<String>> {
         self.why_not.subscribe()

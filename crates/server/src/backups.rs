@@ -1,4 +1,4 @@
-//! Makes backups by itself. The leader has a round whenever a backup is due, and once a minute:
+//! Automatic backups. The leader runs a round whenever a backup is due, and once a minute:
 //!
 //! 1. It lists its cluster's backups.
 //! 2. It makes a new one, unless a recent one opens with the current key.
@@ -6,8 +6,8 @@
 //! 4. It checks that it has the keys of the others.
 //! 5. Once a day it restores a backup as a trial.
 //!
-//! Each round finds all problems anew from what is stored. So they last until they are solved,
-//! also across restarts and changes of leader.
+//! Each round derives its problems from the stored backups, so a problem is reported until it is
+//! fixed, even across restarts and leader changes.
 
 mod archive;
 mod bucket;
@@ -49,43 +49,44 @@ pub(crate) use settings::BackupSettings;
 
 /// How often a node checks whether it leads, and whether a round is due.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// The usual time between two rounds.
+/// The default interval between rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(60);
 /// How often a backup is restored as a trial.
 const TRIAL_EVERY: Duration = Duration::from_secs(24 * 3600);
-/// The pause after a failed one, and the longest one after damaged uploads.
+/// The delay after a failed trial restore, and the maximum backoff after damaged uploads.
 const FAILURE_PAUSE: Duration = Duration::from_secs(3600);
-/// A step of a round gives up after this many backups have failed it.
+/// Maximum number of backups on which a step may fail before it gives up.
 const FAILURES_MAX: usize = 3;
-/// The backups whose keys one round checks. Each takes as long as a guess of the passphrase.
+/// Maximum key checks per round. Each check costs as much as one passphrase guess.
 const KEY_CHECKS_MAX: usize = 8;
 
-/// Why a step has failed.
+/// The error message of a failed step.
 type BackupError = String;
 
 fn explain(error: impl std::error::Error) -> BackupError {
     error_chain(&error)
 }
 
-/// Makes the backups of this node.
+/// Schedules and runs this node's automatic backups.
 pub(crate) struct Backups {
     archive: Archive,
     steps: Steps,
     metrics: Arc<Metrics>,
     every: DurationMs,
-    /// 0: all.
+    /// Number of backups to retain. 0 retains all.
     keep: usize,
     passphrase_file: PathBuf,
     keys: BackupKeys,
     inventory: Inventory,
     /// When the next trial is due, and the result of the last one.
     trial: (Instant, Result<(), BackupError>),
-    /// Between two rounds. It grows while uploads are damaged, since a bucket may keep them all.
+    /// The delay between rounds. It backs off while uploads are damaged, since a bucket may retain
+    /// every upload.
     pause: Duration,
 }
 
 impl Backups {
-    /// `None` if the settings name no place. An error names its setting.
+    /// Returns `None` if no destination is configured. An error names the invalid setting.
     pub(crate) fn new(
         settings: &BackupSettings,
         data_dir: &Path,
@@ -107,14 +108,14 @@ impl Backups {
         }))
     }
 
-    /// Removes what a crash has left in this data directory.
+    /// Removes the temporary files that a crash left in the data directory.
     pub(crate) fn tidy_up(data_dir: &Path) {
         if let Err(error) = archive::remove_scratch(data_dir) {
             warn!(%error, "old temporary files can't be removed: remove them yourself");
         }
     }
 
-    /// Makes backups while this node leads, until it is dropped.
+    /// Runs backup rounds whenever this node is the leader. Never returns.
     pub(crate) async fn run(mut self, services: Arc<Services>) {
         let mut next = Instant::now();
         loop {
@@ -123,7 +124,7 @@ impl Backups {
                 self.metrics.backup_troubles.lock().clear();
                 next = Instant::now();
             } else if Instant::now() >= next {
-                // The library for buckets panics at some malformed addresses and credentials.
+                // `object_store` panics on some malformed addresses and credentials.
                 let done = AssertUnwindSafe(self.round(&services.node)).catch_unwind().await;
                 let done = done.unwrap_or_else(|_| Err("a step panicked: see its log".to_owned()));
                 let age = done.as_ref().map_or(0, |name| SystemClock.wall().since(name.at).0);
@@ -135,7 +136,7 @@ impl Backups {
         }
     }
 
-    /// Returns the newest backup.
+    /// Runs one round, and returns the name of the newest backup.
     async fn round(&mut self, node: &Node) -> Result<Name, BackupError> {
         let listed = self.archive.list(node.cluster()).await;
         if listed.as_ref().is_err_and(|error| bucket::is_missing(error)) {
@@ -176,14 +177,15 @@ impl Backups {
     async fn recent_backup(&mut self, node: &Node) -> Result<Name, BackupError> {
         let now = SystemClock.wall();
         for name in self.inventory.newest_first() {
-            // Later ones are from a clock that was ahead.
+            // Ignore backups dated in the future: they come from a clock that was ahead.
             let is_recent = name.at <= now && now.since(name.at) < self.every;
             if !is_recent {
                 continue;
             }
             match self.read_back(node, name).await? {
                 finding if finding.opens_with_current_key() => return Ok(name),
-                // An operator would restore the newest one.
+                // Make a new backup, since an operator would restore the newest one, which is
+                // damaged.
                 Finding::Damaged { .. } => break,
                 _ => {}
             }
@@ -203,7 +205,7 @@ impl Backups {
             return Ok(name);
         }
         self.pause = (2 * self.pause).min(FAILURE_PAUSE);
-        // Left there, it would count towards `backup_keep` for the next leader.
+        // Delete the damaged backup, or the next leader would count it towards `backup_keep`.
         if self.keep > 0
             && let Err(why) = self.archive.remove(name).await
         {
@@ -212,7 +214,7 @@ impl Backups {
         Err(format!("{name} was stored, but what the storage returns for it {finding}"))
     }
 
-    /// Reads all of a backup, unless that is needless.
+    /// Verifies a whole backup, unless a cached result is still valid.
     async fn read_back(&mut self, node: &Node, name: Name) -> Result<Finding, BackupError> {
         let every = Duration::from_millis(self.every.0);
         if let Some(known) = self.inventory.finding(name).filter(|it| it.holds_for(every)) {
@@ -226,13 +228,14 @@ impl Backups {
         Ok(finding)
     }
 
-    /// While no backup can be made, the operator must learn if the older ones are lost, too.
+    /// Looks for a readable backup after a new one has failed, so that the operator learns whether
+    /// the older backups are lost, too.
     async fn find_one_that_opens(&mut self, node: &Node) {
         let mut names = self.inventory.newest_first();
         names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_open));
         for name in names.into_iter().take(FAILURES_MAX) {
             match self.read_back(node, name).await {
-                // That may make the room that a new backup lacks.
+                // Deleting old backups may free the space that a new one needs.
                 Ok(Finding::Opens { .. }) => return self.delete_old(name).await,
                 Ok(_) => {}
                 Err(why) => debug!(why, "an older backup can't be read back"),
@@ -277,7 +280,7 @@ impl Backups {
                 warn!("the backup {name} {damage}");
             }
             let is_unreadable = finding.is_err();
-            // A bucket's rules may have moved it to an archive. The others come first now.
+            // A lifecycle rule may have moved this backup to cold storage. Check the others first.
             self.inventory.note(name, finding.unwrap_or(Finding::Unread(Some(Instant::now()))));
             if is_unreadable {
                 return;

@@ -1,6 +1,5 @@
-//! The ports' certificates. They are read at the start, and reread regularly, since renewals
-//! replace the files. If new files can't be used, this is logged once, and the old certificate
-//! stays.
+//! The ports' TLS certificates. They are loaded at startup, and reloaded periodically to pick up
+//! renewals. If the new files are invalid, the node logs that once and keeps the old certificate.
 
 pub(crate) mod checks;
 
@@ -25,13 +24,13 @@ pub(crate) struct TlsSettings {
 #[derive(Clone, Default)]
 pub struct Certificates(Arc<[Served; 2]>);
 
-/// One port.
+/// The TLS state of one port.
 #[derive(Default)]
 struct Served {
     /// The setting: `client_tls` or `peer_tls`.
     key: &'static str,
     port: Option<Arc<Port>>,
-    /// The files have changed, and can't be used now.
+    /// Whether the last reload failed, leaving the old certificate in use.
     stale: AtomicBool,
 }
 
@@ -57,7 +56,7 @@ impl Certificates {
         self.0[1].port.clone()
     }
 
-    /// Rereads the files, for new connections.
+    /// Reloads the certificate files. Changes apply to new connections.
     pub fn reload(&self) {
         for served in self.0.iter() {
             let Some(port) = &served.port else { continue };
@@ -82,14 +81,14 @@ impl Certificates {
         }
     }
 
-    /// Rereads them regularly while a clone exists.
+    /// Reloads the certificates periodically until the last clone is dropped.
     pub(crate) fn follow(&self) {
         if self.0.iter().any(|served| served.port.is_some()) {
             reread::regularly(&self.0, |served| Self(served).reload());
         }
     }
 
-    /// The served certificate of each port, and whether its files now contain something unusable.
+    /// Returns each TLS port's setting name, its certificate, and whether its last reload failed.
     pub(crate) fn served(&self) -> impl Iterator<Item = (&'static str, Certificate, bool)> {
         self.0.iter().filter_map(|served| {
             let certificate = served.port.as_ref()?.certificate();

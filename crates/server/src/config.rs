@@ -44,7 +44,7 @@ pub use timing::Timing;
 
 pub use jeton_server_base::limits::{Limit, Limited};
 
-/// A key of the configuration, for references and `--help`.
+/// The name and documentation of a setting, for the reference and `--help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Key {
     /// The key's name in the file.
@@ -98,7 +98,7 @@ macro_rules! settings {
                 })
             }
 
-            /// A key's value as it is written in the file. `None` if there is no such key.
+            /// Formats a setting's value as TOML. Returns `None` for an unknown key.
             #[must_use]
             pub fn shown(&self, key: &str) -> Option<String> {
                 Some(match key {
@@ -449,11 +449,11 @@ settings! {
     chaos_clock_offset_file: PathBuf = PathBuf::new();
 }
 
-/// The settings from this one on hardly ever need another value.
+/// The first of the advanced settings, which rarely need changing.
 const FIRST_FOR_EXPERTS: &str = "checkpoint_bytes";
 
 impl Config {
-    /// The documented file with all defaults, as `jeton config default` prints it.
+    /// Renders the documented default configuration for `jeton config default`.
     #[must_use]
     pub fn default_file() -> String {
         let defaults = Self::default();
@@ -473,7 +473,7 @@ impl Config {
             for line in key.doc {
                 file.push_str(&format!("#{line}\n"));
             }
-            // What another setting gives stands as a comment: written down, it would win.
+            // Comment out derived values: setting them would override the setting they derive from.
             let unset = defaults.shown(key.name).is_none_or(|value| value.is_empty());
             let value = all_set.shown(key.name).unwrap_or_default();
             file.push_str(&format!("{}{} = {value}\n", if unset { "# " } else { "" }, key.name));
@@ -481,7 +481,7 @@ impl Config {
         file
     }
 
-    /// Name of a key's environment variable.
+    /// Returns the name of a key's environment variable.
     #[must_use]
     pub fn env_name(key: &str) -> String {
         format!("JETON_{}", key.to_ascii_uppercase())

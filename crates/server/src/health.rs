@@ -1,5 +1,5 @@
-//! The health of this node for all callers: the problems that the node finds ([`Problem`]), and
-//! those that only its server knows. `grpc.health.v1` reports the same.
+//! Monitors the node's health, and publishes it through `grpc.health.v1`. It combines the Raft
+//! node's [`Problem`]s with those that the server detects.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -25,17 +25,17 @@ use crate::certificates::checks;
 
 /// How often the node's status is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long a node may not serve before its log warns of it. Starts and elections take less.
+/// How long an outage must last before a warning is logged. Startups and elections are shorter.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
-/// The services whose health callers can request: all; "" is the whole server.
+/// The service names that health checks accept. The empty name means the whole server.
 static SERVICES: LazyLock<Vec<String>> = LazyLock::new(|| {
     let names = API.services().map(|service| service.full_name().to_owned());
     std::iter::once(String::new()).chain(names).collect()
 });
 
-/// `grpc.health.v1`. A watch of an unknown service reports that, and does not end: the protocol
-/// demands it, and tonic's service refuses the call.
+/// Implements `grpc.health.v1`. Unlike tonic's service, it keeps a watch of an unknown service open
+/// and reports `SERVICE_UNKNOWN`, as the protocol requires.
 pub(crate) struct HealthChecks(pub(crate) HealthService);
 
 #[tonic::async_trait]
@@ -85,22 +85,22 @@ fn complain(status: &Status, complained: &mut BTreeSet<&'static str>) {
     complained.retain(|problem| {
         let lasts = own.iter().any(|trouble| trouble.kind.name() == *problem);
         if !lasts {
-            info!(problem, "that is over");
+            info!(problem, "the problem is resolved");
         }
         lasts
     });
 }
 
-/// The time during which a node does not serve.
+/// Tracks a period during which the node does not serve.
 #[derive(Default)]
 struct Outage {
     since: Option<Instant>,
-    /// The kind of the problem that the log last warned of.
+    /// The problem kind of the last warning.
     warned: Option<&'static str>,
 }
 
 impl Outage {
-    /// Whether the log should warn of this reason now: once for each kind.
+    /// Returns whether to log a warning now. A lasting outage logs once per problem kind.
     fn warns_of(&mut self, why_not: Option<&Problem>) -> bool {
         let Some(why) = why_not else {
             *self = Self::default();
@@ -111,7 +111,7 @@ impl Outage {
     }
 }
 
-/// Reports whether this node serves, and why not, until it is dropped.
+/// Polls the node's status and publishes its readiness. Never returns.
 pub(crate) async fn follow(
     services: Arc<Services>,
     transmitter: Arc<Transmitter>,

@@ -1,4 +1,4 @@
-//! The server: puts a node of the cluster and the protocols of its client port together.
+//! The Jeton server: combines a Raft node with the protocols of the client port.
 //!
 //! ```text
 //!  config ─▶ app ─▶ port ─┬─▶ jeton-server-api ───┐
@@ -9,17 +9,17 @@
 //! [`Config`] configures an [`App`], which is built, run and drained. This crate never contains
 //! rules of the state machine, bytes on disk or the peers' protocol.
 
-// Features. Each has its own settings, and knows no others.
+// Features. Each has its own settings, and is independent of the others.
 mod backups;
 mod certificates;
 mod port;
 mod process;
 
-// The settings of all features, and the state of all of them.
+// Configuration and health across all features.
 pub mod config;
 mod health;
 
-// Why a start fails.
+// Startup errors.
 mod start_error;
 
 // Build, run and drain.

@@ -31,13 +31,13 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, Request, Response};
 use tonic::{Code, Status};
 
-/// Content types of gRPC calls begin with this.
+/// The content type prefix of gRPC requests.
 const GRPC: &[u8] = b"application/grpc";
 
-/// Everything that the client port serves.
+/// Routes requests on the client port to gRPC or HTTP handlers.
 #[derive(Clone)]
 pub(crate) struct Port {
-    /// The id of this cluster, as a header names it.
+    /// This cluster's id, as it appears in the `Jeton-Cluster` header.
     pub(crate) cluster: Arc<str>,
     pub(crate) grpc: GrpcRoutes,
     pub(crate) web: HttpRouter,
@@ -55,7 +55,7 @@ impl Port {
         Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, words))
     }
 
-    /// Answers a request with a failure, and counts it like any answer.
+    /// Builds a failure response, and counts it in the metrics if it is plain HTTP.
     pub(crate) fn refuse(&self, request: &Request<Body>, failure: Failure) -> Response<Body> {
         let answer = refuse(request, failure);
         if !is_grpc(request) {
@@ -64,7 +64,7 @@ impl Port {
         answer
     }
 
-    /// Answers a request whose caller was checked.
+    /// Routes a request that has passed the access checks.
     pub(crate) fn answer(&self, request: Request<Body>) -> ResponseFuture {
         if is_grpc(&request) { self.grpc.answer(request) } else { self.web.answer(request) }
     }
@@ -76,7 +76,7 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     content_type.is_some_and(|text| text.as_bytes().starts_with(GRPC))
 }
 
-/// The HTTP response of a node that has not started.
+/// Returns the HTTP response of a node that is still starting.
 pub(crate) fn before_start<B>(progress: &StartProgress, request: &Request<B>) -> Response<Body> {
     let response = match request.uri().path() {
         "/livez" => "ok\n".into_response(),
@@ -86,7 +86,7 @@ pub(crate) fn before_start<B>(progress: &StartProgress, request: &Request<B>) ->
     response.map(Body::new)
 }
 
-/// Answers a request with a failure, in the format of the request.
+/// Builds a failure response in the request's protocol.
 pub(crate) fn refuse(request: &Request<Body>, failure: Failure) -> Response<Body> {
     if is_grpc(request) {
         Status::from(failure).into_http()
@@ -95,7 +95,7 @@ pub(crate) fn refuse(request: &Request<Body>, failure: Failure) -> Response<Body
     }
 }
 
-/// The deadline of a request, by gRPC or HTTP.
+/// Returns the deadline of a gRPC or HTTP request.
 pub(crate) fn deadline(request: &Request<Body>) -> Instant {
     let headers = request.headers();
     if is_grpc(request) {
@@ -107,15 +107,15 @@ pub(crate) fn deadline(request: &Request<Body>) -> Instant {
     }
 }
 
-/// The gRPC name of the method that a request calls. `None`: it is not a method of the API. Its
-/// handler then checks the caller, if necessary.
+/// Returns the gRPC name of the requested API method. Returns `None` for other paths, whose
+/// handlers do their own access checks.
 pub(crate) fn method(request: &Request<Body>) -> Option<Cow<'_, str>> {
     let path = request.uri().path();
-    match is_grpc(request) {
-        true => (!path.starts_with(REFLECTION)).then_some(path.into()),
-        false if path == server_sent_events::PATH => {
-            Some(server_sent_events::method(request).into())
-        }
-        false => paths::method_at(path).map(Cow::Owned),
+    if is_grpc(request) {
+        (!path.starts_with(REFLECTION)).then_some(path.into())
+    } else if path == server_sent_events::PATH {
+        Some(server_sent_events::method(request).into())
+    } else {
+        paths::method_at(path).map(Cow::Owned)
     }
 }

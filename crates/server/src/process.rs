@@ -1,4 +1,4 @@
-//! What concerns the whole process: its log, its clock, and how many files it may open.
+//! Process-wide setup: logging, the clock, and the open file limit.
 
 pub(crate) mod clock;
 pub mod logging;

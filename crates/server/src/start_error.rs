@@ -1,4 +1,4 @@
-//! Why a server did not start, for its operator: what was wrong, what to do, and an exit code.
+//! Startup errors, each with advice for the operator and an exit code.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use crate::config::ConfigError;
 use crate::config::encryption_keys::KeyError;
 use crate::process::logging::LoggingError;
 
-/// Why a server did not start.
+/// An error that prevented the server from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -26,7 +26,7 @@ pub enum StartError {
     Tls {
         /// The setting that turns TLS on.
         key: &'static str,
-        /// The file in question, and what to do.
+        /// The TLS error, which names the file and suggests a fix.
         #[source]
         source: TlsError,
     },
@@ -55,7 +55,7 @@ pub enum StartError {
     PortInUse {
         /// The address.
         address: SocketAddr,
-        /// Its setting.
+        /// The setting that contains the address.
         key: &'static str,
         /// The operating system's error.
         #[source]
@@ -66,7 +66,7 @@ pub enum StartError {
     Listen {
         /// The address.
         address: SocketAddr,
-        /// Its setting.
+        /// The setting that contains the address.
         key: &'static str,
         /// The operating system's error.
         #[source]
@@ -89,7 +89,7 @@ impl StartError {
         self.kind().0
     }
 
-    /// The reason as a word, for programs.
+    /// Returns a machine-readable error code.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         self.kind().1

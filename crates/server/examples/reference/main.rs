@@ -1,4 +1,4 @@
-//! Prints or writes a reference that is made from the source, for `docs/`:
+//! Generates the reference pages in `docs/` from the source:
 //!
 //! ```sh
 //! cargo run --example reference -- metrics > docs/reference/metrics.md
@@ -48,7 +48,7 @@ fn write_monitoring() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Writes the pages of operations, and removes those of operations that are no more.
+/// Writes a page for each operation, and deletes the pages of removed operations.
 fn write() -> ExitCode {
     let faults = operations::faults();
     if !faults.is_empty() {

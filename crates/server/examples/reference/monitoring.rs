@@ -1,15 +1,15 @@
-//! What watches a cluster from outside, made from the list of all metrics: a dashboard for Grafana
-//! with an overview and a panel for each metric, and alerting rules for Prometheus.
+//! Generates the monitoring configuration from the list of metrics: a Grafana dashboard with an
+//! overview and a panel per metric, and Prometheus alerting rules.
 
 use jeton_server::metrics::list::{METRICS, Metric, Type};
 use serde_json::{Value, json};
 
-/// Where they are kept.
+/// Output paths, relative to the repository root.
 pub const DASHBOARD: &str = "deploy/monitoring/dashboard.json";
 pub const RULES: &str = "deploy/monitoring/rules.yml";
 pub const ALERTS_PAGE: &str = "docs/reference/alerts.md";
 
-/// Panels beside each other, and how high and wide they are on Grafana's grid of 24 columns.
+/// Panels per row, and their size on Grafana's 24-column grid.
 const COLUMNS: usize = 3;
 const WIDTH: usize = 24 / COLUMNS;
 const HEIGHT: usize = 7;
@@ -17,8 +17,8 @@ const HEIGHT: usize = 7;
 /// Selects the nodes of the cluster that the dashboard shows.
 const CLUSTER: &str = "{job=\"$cluster\"}";
 
-/// The first panels: their title, type, unit, what they ask for with `@` behind each metric, and
-/// what their lines are called.
+/// The overview panels: title, type, unit, query and legend. In a query, `@` is a placeholder for
+/// the cluster selector.
 const OVERVIEW: [[&str; 5]; 9] = [
     ["Nodes that serve", "stat", "short", "sum(jeton_ready@)", ""],
     [
@@ -59,7 +59,7 @@ const OVERVIEW: [[&str; 5]; 9] = [
 /// Grafana's unit for a time, in milliseconds since 1970, as "2 hours ago".
 const FROM_NOW: &str = "dateTimeFromNow";
 
-/// The rows of the dashboard, and what the names of their metrics go on with behind `jeton_`.
+/// The dashboard rows: a title, and the name prefixes of the row's metrics without `jeton_`.
 const ROWS: [(&str, &[&str]); 6] = [
     ("Operations", &["operation", "rotations", "failures", "events", "http", "redis", "trace"]),
     (
@@ -87,11 +87,11 @@ const ROWS: [(&str, &[&str]); 6] = [
     ("Storage", &["log", "disk", "sweep", "overlay", "checkpoint", "base", "backup"]),
 ];
 
-/// An alert: its name, when it fires, for how long that must hold, how bad it is, and what it says.
+/// An alert: name, expression, `for` duration, severity and summary.
 type Alert = (&'static str, &'static str, &'static str, &'static str, &'static str);
 
-/// A cluster is what has one `job`: several in one Prometheus are judged each by itself. A node
-/// that is down has no series, so alerts about what is missing compare with what was there.
+/// The alerting rules. Each `job` is one cluster, and is evaluated separately. A node that is down
+/// has no series, so alerts on missing data compare against earlier samples.
 const ALERTS: [Alert; 16] = [
     (
         "JetonDown",
@@ -186,7 +186,8 @@ const ALERTS: [Alert; 16] = [
     ),
     (
         "JetonLimited",
-        // A series that begins is no increase. It doesn't begin again after missed scrapes.
+        // `increase` misses a new series. The one-day window keeps a series from counting as new
+        // after missed scrapes.
         "sum by (job, limit) (increase(jeton_limited_total[15m])) > 0 \
          or sum by (job, limit) \
          (jeton_limited_total unless last_over_time(jeton_limited_total[1d] offset 15m)) > 0",
@@ -219,7 +220,7 @@ fn row_of(metric: &Metric) -> usize {
     row.unwrap_or_else(|| panic!("{} is in no row of the dashboard: add it", metric.name))
 }
 
-/// What a panel asks for, and what its lines are called.
+/// Returns the queries of a metric's panel, each with its legend.
 fn questions(metric: &Metric) -> Vec<(String, String)> {
     let Metric { name, labels, .. } = metric;
     let shown = |labels: &[&str]| -> String {
@@ -232,7 +233,7 @@ fn questions(metric: &Metric) -> Vec<(String, String)> {
             vec![(format!("{name}{CLUSTER}{scale}"), shown(&[&["instance"], *labels].concat()))]
         }
         Type::Counter => {
-            // All nodes count the same.
+            // Some counters count the same events on every node, and must not be summed.
             let all = metric.sentence().contains("take the largest over the nodes");
             let sum = if all { "max" } else { "sum" };
             let by = labels.join(", ");
@@ -253,12 +254,12 @@ fn questions(metric: &Metric) -> Vec<(String, String)> {
     }
 }
 
-/// Whether its value is a moment, not a duration.
+/// Returns whether the metric is a timestamp.
 fn is_time(metric: &Metric) -> bool {
     metric.unit == "seconds since 1970"
 }
 
-/// A panel without its place.
+/// Builds a panel without an id or grid position.
 fn panel(title: &str, kind: &str, unit: &str, questions: Vec<(String, String)>) -> Value {
     let targets: Vec<_> = questions
         .into_iter()
@@ -289,7 +290,7 @@ fn panel_of(metric: &Metric) -> Value {
     panel
 }
 
-/// Numbers panels, and puts them beside and below each other.
+/// Assigns ids and grid positions to the panels.
 fn place(panels: &mut [Value], first: usize, top: usize) {
     for (place, panel) in panels.iter_mut().enumerate() {
         panel["id"] = json!(first + place);
@@ -300,7 +301,7 @@ fn place(panels: &mut [Value], first: usize, top: usize) {
     }
 }
 
-/// The dashboard, as Grafana imports it.
+/// Renders the dashboard as Grafana JSON.
 pub fn dashboard() -> String {
     let mut panels: Vec<_> = OVERVIEW
         .iter()
@@ -316,7 +317,7 @@ pub fn dashboard() -> String {
         let mut inside: Vec<_> = metrics.map(panel_of).collect();
         place(&mut inside, id + 1, top + 1);
         let next = id + 1 + inside.len();
-        // Closed: Grafana queries nothing for it until a user opens it.
+        // Grafana runs no queries for a collapsed row until a user expands it.
         panels.push(json!({
             "id": id, "type": "row", "title": title, "collapsed": true, "panels": inside,
             "gridPos": { "h": 1, "w": 24, "x": 0, "y": top },
@@ -340,13 +341,13 @@ pub fn dashboard() -> String {
     format!("{dashboard:#}\n")
 }
 
-/// The rules, as Prometheus reads them.
+/// Renders the Prometheus rule file.
 pub fn rules() -> String {
     let mut page = "# Made by `cargo run --example reference -- monitoring`.\n\
                     groups:\n  - name: jeton\n    rules:\n"
         .to_owned();
     for (name, expr, time, severity, words) in ALERTS {
-        // JSON's strings are YAML's.
+        // A JSON string is also a valid YAML string.
         let expr = json!(expr);
         let words = json!(words);
         page.push_str(&format!(
@@ -358,7 +359,7 @@ pub fn rules() -> String {
     page
 }
 
-/// The same for people.
+/// Renders the alerting rules as a Markdown page.
 pub fn alerts() -> String {
     let mut page = format!(
         "# Alerts\n\n`{RULES}` has these rules for Prometheus. All nodes with the same \
@@ -374,7 +375,7 @@ pub fn alerts() -> String {
     page
 }
 
-/// Names in the rules that are no metric's.
+/// Returns the metric names that the rules use but that don't exist.
 pub fn unknown_names() -> Vec<String> {
     let words = |text: &'static str| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = ALERTS.iter().flat_map(|alert| words(alert.1));

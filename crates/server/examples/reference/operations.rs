@@ -7,9 +7,9 @@
 //!  operations/answers/*.json ─► real answers ┘
 //! ```
 //!
-//! What a message says of itself stands in its .proto file, and nowhere else. What no descriptor
-//! knows stands in one entry of a service's TOML file. A test asks a real node every request and
-//! keeps the answers; others keep the pages equal to what is made here.
+//! Messages are documented only in their .proto files. Everything that a descriptor can't express
+//! is in the service's TOML file. One test sends every example request to a real node and records
+//! the responses. Other tests check that the committed pages are up to date.
 
 mod entry;
 mod fields;
@@ -24,26 +24,26 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 pub use entry::Entry;
 
-/// The folder of the entries, from the root of the repository.
+/// The directory of the TOML files, relative to the repository root.
 pub const FOLDER: &str = "crates/server/examples/reference/operations";
 /// The command that generates the pages again.
 pub const COMMAND: &str = "cargo run --example reference -- operations";
 
 /// An operation of the public API.
 pub struct Operation {
-    /// `TokenService.Rotate`.
+    /// The qualified name, such as `TokenService.Rotate`.
     pub name: String,
-    /// Where it is called over HTTP; `None` of a stream.
+    /// The HTTP path, or `None` for a streaming operation.
     pub path: Option<String>,
-    /// What its descriptors don't know; `None` if nobody wrote it.
+    /// The documentation from the service's TOML file, or `None` if it is missing.
     pub entry: Option<Entry>,
     method: MethodDescriptor,
 }
 
-/// All operations, services together, in the order in which their files declare them.
+/// Returns all operations, grouped by service, in declaration order.
 ///
 /// # Panics
-/// If a TOML file can't be read as entries: the words say which.
+/// Panics if a TOML file is invalid.
 #[must_use]
 pub fn operations() -> Vec<Operation> {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the build wrote these descriptors");
@@ -65,13 +65,13 @@ pub fn operations() -> Vec<Operation> {
     operations
 }
 
-/// What is missing or wrong in the sources of the pages, each with the file to edit.
+/// Validates the page sources. Each returned error names the file to edit.
 #[must_use]
 pub fn faults() -> Vec<String> {
     operations().iter().flat_map(entry::faults).collect()
 }
 
-/// The pages by their file names. `answer` gives what `answers/NAME.json` holds.
+/// Renders all pages, keyed by file name. `read_response` loads `answers/NAME.json`.
 #[must_use]
 pub fn pages(answer: &dyn Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
     let operations = operations();

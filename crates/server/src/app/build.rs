@@ -1,4 +1,4 @@
-//! Checks the configuration, takes the ports and the data directory, and begins to start the node.
+//! Validates the configuration, binds the ports, locks the data directory, and begins startup.
 
 use std::sync::Arc;
 
@@ -31,14 +31,14 @@ impl App {
         simulated: Option<Incoming>,
         config: Config,
     ) -> Result<Self, StartError> {
-        // A simulation has no threads for consensus, and small files.
+        // Simulations would fail validation: they use small files and no consensus threads.
         if simulated.is_none() {
             config.check()?;
         }
         let clock = Arc::clone(&seams.clock);
         let (certificates, token_keys, client_keys) = match simulated {
             Some(_) => read_keys(&config)?,
-            // On another thread, so that the node can be stopped while a file hangs.
+            // Read on another thread, so that the node can be stopped while file I/O hangs.
             None => {
                 let config = config.clone();
                 let read = aside("the start", move || read_keys(&config)).await;
@@ -79,7 +79,7 @@ impl App {
         )?;
         metrics.events.begin(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
-        // A simulation has no threads for it.
+        // The login history needs a thread, which simulations don't have.
         let days = Some(config.login_history_days).filter(|days| *days > 0 && simulated.is_none());
         let history = days.map(|days| {
             let clock = Arc::clone(&clock);
@@ -123,7 +123,7 @@ impl App {
         }
         let shown = certificates.clone();
         let served = Box::new(move || shown.served().collect());
-        // Both are set only here.
+        // Neither `set` can fail: this is the only writer.
         let _ = metrics.protection.set(Protection { missing, served });
         let _ = metrics.settings.set(config.without_secrets());
         let limited = Arc::clone(&metrics.limited);
@@ -156,7 +156,8 @@ fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerif
     Ok((certificates, token_keys, TokenVerifier::open(&keys)?))
 }
 
-/// Platforms set OpenTelemetry's variables for all their programs, so wrong ones stop no node.
+/// Returns the configured trace collector. Invalid OpenTelemetry variables only cause a warning,
+/// because platforms set them for all programs.
 fn trace_collector(config: &Config) -> Option<Collector> {
     let url = &config.trace_collector;
     let authorities = &config.outgoing_tls_authorities;

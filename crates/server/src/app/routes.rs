@@ -1,4 +1,4 @@
-//! Puts the services and paths of all protocols together.
+//! Assembles the services and routes of all protocols.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::health::HealthChecks;
 use crate::port::Port;
 use crate::process::logging;
 
-/// Everything that a started node serves.
+/// Builds the gRPC and HTTP routes of a started node.
 pub(super) fn open(
     config: &Config,
     endpoints: Endpoints,

@@ -45,11 +45,11 @@ use crate::port::web_pages::WebPages;
 use crate::process::open_files;
 use crate::start_error::StartError;
 
-/// Bytes that all callers may send together before they have identified themselves.
+/// Total bytes that unauthenticated callers may send.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
-/// How long connections may take to close after all calls have ended.
+/// Timeout for closing connections after all calls have ended.
 const CLOSE_TIME: Duration = Duration::from_secs(2);
-/// How often a starting node checks what it waits for. Faster starts log nothing about it.
+/// Interval for polling startup progress. A faster startup logs no progress.
 const WAITING_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often a draining server checks whether it is done.
 const DRAIN_LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -76,7 +76,7 @@ impl App {
         };
         let open = Arc::clone(&gate.open);
         let limit = Arc::new(connection_limit(config));
-        // Set only here.
+        // `set` can't fail: this is the only writer.
         let _ = metrics.limit.set(Arc::clone(&limit));
         let account = Arc::clone(&limit.node);
         let connections = match incoming {
@@ -116,7 +116,7 @@ impl App {
         let events = Arc::clone(&parts.events);
         let services = parts.services(node, account, closing);
         let mut tasks = JoinSet::new();
-        // Before the first call that the audit log must contain.
+        // Start the audit log before any call can arrive.
         tasks.spawn(Arc::clone(&access.audit).follow(services.node.clone()));
         let transmitter = parts.open_port(&services, &open, &redis, health_service);
         redis.open(Arc::clone(&services));
@@ -166,7 +166,7 @@ impl App {
 }
 
 impl Parts {
-    /// What the started node offers to all protocols.
+    /// Builds the services that all protocols share.
     fn services(
         &self,
         node: Node,
@@ -189,7 +189,7 @@ impl Parts {
         })
     }
 
-    /// From now on the port answers gRPC and HTTP, and the node answers calls that others relay.
+    /// Starts serving gRPC, HTTP, and calls relayed by other nodes.
     fn open_port(
         &self,
         services: &Arc<Services>,
@@ -216,12 +216,12 @@ impl Parts {
         let clients = Clients::new(configured, keys, Arc::clone(&self.clock));
         let subject_issuers = config.subject_issuers.clone();
         let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
-        // Set only here.
+        // `set` can't fail: this is the only writer.
         let _ = port.set(routes::open(config, endpoints, &transmitter, health));
         transmitter
     }
 
-    /// Starts what runs beside the calls.
+    /// Spawns the background tasks.
     fn start_tasks(
         self,
         tasks: &mut JoinSet<()>,
@@ -246,7 +246,7 @@ impl Parts {
     }
 }
 
-/// The configured number of connections, or fewer if this process may not open enough files.
+/// Builds the configured connection limit, capped by the process's open file limit.
 fn connection_limit(config: &Config) -> ConnectionLimit {
     let wanted = config.connections_max;
     let files = open_files::raise();
@@ -268,7 +268,7 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
     })
 }
 
-/// Logs what a node waits for that does not start at once, and logs it again when that changes.
+/// Logs what a slow startup is waiting for, whenever that changes.
 async fn log_why_it_waits(
     progress: &StartProgress,
     why_not: &watch::Sender<Option<String>>,
@@ -315,7 +315,7 @@ async fn failed(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> {
     }
 }
 
-/// Waits until nothing is outstanding or the time is up. Returns how many operations are left.
+/// Waits for outstanding operations, up to `drain_timeout`. Returns how many remain.
 async fn drained(services: &Services, time: Duration) -> usize {
     let until = Instant::now() + time;
     loop {

@@ -1,10 +1,10 @@
-//! Writes, reads and deletes the backups in a [`Place`]. Each step has a deadline, and leaves the
-//! node the disk space that its log and its base files need.
+//! Writes, reads and deletes the backups at a [`Destination`]. Each step has a deadline, and leaves
+//! enough disk space for the node's log and base files.
 //!
 //! A crash leaves
 //!
 //! - during a backup into a folder: `NAME.partial` there. A later backup removes it after a day.
-//! - during work with a bucket, or a trial: [`SCRATCH`] in the data directory. The next start
+//! - during work with a bucket, or a trial: [`SCRATCH_DIR`] in the data directory. The next start
 //!   removes it. The storage shows an object only once it is complete, but keeps the parts of an
 //!   unfinished upload until a rule of the bucket deletes them.
 //! - after an upload: a backup that was not read back. The next leader reads it before it counts.
@@ -38,14 +38,15 @@ use super::place::Place;
 use super::steps::{Steps, THREADS};
 use super::{BackupError, explain};
 
-/// How long the read barrier may take.
+/// Timeout for the read barrier before a backup.
 const BARRIER_TIME: Duration = Duration::from_secs(10);
-/// For files that are on their way, and for trials. Nobody else uses this name.
+/// The directory reserved for uploads, downloads and trial restores.
 const SCRATCH: &str = "backup-scratch.tmp";
-/// A trial needs this many times the backup's size, for its rows in a base file and a checkpoint.
+/// Disk space for a trial restore, as a multiple of the backup size. It covers a base file and a
+/// checkpoint.
 const TRIAL_ROOM: u64 = 3;
 
-/// Pieces of a file, in order. An error is the last item.
+/// The chunks of a file, in order. An error ends the stream.
 type Pieces = mpsc::Receiver<io::Result<Bytes>>;
 
 /// The stored backups.
@@ -95,7 +96,8 @@ impl Archive {
             Place::Bucket(bucket) => {
                 let upload = async {
                     let made = self.make(node, &self.scratch, name, keys).await?;
-                    let (name, file) = (name.to_string(), self.scratch.join(name.to_string()));
+                    let name = name.to_string();
+                    let file = self.scratch.join(&name);
                     self.steps.in_bucket(made.bytes, bucket.put(&name, &file)).await?;
                     Ok(made)
                 };
@@ -111,20 +113,21 @@ impl Archive {
         Ok(finding)
     }
 
-    /// Reads all of a backup.
+    /// Reads and verifies a whole stored backup.
     pub(super) async fn read_back(
         &self,
         node: &Node,
         name: Name,
         keys: &BackupKeys,
     ) -> Result<Finding, BackupError> {
-        // A backup gets its name before it is made, so an older content is another backup's.
+        // A backup is named before it is made, so content older than the name belongs to another
+        // backup.
         let fits =
             move |it: &Verified| it.header.cluster == name.cluster && it.header.made_at >= name.at;
         self.verify(node, name, keys, fits).await
     }
 
-    /// Reads only the header of a backup.
+    /// Checks that this node has a backup's key, reading only the header.
     pub(super) async fn check_key(
         &self,
         name: Name,
@@ -173,7 +176,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Writes a backup into a directory, and reads all of it again.
+    /// Writes a backup into a directory, and verifies it.
     async fn make(
         &self,
         node: &Node,
@@ -193,7 +196,7 @@ impl Archive {
         let to = file.clone();
         let keys = keys.clone();
         let write = move || {
-            // It is of no use, and the next attempt has another name.
+            // A partial file is useless, and the next attempt uses another name.
             let abandon = |_: &_| drop(RealDisk.remove(&to.with_added_extension("partial")));
             write(pieces, &to, keys).inspect_err(abandon)
         };
@@ -219,7 +222,7 @@ impl Archive {
         .await
     }
 
-    /// Returns a file with a stored backup, and its length.
+    /// Returns the local path and size of a backup, downloading it if necessary.
     async fn fetch(&self, node: &Node, name: Name) -> Result<(PathBuf, u64), BackupError> {
         let name = name.to_string();
         let bucket = match &self.place {
@@ -263,7 +266,7 @@ impl Archive {
         self.on_disk(dir, move |dir| leave_room(dir, bytes, &data_dir, needed)).await
     }
 
-    /// Does short work with a file or folder. An error names it.
+    /// Runs a short blocking operation on `path`. Errors include the path.
     async fn on_disk<T: Send + 'static>(
         &self,
         path: &Path,
@@ -282,7 +285,7 @@ pub(super) fn remove_scratch(data_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Checks that `bytes` fit into `dir`, and that the data directory then still has what it needs.
+/// Checks that `bytes` fit into `dir` and leave `needed` bytes free for the data directory.
 fn leave_room(dir: &Path, bytes: u64, data_dir: &Path, needed: u64) -> io::Result<()> {
     let is_shared = dir.metadata()?.dev() == data_dir.metadata()?.dev();
     let beside = if is_shared { " beside the node's log" } else { "" };
@@ -290,7 +293,7 @@ fn leave_room(dir: &Path, bytes: u64, data_dir: &Path, needed: u64) -> io::Resul
         .map_err(|error| io::Error::other(format!("a backup has no room{beside}: {error}")))
 }
 
-/// The files in a folder, each with its length and the time of its last change.
+/// Lists the files in a folder, each with its size and modification time.
 fn list(folder: &Path) -> io::Result<Vec<(String, String)>> {
     let names = match RealDisk.list(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -313,7 +316,7 @@ fn prepare(dir: &Path, new: Name) -> io::Result<()> {
     let day = DurationMs::from_secs(24 * 3600);
     for partial in RealDisk.list(dir)? {
         let name = partial.strip_suffix(".partial").and_then(Name::parse);
-        // A younger one may be another leader's, which still writes it.
+        // Another leader may still be writing a more recent file.
         if name.is_some_and(|it| it.cluster == new.cluster && new.at.since(it.at) > day) {
             RealDisk.remove(&dir.join(partial))?;
         }
@@ -331,7 +334,7 @@ fn write(mut pieces: Pieces, to: &Path, keys: BackupKeys) -> Result<Verified, Ba
     verified.ok_or_else(|| format!("{} doesn't open with this node's keys", to.display()))
 }
 
-/// Saves a download of at most so many bytes.
+/// Saves a download to a file. Fails if it exceeds `bytes`.
 fn save(mut pieces: Pieces, to: &Path, bytes: u64) -> io::Result<()> {
     let file = RealDisk.create_new(to)?;
     let mut at = 0;

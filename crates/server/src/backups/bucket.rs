@@ -1,5 +1,5 @@
 //! A bucket of S3, Google Cloud Storage or Azure Blob Storage. The library `object_store` signs and
-//! repeats requests, and renews credentials. Each error names its action and its object.
+//! retries requests, and renews credentials. Each error names its action and its object.
 
 mod clouds;
 mod connector;
@@ -23,28 +23,28 @@ use tokio::sync::mpsc;
 use super::BackupSettings;
 use clouds::{Environment, Store};
 
-/// How long the storage may be silent, beside the time for a request's bytes.
+/// Timeout for a response from the storage, excluding the time to upload the request body.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(25);
-/// Slower transfers are given up.
+/// Minimum throughput. Slower transfers time out.
 pub(super) const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
-/// A larger backup is uploaded in parts. One part at a time is in memory.
+/// Part size of multipart uploads. Only one part is in memory at a time.
 const PART_BYTES: u64 = 8 << 20;
-/// The most parts that S3 and Google accept.
+/// Maximum number of parts that S3 and Google accept.
 const PARTS_MAX: u64 = 10_000;
-/// The most pages of a listing. A page usually has 1,000 names.
+/// Maximum number of pages in a listing. A page usually has 1,000 names.
 const PAGES_MAX: usize = 1_000;
 
 /// A bucket, and the folder in it.
 pub(super) struct Bucket {
     store: Box<dyn Store>,
-    /// Such as `s3://bucket`.
+    /// The bucket's URL, such as `s3://bucket`.
     address: String,
-    /// Empty, or with a slash at its end.
+    /// The key prefix. It is empty or ends with a slash.
     folder: String,
 }
 
 impl Bucket {
-    /// `to` is `bucket` or `bucket/folder`. An error names its setting.
+    /// Opens `location`, which is `bucket` or `bucket/folder`. An error names the invalid setting.
     pub(super) fn new(
         scheme: &str,
         to: &str,
@@ -61,8 +61,8 @@ impl Bucket {
         Ok(Self { store, address: format!("{scheme}://{name}"), folder })
     }
 
-    /// The names in the folder that begin with `prefix`, each with its object's length, time and
-    /// tag.
+    /// Lists the objects whose names start with `prefix`, with their size, modification time and
+    /// `ETag`.
     pub(super) async fn list(&self, prefix: &str) -> io::Result<Vec<(String, String)>> {
         let prefix = format!("{}{prefix}", self.folder);
         let mut names = Vec::new();
@@ -83,7 +83,7 @@ impl Bucket {
         Err(self.failed("list", "", &format!("the listing has more than {PAGES_MAX} pages")))
     }
 
-    /// Stores a file.
+    /// Uploads a file as the object `name`.
     pub(super) async fn put(&self, name: &str, file: &Path) -> io::Result<()> {
         self.upload(&self.key(name)?, file).await.map_err(|it| self.failed("upload", name, &it))
     }
@@ -112,7 +112,7 @@ impl Bucket {
         stored.map(drop)
     }
 
-    /// Begins to read an object. Returns its length, too.
+    /// Starts a download. Returns the object's size and a stream of its content.
     pub(super) async fn get<'a>(
         &'a self,
         name: &'a str,
@@ -159,12 +159,13 @@ impl Bucket {
     }
 }
 
-/// Whether an error says that there is no such bucket. The library has no variant for that.
+/// Returns whether an error means that the bucket doesn't exist. `object_store` has no variant for
+/// that.
 pub(super) fn is_missing(error: &str) -> bool {
     ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.contains(code))
 }
 
-/// Collects pieces until they have so many bytes. `None`: there are no more.
+/// Collects chunks until the part reaches `bytes`. Returns `None` at the end of the file.
 async fn next_part(
     pieces: &mut mpsc::Receiver<io::Result<Bytes>>,
     bytes: u64,

@@ -1,4 +1,4 @@
-//! What a node knows of its cluster's stored backups, and which of them it may delete.
+//! Tracks the verification results of stored backups, and decides which backups may be deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::name::Name;
 
-/// What reading a stored backup has shown.
+/// The result of verifying a stored backup.
 #[derive(Debug, Clone)]
 pub(super) enum Finding {
-    /// Nothing yet. It has the time of the last attempt.
+    /// The backup has not been read. Contains the time of the last failed attempt.
     Unread(Option<Instant>),
     /// Only its header was read. It needs no key, or one that this node has.
     HasKey,
@@ -41,7 +41,7 @@ impl Finding {
         !matches!(self, Self::NeedsKey(_) | Self::Damaged { .. })
     }
 
-    /// Whether it makes reading the backup needless, if readings count for so long.
+    /// Returns whether this result can be reused instead of reading the backup again.
     pub(super) fn holds_for(&self, time: Duration) -> bool {
         match self {
             Self::Unread(_) | Self::HasKey => false,
@@ -63,7 +63,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The stored backups, each with a text that changes when the backup is overwritten.
+/// The stored backups, each with a version that changes when the backup is overwritten.
 pub(super) type Listing = BTreeMap<Name, String>;
 
 /// The backups of the last listing.
@@ -74,7 +74,7 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Keeps the findings of the backups that are unchanged.
+    /// Replaces the listing, keeping the findings of unchanged backups.
     pub(super) fn update(&mut self, listed: Listing) {
         let known = |(name, version): (&Name, &String)| {
             let is_same = self.listed.get(name) == Some(version);
@@ -90,7 +90,7 @@ impl Inventory {
 
     pub(super) fn note(&mut self, name: Name, finding: Finding) {
         if matches!(finding, Finding::Damaged { .. }) {
-            // What has damaged this backup may have damaged those that opened earlier.
+            // The same cause may have damaged older backups, so they must be verified again.
             let opened = self.findings.range_mut(..name).map(|(_, older)| older);
             opened
                 .filter(|it| matches!(it, Finding::Opens { .. }))
@@ -111,7 +111,8 @@ impl Inventory {
         self.findings.keys().rev().copied().collect()
     }
 
-    /// The oldest come first, since they are likeliest to need an old key. Failed ones come last.
+    /// Returns the unread backups, oldest first, since those most likely need an old key. Backups
+    /// whose last read failed come last.
     pub(super) fn unread(&self) -> Vec<Name> {
         let unread = self.findings.iter().filter_map(|(name, finding)| match finding {
             Finding::Unread(tried) => Some((*tried, *name)),
@@ -120,15 +121,15 @@ impl Inventory {
         BTreeSet::from_iter(unread).into_iter().map(|(_, name)| name).collect()
     }
 
-    /// The newest backup that has opened within this time.
+    /// Returns the newest backup that passed verification within `max_age`.
     pub(super) fn newest_that_opened(&self, within: Duration) -> Option<Name> {
         let opened = |it: &Finding| matches!(it, Finding::Opens { .. }) && it.holds_for(within);
         self.findings.iter().rfind(|(_, finding)| opened(finding)).map(|(name, _)| *name)
     }
 
-    /// The backups that may be deleted because `opened` has opened, the oldest first. Damaged ones
-    /// don't count towards `keep`. They stay as long as their neighbours, since the damage may have
-    /// happened on the way back.
+    /// Returns the backups that may be deleted now that `verified` is known to be intact, oldest
+    /// first. Damaged backups don't count towards `keep`. They are retained as long as their
+    /// neighbours, since the damage may have happened during the download.
     pub(super) fn superseded(&self, opened: Name, keep: usize) -> Vec<Name> {
         let older = self.findings.range(..=opened).rev();
         let mut whole = older.filter(|(_, finding)| !matches!(finding, Finding::Damaged { .. }));

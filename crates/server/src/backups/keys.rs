@@ -1,5 +1,5 @@
-//! The passphrase and the keys with which a node opens its stored backups. All work here is slow,
-//! and belongs on a thread of its own.
+//! Decrypts and verifies stored backups. These operations are slow, and must run on a separate
+//! thread.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::offline::{self, OperatorKeys, Passphrase, Verified};
 use super::passphrase::TypedPassphrase;
 use super::{BackupError, explain};
 
-/// New backups use the passphrase, or else the node's first key.
+/// The secrets that decrypt backups. New backups use the passphrase, or else the node's first key.
 #[derive(Clone)]
 pub(super) struct BackupKeys {
     pub(super) passphrase: TypedPassphrase,
@@ -19,12 +19,13 @@ pub(super) struct BackupKeys {
 }
 
 impl BackupKeys {
-    /// What encrypts new backups.
+    /// Returns the secret that encrypts new backups.
     pub(super) fn current(&self) -> Option<&Passphrase> {
         self.passphrase.forms().next().or(self.of_node.current.as_deref())
     }
 
-    /// The key for a backup that begins with these bytes. `None`: it needs none.
+    /// Finds the key for the backup with this header. Returns `None` if the backup is not
+    /// encrypted.
     pub(super) fn find(&self, begin: &[u8]) -> Result<Option<&Passphrase>, Finding> {
         if !starts_sealed(begin) {
             return Ok(None);
@@ -39,7 +40,7 @@ impl BackupKeys {
         Err(Finding::NeedsKey(KeyId::named_in(begin)))
     }
 
-    /// Reads every row of a backup, which must be one that `is_expected` accepts.
+    /// Reads every row of a backup. Reports it as damaged if `is_expected` rejects it.
     pub(super) fn verify(
         &self,
         file: &Path,

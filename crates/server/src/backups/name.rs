@@ -1,5 +1,5 @@
-//! The names of backups that nodes make by themselves: `jeton-<cluster>-<time>.backup`. In
-//! alphabetical order, those of one cluster are in order of time.
+//! The names of automatic backups: `jeton-<cluster>-<time>.backup`. Within a cluster, alphabetical
+//! order is chronological.
 
 use std::fmt;
 
@@ -13,22 +13,22 @@ const TIME: &str = "%Y%m%dT%H%M%SZ";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) cluster: ClusterId,
-    /// When it was begun, by the clock of the node that made it.
+    /// The start time of the backup, by the clock of the node that made it.
     pub(super) at: UnixMs,
 }
 
 impl Name {
-    /// A name has whole seconds.
+    /// Creates a name, truncating `now` to whole seconds.
     pub(super) fn new(cluster: ClusterId, now: UnixMs) -> Self {
         Self { cluster, at: UnixMs(now.0 / 1_000 * 1_000) }
     }
 
-    /// The beginning of all names of a cluster.
+    /// Returns the prefix that all backup names of a cluster share.
     pub(super) fn prefix(cluster: ClusterId) -> String {
         format!("jeton-{cluster}-")
     }
 
-    /// `None` for other files.
+    /// Parses a file name. Returns `None` if it is not the name of an automatic backup.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let (cluster, time) =
             name.strip_prefix("jeton-")?.strip_suffix(".backup")?.split_once('-')?;

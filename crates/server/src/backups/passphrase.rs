@@ -1,11 +1,11 @@
-//! The passphrase of a backup, as people save it in a file.
+//! Parses a backup passphrase from a text file.
 
 use jeton_raft::offline::{OfflineError, OperatorKeys, Passphrase, with_keys};
 use jeton_server_base::files::text;
 
 /// Length of the longest passphrase in bytes.
 const BYTES_MAX: usize = 1024;
-/// Length of the longest file with one: twice as much for UTF-16, with a mark and a line end.
+/// Maximum size of a passphrase file. It allows for UTF-16, a byte-order mark and a line ending.
 pub const FILE_BYTES_MAX: usize = 2 * (BYTES_MAX + 3);
 
 /// A passphrase as a person would type it. Older releases treated a byte-order mark at the
@@ -20,7 +20,7 @@ impl TypedPassphrase {
     /// Finds the passphrase in the content of a file.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the passphrase is empty, too long, or can't be decoded.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let marked = [&[0xef, 0xbb, 0xbf][..], &[0xff, 0xfe], &[0xfe, 0xff]];
         let marked = marked.iter().any(|mark| bytes.starts_with(mark));
@@ -43,7 +43,7 @@ impl TypedPassphrase {
         self.typed
     }
 
-    /// Both forms, the one for new backups first.
+    /// Returns the passphrase without a byte-order mark, then the legacy form with one, if any.
     pub(super) fn forms(&self) -> impl Iterator<Item = &Passphrase> {
         self.typed.iter().chain(&self.with_mark)
     }

@@ -1,4 +1,4 @@
-//! Where a node keeps the backups that it makes by itself.
+//! The destination of automatic backups.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ pub(super) enum Place {
 }
 
 impl Place {
-    /// The place in the settings, if any. An error names its setting.
+    /// Parses the configured destination, if any. An error names the invalid setting.
     pub(super) fn of(settings: &BackupSettings) -> Result<Option<Self>, (&'static str, String)> {
         let to = settings.to.trim();
         if to.is_empty() {

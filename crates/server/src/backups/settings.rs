@@ -1,10 +1,10 @@
-//! The settings of the backups that a node makes by itself.
+//! The settings for automatic backups.
 
 use std::path::PathBuf;
 
 use super::place::Place;
 
-/// Each field is the setting of the same name, which begins with `backup_`.
+/// The `backup_*` settings, without their prefix.
 #[derive(Default)]
 pub(crate) struct BackupSettings {
     pub(crate) to: String,
@@ -19,7 +19,7 @@ pub(crate) struct BackupSettings {
 }
 
 impl BackupSettings {
-    /// The setting that is wrong, and why.
+    /// Validates the settings. Returns the name of an invalid setting, and the error message.
     pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
         Place::of(self).err()
     }

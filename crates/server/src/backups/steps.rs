@@ -1,5 +1,5 @@
-//! Limits how long a backup waits for its storage. A step that takes too long is logged and
-//! reported as `backup_failed`. Later it is given up, so that the next attempt can begin.
+//! Timeouts for backup I/O. A slow step is logged and reported as `backup_failed`. Eventually it
+//! times out, so that the next attempt can begin.
 
 use std::io;
 use std::path::Path;
@@ -16,11 +16,12 @@ use tracing::{info, warn};
 use super::bucket::BYTES_PER_SECOND_MIN;
 use super::{BackupError, explain};
 
-/// The kind of all threads of backups. Only a few of them may be stuck.
+/// The name of the backup threads. Only a few threads with the same name may be stuck at a time.
 pub(super) const THREADS: &str = "backups";
-/// How often a step that lasts is logged. A step may take as long, beside the time for its bytes.
+/// Interval for logging a running step. It is also a step's expected duration, excluding transfer
+/// time.
 const LOG_EVERY: Duration = Duration::from_secs(30);
-/// A step is given up after this many times the time that it may take.
+/// A step times out after this multiple of its expected duration.
 const GIVEN_UP_AFTER: u32 = 4;
 const ADVICE: &str = "check that the storage answers and has room, the credentials in the node's \
                       environment, and the settings that begin with backup_: the node keeps trying";
@@ -36,7 +37,7 @@ impl Steps {
         Self { metrics }
     }
 
-    /// Sets or ends a problem that `jeton cluster check` shows.
+    /// Sets or clears a problem that `jeton cluster check` reports.
     pub(super) fn report(&self, kind: TroubleKind, what: Option<String>, advice: &str) {
         let mut troubles = self.metrics.backup_troubles.lock();
         troubles.retain(|trouble| trouble.kind != kind);
@@ -48,7 +49,7 @@ impl Steps {
         self.report(TroubleKind::BackupFailed, what, ADVICE);
     }
 
-    /// Works with about so many bytes of a file or folder, on another thread.
+    /// Runs blocking file I/O on another thread. The timeout grows with the estimated `bytes`.
     pub(super) async fn in_file<T: Send + 'static>(
         &self,
         path: &Path,
@@ -58,7 +59,7 @@ impl Steps {
         self.run(&path.to_string_lossy(), bytes, aside(THREADS, work)).await
     }
 
-    /// Exchanges about so many bytes with the bucket.
+    /// Runs a bucket request. The timeout grows with the estimated `bytes`.
     pub(super) async fn in_bucket<T>(
         &self,
         bytes: u64,

@@ -9,14 +9,14 @@ use jeton_raft::{Status, Trouble, TroubleKind};
 use jeton_server_base::metrics::Served;
 use jeton_tls::Certificate;
 
-/// A certificate with more time left is not reported.
+/// The earliest time before its expiry at which a certificate is reported.
 const SOON: Duration = Duration::from_secs(14 * 24 * 3600);
-/// Neither is one with more than a tenth of its lifetime left: certificates for a day are renewed
-/// every few hours.
+/// A certificate is reported only in the last tenth of its lifetime, because one-day certificates
+/// are renewed every few hours.
 const LAST_PART: u32 = 10;
 const RENEW: &str = "replace its files: the node reads them within 30 s";
 
-/// The problems with the certificates of a node with this status.
+/// Checks the expiry of all certificates, and the host name in the client port's certificate.
 pub(crate) fn of(served: &[Served], status: &Status, now: UnixMs) -> Vec<Trouble> {
     let own = status.members.iter().find(|member| member.id == status.node);
     let address = own.map_or("", |own| own.member.client_addr.as_str());

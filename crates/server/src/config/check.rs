@@ -1,4 +1,4 @@
-//! Bounds of settings, and how they must fit together.
+//! Validates the bounds of settings and the constraints between them.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ use super::features::advertised;
 use super::{Config, ConfigError, MIB};
 use crate::port::web_pages;
 
-/// A setting that is out of bounds.
+/// A validation error in one setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key} {problem}")]
 pub struct Fault {
-    /// The key.
+    /// The name of the setting.
     pub key: &'static str,
-    /// What is wrong and what to do.
+    /// A description of the error and how to fix it.
     pub problem: String,
 }
 
@@ -50,7 +50,7 @@ impl Faults {
 }
 
 impl Config {
-    /// Checks everything, before anything is opened.
+    /// Validates all settings. Call this before opening any port or file.
     ///
     /// # Errors
     /// [`ConfigError::Invalid`] lists all faults.
@@ -216,7 +216,7 @@ impl Config {
                 faults.add("join", format!("names \"{address}\" twice: remove one"));
             }
         }
-        // A node that already belongs to a cluster only learns here where other members may be.
+        // An existing member uses `join` only to discover other members.
         if stand_for_all(self.bootstrap_expect, &self.join) || has_place(&self.data_dir) {
             return;
         }
@@ -239,7 +239,7 @@ impl Config {
     }
 }
 
-/// What is wrong with an entry of `join`.
+/// Returns an error message if an entry of `join` is invalid.
 fn seed_problem(entry: &str) -> Option<String> {
     let Some(name) = entry.strip_prefix(SERVICE) else { return address_problem(entry) };
     let odd = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | ':');
@@ -251,7 +251,7 @@ fn seed_problem(entry: &str) -> Option<String> {
     })
 }
 
-/// A cluster by its id in hexadecimal digits.
+/// Parses a hexadecimal cluster id.
 pub(crate) fn cluster_id(text: &str) -> Option<ClusterId> {
     hex::decode_array(text.trim()).map(ClusterId)
 }

@@ -1,12 +1,12 @@
-//! The settings as a node shows them to maintainers: without anything that gives access.
+//! Renders the settings for diagnostics, with all secrets redacted.
 
 use jeton_server_base::http_client::without_secrets;
 
 use super::{Config, KEYS, gateway};
 
 impl Config {
-    /// All settings in force, as the file would contain them. Left out are hashes of secrets,
-    /// commands that print keys, and credentials in addresses.
+    /// Renders the effective settings as TOML. Redacts secret hashes, key commands, and credentials
+    /// in URLs.
     #[must_use]
     pub fn without_secrets(&self) -> String {
         let mut effective = self.clone().with_timers_set();
@@ -29,7 +29,7 @@ impl Config {
     }
 }
 
-/// A text without what stands before the `@` of an address (`https://user:password@host`).
+/// Redacts the user info of each URL in `text`, as in `https://user:password@host`.
 fn without_credentials(text: &str) -> String {
     let Some((before, rest)) = text.split_once("://") else { return text.to_owned() };
     let end = rest.find(['/', '"', ' ']).unwrap_or(rest.len());

@@ -1,4 +1,4 @@
-//! The keys of a data directory: where each one comes from, and reading it there.
+//! Loads the data directory's encryption keys from files, environment variables or commands.
 
 use std::ffi::OsStr;
 use std::io;
@@ -16,22 +16,22 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-/// Stands for no key: files are written in clear.
+/// The entry that disables encryption for new files.
 const OFF: &str = "off";
-/// Shorter ones could be guessed.
+/// Minimum key length. Shorter keys could be guessed.
 const KEY_BYTES_MIN: usize = 32;
 const KEY_BYTES_MAX: usize = 1024;
-/// More than the longest key takes in any encoding.
+/// Limit for a key command's output. The longest key fits in any encoding.
 const PRINTED_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
-/// How long a command may take. It may ask a slow service, or a person.
+/// Timeout for a key command, which may wait for a slow service or for user input.
 const COMMAND_TIME: Duration = Duration::from_secs(10 * 60);
-/// How long the output may stay open after the command has ended: an agent that the command has
-/// started may hold it for ever.
+/// How long to wait for EOF after the command exits. An agent that the command spawned may keep
+/// stdout open forever.
 const OUTPUT_TIME: Duration = Duration::from_secs(1);
 
-/// Why a key can't be used. Never contains the key.
+/// An error loading an encryption key. It never contains the key.
 #[derive(Debug, thiserror::Error)]
-#[error("the {source_name} in encryption_keys can't be used: {why}")]
+#[error("the {source_name} in encryption_keys can't be used: {reason}")]
 pub struct KeyError {
     source_name: String,
     why: String,
@@ -40,7 +40,7 @@ pub struct KeyError {
     pub(crate) is_unread: bool,
 }
 
-/// Where a key comes from.
+/// The source of an encryption key.
 enum Source<'s> {
     File(&'s Path),
     Variable(&'s OsStr),
@@ -58,7 +58,7 @@ impl<'s> Source<'s> {
         }
     }
 
-    /// `name` is what logs call this source.
+    /// Reads the raw key. `name` identifies this source in logs.
     async fn read(&self, name: &str) -> io::Result<Zeroizing<Vec<u8>>> {
         match self {
             Self::File(path) => {
@@ -84,11 +84,11 @@ impl<'s> Source<'s> {
     }
 }
 
-/// Runs a command, and returns what it prints. Dropping the future ends the command.
+/// Runs a shell command, and returns its stdout. Dropping the future kills the command.
 async fn output_of(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut command = Command::new("sh");
-    // What it says on standard error reaches the operator. It stays in this process's group, where
-    // it may ask for a password at the terminal.
+    // The command inherits stderr, so that the operator sees its errors. It stays in our process
+    // group, so that it can prompt for a password on the terminal.
     command.arg("-c").arg(line).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
     let mut output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
@@ -107,25 +107,25 @@ async fn output_of(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
             () = sleep(OUTPUT_TIME), if is_done => break,
         }
         if printed.len() >= PRINTED_BYTES_MAX {
-            // That is no key, whatever follows.
+            // The output is already too long to be a key.
             break;
         }
     }
     Ok(printed)
 }
 
-/// Whether new files are encrypted with these entries.
+/// Returns whether these entries enable encryption for new files.
 pub(super) fn encrypt(entries: &[String]) -> bool {
     entries.first().is_some_and(|entry| entry != OFF)
 }
 
-/// What is wrong with the list, for [`super::Config::check`].
+/// Validates the entries for [`super::Config::check`].
 pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
     entries.iter().enumerate().filter_map(|(place, entry)| match entry.as_str() {
         OFF if place == 0 => None,
         OFF => Some(format!("has \"{OFF}\" behind a key: put it first, or remove it")),
         entry if Source::of(entry).is_some() => None,
-        // It may be a key.
+        // Don't echo the entry: it may be a pasted key.
         _ => Some(format!(
             "has an entry {} that is not \"file:PATH\", \"env:NAME\", \"command:COMMAND\" or \
              \"{OFF}\"",
@@ -141,7 +141,7 @@ pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
 pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     let mut keys = OperatorKeys::default();
     for (place, entry) in entries.iter().enumerate().filter(|(_, entry)| *entry != OFF) {
-        // An entry that is none may be the key itself, and a command may contain a secret.
+        // An invalid entry may be a pasted key, and a command may contain a secret.
         let source_name = match Source::of(entry) {
             Some(Source::File(_) | Source::Variable(_)) => format!("key \"{entry}\""),
             Some(Source::Command(_)) => format!("command of entry {}", place + 1),
@@ -163,7 +163,7 @@ pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     Ok(keys)
 }
 
-/// A key as a text of one line, in any encoding that editors save.
+/// Parses a one-line key in any common text encoding.
 fn key(bytes: &[u8]) -> Result<Passphrase, String> {
     let text = text::decode(bytes).map_err(|error| error.to_string())?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
@@ -210,7 +210,7 @@ mod tests {
     #[tokio::test]
     async fn a_process_that_a_command_leaves_behind_is_not_waited_for() {
         let dir = tempfile::tempdir().unwrap();
-        // It holds the output until the directory is removed.
+        // The agent keeps stdout open until the directory is removed.
         let agent = format!("while [ -d {} ]; do sleep 0.1; done &", dir.path().display());
         for line in [format!("{agent} echo {KEY}"), format!("(sleep 0.1; echo {KEY}) & {agent}")] {
             assert_eq!(output_of(&line).await.unwrap().trim_ascii(), KEY.as_bytes());

@@ -1,14 +1,14 @@
-//! Variables of the environment, as env files leave them. `docker run --env-file` keeps quotes and
-//! comments, a file from Windows keeps the carriage return of each line, and a name that is
-//! misspelled is nobody's: each would put the data where nobody looks for it.
+//! Detects common mistakes in env files. `docker run --env-file` keeps quotes and comments, Windows
+//! files add carriage returns, and misspelled names are silently ignored. Any of these could make a
+//! node store its data in an unexpected directory.
 
 use super::layers::nearest;
 use super::{Config, KEYS};
 
-/// What all of ours begin with.
+/// The prefix of all Jeton environment variables.
 pub const PREFIX: &str = "JETON_";
 
-/// What is wrong with a value, if it can't have been meant so. Never repeats it.
+/// Returns an error message if a value looks malformed. The message never includes the value.
 #[must_use]
 pub fn damage(value: &str) -> Option<&'static str> {
     const QUOTES: [char; 2] = ['"', '\''];
@@ -29,8 +29,7 @@ pub fn damage(value: &str) -> Option<&'static str> {
     }
 }
 
-/// Reports unknown variables that look like a known one: a setting of a node, or one of `others`,
-/// which have their whole names.
+/// Reports unknown variables that resemble a node setting or one of the full names in `others`.
 #[must_use]
 pub fn misspelled<'n>(names: impl IntoIterator<Item = &'n str>, others: &[&str]) -> Vec<String> {
     let settings: Vec<String> = KEYS.iter().map(|key| Config::env_name(key.name)).collect();

@@ -1,41 +1,40 @@
-//! The settings in force, where each came from, and all errors in them: for users who want to know
-//! before a node starts.
+//! Reports the effective settings, their origins and their errors without starting a node.
 
 use super::layers::{ConfigError, Origin};
 use super::{Config, KEYS, SettingError};
 
-/// Layers put together, as far as they go.
+/// The result of merging all configuration layers, including any errors.
 #[derive(Debug, Default)]
 pub struct Explained {
-    /// What is in force. Where a value was not taken, the one below it.
+    /// The effective settings. A rejected value leaves the value of the lower layer in place.
     pub config: Config,
-    /// What is wrong, in the order of the layers.
+    /// All errors, in layer order.
     pub faults: Vec<ConfigError>,
-    /// Who has set which key, the later one wins.
+    /// The key and origin of each assignment. Later assignments override earlier ones.
     set: Vec<(&'static str, Origin)>,
 }
 
-/// A setting in force.
+/// The effective value of a setting, and its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// The key.
+    /// The name of the setting.
     pub key: &'static str,
-    /// As it is written in the file; secrets' hashes are left out.
+    /// The value as TOML, with secret hashes redacted.
     pub value: String,
-    /// Who has set it; `None`: the default.
+    /// The layer that set the value, or `None` for the default.
     pub origin: Option<Origin>,
-    /// Who has set it in vain.
+    /// The layers whose values were overridden.
     pub overruled: Vec<Origin>,
 }
 
 impl Explained {
-    /// Of layers that could not even be read.
+    /// Creates a report for a configuration that could not be read.
     #[must_use]
     pub fn unread(error: ConfigError) -> Self {
         Self { faults: vec![error], ..Self::default() }
     }
 
-    /// A key of a layer was read.
+    /// Records the result of setting a key. `None` means that the key is unknown.
     pub(super) fn taken(
         &mut self,
         key: &str,
@@ -53,7 +52,7 @@ impl Explained {
         }
     }
 
-    /// All settings, in the order of the file.
+    /// Returns all settings with their origins, in file order.
     #[must_use]
     pub fn sources(&self) -> Vec<Source> {
         let effective = self.config.clone().with_timers_set();
@@ -70,7 +69,7 @@ impl Explained {
         sources.collect()
     }
 
-    /// What is allowed, and probably not meant.
+    /// Returns warnings about settings that are valid but probably unintended.
     #[must_use]
     pub fn doubts(&self) -> Vec<String> {
         let mut doubts = self.config.impatient_timers();

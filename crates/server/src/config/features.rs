@@ -1,4 +1,4 @@
-//! The settings as each feature takes them. No feature knows the whole [`Config`].
+//! Extracts each feature's settings, so that no feature depends on the whole [`Config`].
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use super::{Config, cluster_id};
 use crate::backups::BackupSettings;
 use crate::certificates::TlsSettings;
 
-/// The address at which others reach a port: its setting, or else where it listens.
+/// Returns a port's advertised address, which defaults to its listen address.
 pub(super) fn advertised(setting: &str, listened: SocketAddr) -> String {
     if setting.is_empty() { listened.to_string() } else { setting.to_owned() }
 }
@@ -48,7 +48,7 @@ impl Config {
         }
     }
 
-    /// The settings of consensus, for a node whose ports are bound to these addresses.
+    /// Builds the Raft node's configuration, given the bound addresses.
     pub(crate) fn node(&self, client_addr: SocketAddr, peer_addr: SocketAddr) -> NodeConfig {
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let mut node = NodeConfig::new(self.data_dir.clone(), self.peer_listen);

@@ -1,4 +1,4 @@
-//! Clients that may use OAuth's endpoints (RFC 7009, RFC 7662), as they are configured.
+//! Parses `gateway_clients`: the clients that may use the OAuth endpoints (RFC 7009, RFC 7662).
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::setting::{Entry, Text, quoted};
 
-/// More clients than this are refused.
+/// Maximum number of configured clients.
 const CLIENTS_MAX: usize = 1_000;
 
 fn kind_of(kind: Option<&str>, audience: Option<&str>) -> Result<ClientKind, &'static str> {
@@ -131,14 +131,14 @@ fn written(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -> Stri
     format!("{{ {} }}", set.collect::<Vec<_>>().join(", "))
 }
 
-/// As they are written in the file, for people who only want to know who is there.
+/// Formats the clients as TOML, with their secret hashes redacted.
 pub(super) fn without_hashes(clients: &[GatewayClient]) -> String {
     let entries: Vec<String> =
         clients.iter().map(|client| written(client, &|_| "…".to_owned())).collect();
     format!("[{}]", entries.join(", "))
 }
 
-/// What is wrong with them, for [`super::Config::check`].
+/// Validates the clients for [`super::Config::check`].
 pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
     let mut problems = Vec::new();
     if clients.len() > CLIENTS_MAX {
@@ -173,7 +173,7 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
         if before.iter().any(|other| other.id == client.id && other.tenant == client.tenant) {
             wrong("has the same id and tenant as an earlier entry".to_owned());
         }
-        // Without the tenant in the path, id and secret say which tenant is meant.
+        // If the path has no tenant, the id and secret must identify the tenant.
         let is_twin = |other: &GatewayClient| {
             other.id == client.id && other.secret_sha256 == client.secret_sha256
         };
@@ -236,8 +236,8 @@ mod tests {
             ("[{ id = \"a\", tenant = \"t\", audience = \"x\" }]", "only the kind"),
             ("true", "something else"),
             ("[1]", "something else"),
-            ("[] x = 1", "no such TOML"),
-            ("[]\nx = 1", "no such TOML"),
+            ("[] x = 1", "not a TOML array"),
+            ("[]\nx = 1", "not a TOML array"),
             ("[{ id = \"a\", tenant = \"t\" }]", "no secret_sha256 of 64"),
             ("[{ id = \"a\", tenant = \"t\", secret_sha256 = \"hunter2\" }]", "of 64"),
             ("[{ id = \"a\", tenant = \"t\", secret = \"hunter2\" }]", "unknown field `secret`"),

@@ -1,4 +1,4 @@
-//! File, environment and flags, one over the other.
+//! Merges the configuration file, environment variables and flags.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use super::environment::damage;
 use super::explain::Explained;
 use super::{Config, KEYS, SettingError};
 
-/// Why there is no configuration. Each names the place and what to do.
+/// An error loading the configuration. Each message names the source and suggests a fix.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -23,21 +23,21 @@ pub enum ConfigError {
         #[source]
         source: std::io::Error,
     },
-    /// The file is no text.
+    /// The file is not valid text.
     #[error("the configuration file {} can't be read as text", path.display())]
     Text {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The decoding error.
         #[source]
         source: TextError,
     },
-    /// The file is no TOML.
+    /// The file is not valid TOML.
     #[error("the configuration file {} is not valid TOML", path.display())]
     Syntax {
         /// The file.
         path: PathBuf,
-        /// Where it is wrong, and why.
+        /// The parse error.
         #[source]
         source: Box<toml::de::Error>,
     },
@@ -46,7 +46,7 @@ pub enum ConfigError {
     UnknownKey {
         /// The key.
         key: String,
-        /// File, environment or flag.
+        /// The layer that contains the key.
         origin: Origin,
     },
     /// A value of the wrong type.
@@ -54,25 +54,25 @@ pub enum ConfigError {
     Value {
         /// The key.
         key: String,
-        /// File, environment or flag.
+        /// The layer that contains the value.
         origin: Origin,
-        /// What it must be.
+        /// The expected type and the actual value.
         source: SettingError,
     },
-    /// A value that the author of the environment can't have meant.
+    /// An environment value with stray quotes, a comment or a similar artifact of an env file.
     #[error("`{key}` in {origin} {why}")]
     Damaged {
         /// The key.
         key: String,
         /// The variable.
         origin: Origin,
-        /// What is wrong, and what to do.
+        /// A description of the error and how to fix it.
         why: &'static str,
     },
-    /// Values that are out of bounds, or don't fit together; all of them.
+    /// Some values are out of bounds or conflict with each other.
     #[error("the configuration is invalid: {}", list(faults))]
     Invalid {
-        /// What is wrong, key by key: at least one.
+        /// All validation errors. Never empty.
         faults: Vec<Fault>,
     },
 }
@@ -83,9 +83,9 @@ pub enum ConfigError {
 pub enum Origin {
     /// A configuration file.
     File(PathBuf),
-    /// A variable of the environment.
+    /// An environment variable.
     Environment(String),
-    /// A flag of the command line.
+    /// A command-line flag.
     Flag(String),
 }
 
@@ -103,7 +103,7 @@ fn list(faults: &[Fault]) -> String {
     faults.iter().map(Fault::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// The key that was probably meant, else where all of them are listed.
+/// Suggests the closest known key, or else the command that lists all keys.
 fn advice(key: &str) -> String {
     match nearest(key, KEYS.iter().map(|known| known.name)) {
         Some(known) => format!("did you mean `{known}`?"),
@@ -111,7 +111,7 @@ fn advice(key: &str) -> String {
     }
 }
 
-/// What other programs call some of the settings.
+/// Maps setting names that are common in other programs to Jeton's names.
 const CALLED_ELSEWHERE: [(&str, &str); 5] = [
     ("listen", "client_listen"),
     ("log_level", "log_filter"),
@@ -120,7 +120,7 @@ const CALLED_ELSEWHERE: [(&str, &str); 5] = [
     ("peers", "join"),
 ];
 
-/// The one of `known` that `key` was probably meant to be.
+/// Returns the name in `known` that is closest to `key`, if it is similar enough.
 pub(super) fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let meant = CALLED_ELSEWHERE.iter().find(|(name, _)| *name == key).map(|(_, meant)| *meant);
     let ranked = known.into_iter().map(|known| match meant {
@@ -131,15 +131,15 @@ pub(super) fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -
     (distance <= known.len() / 3).then_some(known)
 }
 
-/// Where settings come from. The later field wins.
+/// The configuration sources. Later fields override earlier ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Layers {
     /// A TOML file: its name for messages, and its text.
     pub file: Option<(PathBuf, String)>,
-    /// Variables of the environment; those that don't begin with `JETON_` are passed over, and so
-    /// are those that name no key: the command line has variables of its own.
+    /// Environment variables. Those that match no setting are ignored, even if they start with
+    /// `JETON_`, because the CLI has variables of its own.
     pub environment: Vec<(String, String)>,
-    /// Flags: key, as in the file or with dashes, and value.
+    /// Flags as key-value pairs. Keys may use dashes or underscores.
     pub flags: Vec<(String, String)>,
 }
 
@@ -157,11 +157,11 @@ impl Layers {
         Ok(self)
     }
 
-    /// Takes the process's environment.
+    /// Adds the process's environment variables.
     #[must_use]
     pub fn with_environment(mut self) -> Self {
         self.environment = std::env::vars_os()
-            // A value that is no UTF-8 must not count as missing: it is reported.
+            // Keep values that are not UTF-8, so that they are reported instead of ignored.
             .filter_map(|(name, value)| {
                 Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
             })
@@ -169,10 +169,10 @@ impl Layers {
         self
     }
 
-    /// Puts the layers together and checks the whole.
+    /// Merges the layers and validates the result.
     ///
     /// # Errors
-    /// [`ConfigError`] names the key and where it stands.
+    /// Returns the first [`ConfigError`], which names the key and its origin.
     pub fn load(&self) -> Result<Config, ConfigError> {
         let mut explained = self.explain();
         if explained.faults.is_empty() {
@@ -182,7 +182,7 @@ impl Layers {
         }
     }
 
-    /// The same, with where each value comes from and all that is wrong.
+    /// Merges and validates the layers. Reports each value's origin and all errors.
     #[must_use]
     pub fn explain(&self) -> Explained {
         let mut all = Explained::default();
@@ -206,7 +206,7 @@ impl Layers {
             let key = flag.replace('-', "_");
             set(&mut all, &key, text, Origin::Flag(flag.replace('_', "-")));
         }
-        // Where a value was not taken, what it doesn't fit to is not known.
+        // Constraints between settings can be checked only if every value was parsed.
         if all.faults.is_empty()
             && let Err(fault) = all.config.check()
         {
@@ -216,12 +216,12 @@ impl Layers {
     }
 }
 
-/// What an env file left in the value of this key.
+/// Checks a setting's environment value for artifacts of an env file.
 fn damage_of(key: &str, text: &str) -> Option<&'static str> {
     match key {
-        // TOML, over several lines if one likes.
+        // These values are TOML, and may span several lines.
         "gateway_clients" | "access_token_keys" | "subject_issuers" => None,
-        // Blanks between its entries don't matter.
+        // Whitespace around the entries is ignored.
         "join" => damage(text.trim()),
         _ => damage(text),
     }

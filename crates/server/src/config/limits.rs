@@ -1,4 +1,4 @@
-//! How much an identity, or a tenant, may ask of a node, as it is configured.
+//! Parses `limits`: the rate and concurrency limits of identities and tenants.
 
 use std::num::NonZeroU32;
 
@@ -9,7 +9,7 @@ use toml::Value;
 
 use super::setting::{Entry, Text};
 
-/// Stands for everybody who has no entry of its own.
+/// Matches every identity or tenant that has no entry of its own.
 const EVERY: &str = "*";
 
 /// One table of the setting `limits`.
@@ -79,7 +79,7 @@ impl Entry for Limit {
     }
 }
 
-/// What is wrong with them, for [`super::Config::check`].
+/// Reports duplicate entries for [`super::Config::check`].
 pub(super) fn problems(all: &[Limit]) -> impl Iterator<Item = String> {
     all.iter().enumerate().filter_map(|(place, limit)| {
         let twice = all[..place].iter().any(|earlier| earlier.of == limit.of);

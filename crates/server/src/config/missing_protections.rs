@@ -7,7 +7,7 @@ use jeton_tls::Mode;
 
 use super::Config;
 
-/// Missing protections with these settings: a name for programs, and a description for people.
+/// Returns the missing protections, each with a machine-readable name and a description.
 pub(crate) fn unprotected(config: &Config) -> Vec<(&'static str, &'static str)> {
     let beyond = |address: SocketAddr| !address.ip().is_loopback();
     let mut found = Vec::new();

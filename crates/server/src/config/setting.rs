@@ -1,4 +1,4 @@
-//! Types of settings: how each is read from TOML and from text, and written.
+//! Parses and formats the value types of settings.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,35 +13,35 @@ use toml::Table;
 use super::timing::Timing;
 use crate::process::logging::LogFormat;
 
-/// Why a value was not taken: what it must be, and what it is.
+/// An error parsing a setting's value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("must be {want}, but is {found}")]
 pub struct SettingError {
-    /// What it must be.
+    /// A description of the expected value.
     pub want: &'static str,
-    /// What it is.
+    /// A description of the actual value.
     pub found: String,
 }
 
 /// A type that a setting can have.
 pub trait Setting: Sized {
-    /// From a value of the file.
+    /// Parses a value from the configuration file.
     ///
     /// # Errors
-    /// [`SettingError`] if it is of another type.
+    /// Fails if the value has the wrong type.
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError>;
 
-    /// From the environment or a flag.
+    /// Parses the value of an environment variable or flag.
     ///
     /// # Errors
-    /// [`SettingError`] if the text doesn't spell one.
+    /// Fails if the text is not a valid value of this type.
     fn from_text(text: &str) -> Result<Self, SettingError>;
 
-    /// The value, as it is written in the file.
+    /// Formats the value as TOML.
     fn to_toml(&self) -> String;
 }
 
-/// Reads and writes the values of a type as words.
+/// Implements `FromStr` and `Display` for an enum from a list of keywords.
 macro_rules! words {
     ($type:ty: $($word:literal = $value:ident),+) => {
         impl std::str::FromStr for $type {
@@ -70,7 +70,7 @@ fn found(value: &toml::Value) -> String {
     format!("the {} {value}", value.type_str())
 }
 
-/// A text as a string of TOML.
+/// Quotes `text` as a TOML string.
 pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
@@ -100,7 +100,7 @@ plain! {
     bool, "true or false", toml::Value::as_bool;
 }
 
-/// A setting that another one gives if it is not set itself.
+/// An optional setting, whose default is derived from another setting.
 impl<T: Setting> Setting for Option<T> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
         T::from_toml(value).map(Some)
@@ -115,7 +115,7 @@ impl<T: Setting> Setting for Option<T> {
     }
 }
 
-/// A text that was not taken; with what was probably meant.
+/// Quotes a rejected value, with a hint if it is an IPv6 address without brackets.
 fn as_given(text: &str) -> String {
     match with_brackets(text) {
         Some(meant) => {
@@ -135,7 +135,7 @@ macro_rules! texts {
             }
 
             fn from_text(text: &str) -> Result<Self, SettingError> {
-                text.parse().map_err(|_| SettingError { want: $want, found: as_given(text) })
+                text.parse().map_err(|_| SettingError { want: $want, found: quote_input(text) })
             }
 
             fn to_toml(&self) -> String {
@@ -156,9 +156,9 @@ texts! {
     Oldest, "\"1.2\" or \"1.3\"", Oldest::to_string;
 }
 
-/// One of several things that each have a table, as in `[[gateway_clients]]`.
+/// An element of a TOML array of tables, such as `[[gateway_clients]]`.
 pub trait Entry: Sized {
-    /// What all of them look like.
+    /// A description of the expected array, for error messages.
     const WANT: &'static str;
 
     /// The keys and values of one table. Unknown keys must be denied.
@@ -170,11 +170,11 @@ pub trait Entry: Sized {
     /// The problem, worded to follow "entry 1". It never repeats a value, which may be a secret.
     fn from_fields(fields: Self::Fields) -> Result<Self, String>;
 
-    /// The table, on one line.
+    /// Formats the entry as an inline TOML table.
     fn to_toml(&self) -> String;
 }
 
-/// A string in a table. Unlike that of `String`, its parse error doesn't repeat the value.
+/// A string field whose parse error doesn't reveal the value.
 pub struct Text(pub String);
 
 impl<'de> Deserialize<'de> for Text {
@@ -211,9 +211,9 @@ impl<T: Entry> Setting for Vec<T> {
             .collect()
     }
 
-    /// The array as it stands in the file.
+    /// Parses an array in TOML syntax.
     fn from_text(text: &str) -> Result<Self, SettingError> {
-        let wrong = || SettingError { want: T::WANT, found: "no such TOML".to_owned() };
+        let wrong = || SettingError { want: T::WANT, found: "not a TOML array".to_owned() };
         let file: Table = toml::from_str(&format!("entries = {text}")).map_err(|_| wrong())?;
         match file.get("entries") {
             Some(value) if file.len() == 1 => Self::from_toml(value),
@@ -234,7 +234,7 @@ impl Setting for Vec<String> {
         items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(wrong)).collect()
     }
 
-    /// Separated by commas.
+    /// Parses a comma-separated list.
     fn from_text(text: &str) -> Result<Self, SettingError> {
         Ok(text.split(',').map(str::trim).filter(|t| !t.is_empty()).map(str::to_owned).collect())
     }

@@ -1,4 +1,4 @@
-//! The identity providers whose names of users are a tenant's subjects, as they are configured.
+//! Parses `subject_issuers`: the identity providers whose user ids are a tenant's subjects.
 
 use jeton_server_oauth::endpoints::settings::SubjectIssuer;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! The timers of consensus: a setting gives all three, and one that is set by itself wins.
+//! The Raft timers. `timing` selects a preset for all three, and each can be overridden.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Timing {
 words!(Timing: "local" = Local, "regions" = Regions);
 
 impl Config {
-    /// The timers that are set, and the others as `timing` has them.
+    /// Returns the effective timers: the `timing` preset with any overrides.
     pub(crate) fn timers(&self) -> Timers {
         let Timers { heartbeat, election_min, election_max } = self.timing.timers();
         let chosen = |set: Option<u64>, given| set.map_or(given, Duration::from_millis);
@@ -42,7 +42,7 @@ impl Config {
         }
     }
 
-    /// The same with all three set: what the default file shows.
+    /// Fills in unset timers from the `timing` preset.
     pub(super) fn with_timers_set(mut self) -> Self {
         let Timers { heartbeat, election_min, election_max } = self.timers();
         self.heartbeat_ms = Some(millis(heartbeat));
@@ -56,7 +56,7 @@ impl Config {
         let heartbeat = millis(heartbeat);
         let election_min = millis(election_min);
         let election_max = millis(election_max);
-        // Where a value comes from that nobody has written down.
+        // Tells the operator when a value comes from the preset.
         let source = |set: Option<u64>| match set {
             Some(_) => String::new(),
             None => format!(" (as timing = \"{}\" has it)", self.timing),
@@ -80,7 +80,7 @@ impl Config {
         faults.range("election_max_ms", election_max, 0, 600_000);
     }
 
-    /// Timers that are set to less than the distance between the nodes needs, in words.
+    /// Returns a warning for each timer that is set below the multi-region preset.
     pub(crate) fn impatient_timers(&self) -> Vec<String> {
         if self.timing == Timing::Local {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Where the keys are that a tenant's signed access tokens are checked with, as it is configured.
+//! Parses `access_token_keys`: the key files that verify each tenant's signed access tokens.
 
 use std::path::PathBuf;
 
@@ -37,7 +37,7 @@ impl Entry for TokenKeys {
     }
 }
 
-/// What is wrong with them, for [`super::Config::check`].
+/// Validates the entries for [`super::Config::check`].
 pub(super) fn problems(all: &[TokenKeys]) -> impl Iterator<Item = String> {
     all.iter().enumerate().filter_map(|(place, keys)| {
         let error = jeton_wire::check::tenant(&keys.tenant).err()?;

@@ -1,10 +1,9 @@
-//! The way of a request from its connection to its answer. Every request to the client port, by
-//! gRPC or HTTP, passes these steps in this order:
+//! The middleware of the client port. Every gRPC or HTTP request passes these steps in order:
 //!
 //! 1. **Caller**: its certificate, the key in a header ([`access`]), and its address, which a proxy
 //!    may report.
-//! 2. **Connections**: a caller that identifies itself gets a place for its connection
-//!    ([`newcomer`]). If none is free, only a few calls are answered at once. The others wait until
+//! 2. **Connections**: a caller that identifies itself gets a slot for its connection
+//!    ([`probation`]). If none is free, only a few calls are served at once. The others wait until
 //!    another connection closes.
 //! 3. **Web pages**: without access control, requests of foreign web pages are refused
 //!    ([`WebPages`]).
@@ -13,8 +12,8 @@
 //! 5. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
 //! 6. **Access**: a caller that may call the method in no tenant is refused before its message is
 //!    read.
-//! 7. **Room for the answer**: callers that don't read their answers get no more pages.
-//! 8. **The answer**: its protocol decodes the message, and has each operation admitted.
+//! 7. **Backpressure**: callers that don't read their responses get no more listing pages.
+//! 8. **Handler**: the protocol decodes the message, and submits each operation for admission.
 //!
 //! Each step refuses with a [`Failure`]. [`port::refuse`] converts it into the format of the
 //! request.
@@ -56,19 +55,19 @@ pub(crate) struct Gate {
     /// The proxies that may report their callers' addresses.
     pub(crate) proxies: Proxies,
     pub(crate) pages: Arc<WebPages>,
-    /// Set when the node has started. From then on it answers.
+    /// The routes, which are set once the node has started.
     pub(crate) open: Arc<OnceLock<Port>>,
 }
 
 impl Gate {
-    /// The service for the whole client port.
+    /// Converts the gate into the client port's root service.
     pub(crate) fn service(self) -> LocalService {
         LocalService::from_fn(move |request| {
             port::unread_body::discard_after(request, |request| self.answer(request))
         })
     }
 
-    /// Runs the steps in their order.
+    /// Runs a request through all steps.
     fn answer(&self, mut request: Request<Body>) -> ResponseFuture {
         let slot = request.extensions().get::<Arc<ConnectionSlot>>().cloned();
         if let Some(slot) = slot {
@@ -81,7 +80,7 @@ impl Gate {
         self.answer_within_limit(request)
     }
 
-    /// The steps after that of the connections.
+    /// Runs the steps that follow the connection limit.
     fn answer_within_limit(&self, request: Request<Body>) -> ResponseFuture {
         if !self.access.is_on()
             && let Err(failure) = self.pages.check(&request)
@@ -107,7 +106,7 @@ impl Gate {
         }
     }
 
-    /// The origin of a request. A proxy may report another one for each request.
+    /// Returns the request's remote peer. A proxy may report a different one for each request.
     fn remote(&self, slot: &ConnectionSlot, headers: &HeaderMap) -> Arc<Remote> {
         let remote = &slot.remote;
         let caller = remote.is_proxys.then(|| self.proxies.caller(headers)).flatten();
@@ -125,8 +124,8 @@ impl Gate {
         let path = request.uri().path();
         let caller = access::caller(request.extensions());
         if let Err(failure) = self.access.check(path, &caller, None) {
-            // Identities are known only after the start, so callers with a proof get this failure
-            // instead.
+            // Identities are unavailable during startup, so callers with credentials get "not
+            // started" instead of a denial.
             let failure = if caller.is_anonymous() {
                 self.access.refused(path, &caller, None, failure)
             } else {
@@ -150,8 +149,8 @@ fn refuse(request: &Request<Body>, failure: Failure) -> ResponseFuture {
     Box::pin(async { Ok(answer) })
 }
 
-/// Answers a caller that this node can't identify, or whose permission is missing: the node may
-/// lag.
+/// Rechecks an unknown or unauthorized caller after catching up, since this node's state may lag.
+/// Handles the request if the caller is allowed.
 async fn answer_late(
     port: Port,
     access: Arc<Access>,
@@ -169,7 +168,7 @@ async fn answer_late(
     answer_with_room(&port, request).await
 }
 
-/// Answers a call. The answer counts as unread on its connection until the caller has read it.
+/// Handles a request, and charges the response to its connection until the caller has read it.
 fn answer_with_room(port: &Port, request: Request<Body>) -> ResponseFuture {
     let path = request.uri().path();
     if request.extensions().get::<Arc<ConnectionSlot>>().is_none()
@@ -185,7 +184,7 @@ fn answer_with_room(port: &Port, request: Request<Body>) -> ResponseFuture {
     Box::pin(async move { Ok(answering.await?.map(|body| unread.count_until_read(body, None))) })
 }
 
-/// Answers a call for a page of a listing, once there is room for the page.
+/// Handles a listing request once there is buffer capacity for the page.
 async fn answer_page(
     port: Port,
     unread: Arc<Unread>,

@@ -25,8 +25,8 @@ const HEADER_BYTES_MAX: u32 = 16 * 1024;
 /// Streams that a peer may reset before they were accepted (rapid reset, CVE-2023-44487).
 const PENDING_RESETS_MAX: usize = 64;
 
-/// Serves gRPC and HTTP. Each connection has a server of its own: only a server that stops says
-/// goodbye (`GOAWAY`), and a connection that fails its probation needs that, too.
+/// Serves gRPC and HTTP. Each connection gets its own tonic server, because tonic sends `GOAWAY`
+/// only on shutdown, and a connection that fails its probation needs one, too.
 pub(crate) async fn serve(
     calls_per_connection_max: u32,
     incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,

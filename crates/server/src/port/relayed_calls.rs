@@ -1,6 +1,5 @@
-//! Answers reads of other nodes that can't keep up with this one, and runs the scripts that they
-//! relay. Those nodes check their callers' permissions; this one only returns the callers'
-//! identities.
+//! Serves the reads that lagging nodes relay, and runs relayed scripts. The relaying node checks
+//! its caller's permissions; this node only resolves identities.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -28,8 +27,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 
 use crate::port::Port;
 
-/// Answers the calls that other nodes relay. The references are weak, since the node owns this, and
-/// both own the node.
+/// Handles calls relayed by other nodes. The references are weak to avoid a cycle: the node owns
+/// this handler, and the referenced components own the node.
 pub(crate) struct RelayedCalls {
     pub(crate) dispatcher: Weak<Dispatcher>,
     pub(crate) transmitter: Weak<Transmitter>,
@@ -42,7 +41,7 @@ impl RelayHandler for RelayedCalls {
         let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
         let report = parts.map(|(dispatcher, transmitter)| {
             let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
-            // Protobuf reads all as one message, of which each reader takes its own fields.
+            // Concatenated protobuf messages parse as one, from which each reader takes its fields.
             report.extend(local_checks::report(status).encode_to_vec());
             report.extend(transmitter.report());
             report
@@ -60,7 +59,7 @@ impl RelayHandler for RelayedCalls {
         Box::pin(async move {
             let dispatcher = dispatcher?;
             let mut called = Extensions::new();
-            // No identity's limits count the call here. Those of its tenant do.
+            // A relayed call counts towards its tenant's limits, but not towards any identity's.
             called.insert(Arc::new(Caller::relay()));
             if let Some((path, message)) = relay::called(&read) {
                 let services = dispatcher.services();
@@ -70,7 +69,7 @@ impl RelayHandler for RelayedCalls {
                     }
                     GetLoginHistoryRequest::PATH => login_history::part(services, message).await,
                     GetOverviewRequest::PATH => Ok(overview::part(services).encode_to_vec().into()),
-                    // Without the audit log, which contains only calls of this node's callers.
+                    // Bypass the audit log, which covers only this node's own callers.
                     _ => {
                         let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);
                         service.unary(&PathAndQuery::from_static(path), message, deadline).await

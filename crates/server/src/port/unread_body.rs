@@ -21,10 +21,10 @@ use crate::port::is_grpc;
 
 /// How long a refusal waits for the request's body.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(250);
-/// How much of the body a refusal waits for.
+/// Maximum number of body bytes to drain before sending a refusal.
 const DISCARD_BYTES_MAX: usize = 64 * 1024;
 
-/// Runs `answer`. If that refuses the request, discards the unread body before the response leaves.
+/// Runs `handler`. If it refuses the request, drains the unread body before responding.
 pub(crate) fn discard_after(
     request: Request<Body>,
     answer: impl FnOnce(Request<Body>) -> ResponseFuture,
@@ -84,7 +84,7 @@ impl http_body::Body for LentBody {
 impl Drop for LentBody {
     fn drop(&mut self) {
         if let Some(owner) = self.owner.take().filter(|_| !self.body.is_end_stream()) {
-            // The response may have left already.
+            // The response may have been sent already.
             let _ = owner.send(std::mem::take(&mut self.body));
         }
     }

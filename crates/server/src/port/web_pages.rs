@@ -1,4 +1,4 @@
-//! Keeps foreign web pages away from a node without access control. Such a node trusts every
+//! Blocks cross-origin browser requests to a node without access control. Such a node trusts every
 //! caller, and any page can make a browser on the same machine or network reach it.
 //!
 //! | request | accepted if |
@@ -20,15 +20,15 @@ use tonic::codegen::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, REFERER, USER_
 use tonic::codegen::http::uri::Authority;
 use tonic::codegen::http::{HeaderMap, Request};
 
-/// How a browser says where a request comes from. `Sec-Fetch-Mode` doesn't show a browser: Node.js
-/// sends it, too.
+/// The header in which a browser reports a request's initiator. `Sec-Fetch-Mode` can't identify a
+/// browser, because Node.js sends it, too.
 const FETCH_SITE: &str = "sec-fetch-site";
-/// So much of a page's name is repeated in a refusal.
+/// Maximum number of characters of an origin that an error message quotes.
 const SHOWN_CHARS_MAX: usize = 128;
 
-/// The web pages that may call this node.
+/// Decides which web origins may call this node.
 pub(crate) struct WebPages {
-    /// Where clients reach this node, if a setting names that.
+    /// The value of `client_advertise`, if set.
     advertised: Option<Authority>,
     origins: Vec<String>,
 }
@@ -78,7 +78,7 @@ impl WebPages {
             || listed.any(|it| it.host().eq_ignore_ascii_case(host.host()))
     }
 
-    /// Whether no stranger's DNS server decides where this name leads.
+    /// Returns whether a host name is safe from DNS rebinding.
     fn is_own_name(&self, name: &str) -> bool {
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || name.eq_ignore_ascii_case("localhost")
@@ -86,16 +86,18 @@ impl WebPages {
     }
 }
 
-/// What is wrong with an origin in the settings.
+/// Returns an error message if a configured origin is invalid.
 pub(crate) fn problem(origin: &str) -> Option<String> {
     let is_origin = authority(&normalized(origin))
         .is_some_and(|it| !it.host().is_empty() && !it.as_str().contains(['@', '*']));
     (!is_origin).then(|| {
-        format!("names \"{origin}\", which is no origin: write https://HOST or http://HOST:PORT")
+        format!(
+            "names \"{origin}\", which is not an origin: write https://HOST or http://HOST:PORT"
+        )
     })
 }
 
-/// An origin as browsers write it.
+/// Normalizes an origin to the form that browsers send.
 fn normalized(origin: &str) -> String {
     let origin = origin.trim().trim_end_matches('/').to_ascii_lowercase();
     let usual_port = if origin.starts_with("https:") { ":443" } else { ":80" };
@@ -107,9 +109,9 @@ fn authority(origin: &str) -> Option<Authority> {
     origin.strip_prefix("http://").or(origin.strip_prefix("https://"))?.parse().ok()
 }
 
-/// Whether a browser has sent a request without `Origin`, as it does for a `GET` to the page's own
-/// origin. It sends `Sec-Fetch-Site` only by TLS or to `localhost`, and a page can turn `Referer`
-/// off. PowerShell and some monitors call themselves Mozilla, too, but name no language.
+/// Detects a browser request that lacks `Origin`, such as a same-origin `GET`. Browsers send
+/// `Sec-Fetch-Site` only over TLS or to `localhost`, and a page can disable `Referer`. PowerShell
+/// and some monitors also identify as Mozilla, but send no `Accept-Language`.
 fn is_of_browser(headers: &HeaderMap) -> bool {
     let is_mozilla = |agent: &[u8]| agent.starts_with(b"Mozilla/");
     headers.contains_key(FETCH_SITE)

@@ -10,7 +10,7 @@ use jeton_core::ids::UnixMs;
 use jeton_raft::{Clock, SystemClock};
 use tracing::warn;
 
-/// The clock for the setting `chaos_clock_offset_file`, which may be empty.
+/// Returns the system clock, shifted by the offset in `offset_file` unless that path is empty.
 pub(crate) fn of(offset_file: &Path) -> Arc<dyn Clock> {
     if offset_file.as_os_str().is_empty() {
         return Arc::new(SystemClock);

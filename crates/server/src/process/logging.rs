@@ -11,7 +11,7 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Why logging could not be set up.
+/// An error setting up logging.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoggingError {
@@ -37,21 +37,21 @@ const REPETITIVE: &str = "openraft=warn,openraft::core::heartbeat=error,\
 /// While a node stops, openraft logs errors since its own tasks and its peers' are gone.
 const STOPPING: &str = "openraft=off";
 
-/// The filter of a node whose settings have none.
+/// The default value of `log_filter`.
 pub(crate) const DEFAULT_FILTER: &str = "info";
 
-/// Form of log lines.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// The filter, which leaves out openraft's repeated lines unless it names openraft itself. Blanks
-/// don't matter. An empty filter means the default, since it must not silence the log.
+/// Appends the `openraft` directives to a filter, unless the filter mentions openraft. Ignores
+/// whitespace. An empty filter means the default, so that it doesn't silence the log.
 fn directives(filter: &str, openraft: &str) -> String {
     let parts: Vec<&str> = parts(filter).collect();
     let filter = if parts.is_empty() { DEFAULT_FILTER.to_owned() } else { parts.join(",") };
@@ -66,8 +66,8 @@ fn filter(text: &str, openraft: &str) -> Result<EnvFilter, LoggingError> {
     EnvFilter::try_new(directives(text, openraft)).map_err(LoggingError::Filter)
 }
 
-/// Why a filter is invalid. A single word that is no level is the name of a module: "warning" would
-/// only log the lines of a module with that name.
+/// Returns an error message if a filter is invalid. Also rejects bare words such as "warning",
+/// which would be parsed as a module name and silence everything else.
 pub(crate) fn problem(text: &str) -> Option<String> {
     const LEVELS: &str = "error, warn, info, debug, trace or off";
     // Libraries that write log lines; our own modules begin with `jeton`.
@@ -90,19 +90,19 @@ pub(crate) fn problem(text: &str) -> Option<String> {
     ))
 }
 
-/// Replaces the filter.
+/// A callback that installs a new filter.
 type Replace = dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload::Error> + Send + Sync;
 
 /// Changes the filter while the process runs.
 pub struct Reload {
     replace: Box<Replace>,
-    /// The present filter, as it was written.
+    /// The source text of the current filter.
     filter: Mutex<String>,
 }
 
 impl std::fmt::Debug for Reload {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Reload(…)")
+        f.write_str("FilterHandle(…)")
     }
 }
 
@@ -110,7 +110,7 @@ impl Reload {
     /// Replaces `log_filter`.
     ///
     /// # Errors
-    /// [`LoggingError`]; the old filter then stays.
+    /// Fails if the filter is invalid or can't be installed. The old filter then stays in effect.
     pub fn filter(&self, text: &str) -> Result<(), LoggingError> {
         (self.replace)(filter(text, REPETITIVE)?).map_err(LoggingError::Reload)?;
         text.clone_into(&mut self.filter.lock());
@@ -121,19 +121,19 @@ impl Reload {
     /// filter requests are still logged.
     pub fn stopping(&self) {
         let quiet = filter(&self.filter.lock(), STOPPING);
-        // If the filter can't be replaced, there are just more lines.
+        // A failure only makes the log noisier.
         let _ = quiet.map(|filter| (self.replace)(filter));
     }
 }
 
-/// Bytes of the newest warnings and errors that are kept.
+/// Capacity of the buffer of recent warnings and errors, in bytes.
 const NEWEST_BYTES: usize = 256 << 10;
 
-/// The newest warnings and errors, and their length.
+/// Recent warnings and errors, and their total size in bytes.
 static NEWEST: Mutex<(VecDeque<String>, usize)> = Mutex::new((VecDeque::new(), 0));
 
-/// The newest warnings and errors of this process. Security events are not among them, because they
-/// name users.
+/// Returns this process's recent warnings and errors. Security events are excluded, because they
+/// identify users.
 pub(crate) fn newest() -> String {
     NEWEST.lock().0.iter().map(String::as_str).collect()
 }
@@ -190,12 +190,12 @@ impl io::Write for LogLine {
 /// Sends log lines to standard error, once per process. Binaries call this; tests need not.
 ///
 /// # Errors
-/// [`LoggingError`].
+/// Fails if the filter is invalid, or logging is already set up.
 pub fn init(log_filter: &str, format: LogFormat) -> Result<Reload, LoggingError> {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter(log_filter, REPETITIVE)?)
         .with_writer(LogWriter);
-    // Standard error may be closed. Reporting that there would end the thread that logs.
+    // If stderr is closed, reporting the write error there would kill the logging thread.
     let lines = lines.log_internal_errors(false);
     let replace: Box<Replace> = match format {
         LogFormat::Text => {

@@ -1,12 +1,12 @@
-//! How many files this process may have open, and how many of them client connections may use.
+//! Derives the connection limits from the process's file descriptor limit.
 //!
-//! Each connection is a file. Clients never get all of them: some are kept for the node's own
-//! files, its peers, and health checks. In many shells and containers the process's limit has not
-//! been raised, so it allows fewer connections than `connections_max`.
+//! Each connection needs a descriptor. Some descriptors are reserved for the node's files, its
+//! peers and health checks. Many shells and containers have a default limit that allows fewer
+//! connections than `connections_max`.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept for the log, base files, peers, calls to receivers, and connections beyond the limit.
+/// Descriptors reserved for the log, base files, peers, calls to receivers, and excess connections.
 const KEPT: usize = 384;
 
 /// Raises the soft limit to the hard one. Returns how many files may be open.
@@ -18,14 +18,14 @@ pub(crate) fn raise() -> usize {
     now.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
 }
 
-/// How many connections clients may use at once: `wanted`, or fewer if too few `files` may be open.
+/// Returns the client connection limit: `wanted`, capped by the descriptor limit `files`.
 pub(crate) fn connections(wanted: usize, files: usize) -> usize {
-    // With very few files, a quarter of them is better than none.
+    // Even under a very low limit, clients get a quarter of the descriptors.
     wanted.min(files.saturating_sub(KEPT).max(files / 4)).max(1)
 }
 
-/// How many connections are kept beyond those, for probes and for callers that have yet to identify
-/// themselves. As many again may be closing.
+/// Returns how many connections are allowed beyond the limit, for probes and unauthenticated
+/// callers. The same number may additionally be closing.
 pub(crate) fn excess(files: usize) -> usize {
     (files / 16).clamp(4, 64)
 }

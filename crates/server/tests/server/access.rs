@@ -74,7 +74,7 @@ async fn many_access_tokens_are_judged_in_one_call_each_on_its_own_basis() {
     let want = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
     let want = want.map(|basis| (basis != Basis::Unspecified).then_some(basis));
     assert_eq!(found, want);
-    // As many as one call may ask about.
+    // The maximum batch size.
     let many = bases(check(&rig, vec![named("a"); 256]).await);
     assert_eq!(many, vec![Some(Basis::Jti); 256]);
     rig.stop().await;

@@ -1,5 +1,5 @@
-//! Who may call what, where access control is on: every method, path, stream and operation, for
-//! every role. What is expected is written here by hand, and what is missing fails.
+//! Tests the permissions of every role for every method, path, stream and operation. The expected
+//! permissions are listed explicitly, and an unlisted method fails the test.
 
 use std::collections::BTreeMap;
 
@@ -22,14 +22,14 @@ use crate::audit;
 use crate::rig::{Rig, TENANT, config, id, soon};
 use crate::web::{Answer, request};
 
-/// Callers, by a letter each.
+/// The test callers, each identified by a letter, with their roles.
 const CALLERS: &[(char, &[(admin::Role, &str)])] = &[
     ('a', &[(admin::Role::AuthServer, TENANT)]),
     ('r', &[(admin::Role::ResourceServer, TENANT)]),
     ('u', &[(admin::Role::Auditor, "")]),
     ('b', &[(admin::Role::Backup, "")]),
     ('o', &[(admin::Role::Operator, "")]),
-    // The same as the first three, of another tenant.
+    // The roles of the first three callers, but in another tenant.
     (
         'x',
         &[
@@ -45,7 +45,7 @@ const CALLERS: &[(char, &[(admin::Role, &str)])] = &[
 /// A caller without credentials.
 const NOBODY: char = '-';
 
-/// Who may call each method of [`TENANT`].
+/// The callers that may call each method in [`TENANT`].
 const METHODS: &[(&str, &str)] = &[
     ("jeton.v1.TokenService.Rotate", "a"),
     ("jeton.v1.TokenService.CreateFamily", "a"),
@@ -62,7 +62,7 @@ const METHODS: &[(&str, &str)] = &[
     ("jeton.v1.RevocationService.Suspend", "a"),
     ("jeton.v1.RevocationService.Resume", "a"),
     ("jeton.v1.RevocationService.RequireReauthentication", "a"),
-    // It names no tenant.
+    // This method has no tenant.
     ("jeton.v1.RevocationService.WaitForAll", "ax"),
     ("jeton.v1.RevocationService.GetRevocation", "aus"),
     ("jeton.v1.RevocationService.TrackAccessToken", "a"),
@@ -142,7 +142,7 @@ const METHODS: &[(&str, &str)] = &[
     ("jeton.admin.v1.AuditService.CheckAuditLines", "uo"),
 ];
 
-/// The other paths of the port, and who is answered there. OAuth's have clients of their own.
+/// The callers that may access the other HTTP paths. The OAuth endpoints have their own clients.
 const PATHS: &[(&str, &str)] = &[
     ("/livez", "arubokxs-"),
     ("/readyz", "arubokxs-"),
@@ -201,7 +201,7 @@ impl Guarded {
         self.keys.get(&caller).map(|key| format!("Bearer {}", key.reveal()))
     }
 
-    /// A call as one of them.
+    /// Builds a gRPC request with the caller's API key.
     fn ask<T>(&self, caller: char, message: T) -> Request<T> {
         let mut request = soon(message);
         if let Some(header) = self.header(caller) {
@@ -219,7 +219,7 @@ impl Guarded {
 }
 
 impl Guarded {
-    /// How a `GET` is answered. Its body may never end.
+    /// Returns the status of a `GET` without reading the body, which may be an endless stream.
     async fn status(&self, caller: char, path: &str) -> u16 {
         let key = self.header(caller).map(|key| format!("Authorization: {key}\r\n"));
         let key = key.unwrap_or_default();
@@ -234,7 +234,7 @@ impl Guarded {
 }
 
 impl Guarded {
-    /// Each refusal has its line in the audit log, and none shows a key.
+    /// Asserts that the audit log has a line for each refusal, and contains no API key.
     async fn are_written_down(&self, mut refused: Vec<(String, char)>) {
         let enough =
             |lines: &[Value]| lines.iter().filter(is_refusal_line).count() >= refused.len();
@@ -264,7 +264,7 @@ fn everybody() -> impl Iterator<Item = char> {
     CALLERS.iter().map(|(letter, _)| *letter).chain([NOBODY])
 }
 
-/// What a refusal is for a caller.
+/// Returns the gRPC code and HTTP status with which this caller should be refused.
 fn refusal_of(caller: char) -> (Code, u16) {
     match caller {
         NOBODY => (Code::Unauthenticated, 401),
@@ -316,17 +316,19 @@ async fn every_method_and_path_is_open_to_those_who_may_and_to_nobody_else() {
             let status = guarded.status(caller, path).await;
             assert_eq!(!matches!(status, 401 | 403), may.contains(caller), "{path} as {caller}");
             if !may.contains(caller) {
-                // The watch that begins with all that is revoked asks for that first.
-                let method = match path.contains("snapshot=true") {
-                    true => "SnapshotRevocations",
-                    false if path.contains("/ssf/") => "ssf",
-                    false => path.rsplit('/').next().expect("a path"),
+                // A watch that starts with a snapshot calls `SnapshotRevocations` first.
+                let method = if path.contains("snapshot=true") {
+                    "SnapshotRevocations"
+                } else if path.contains("/ssf/") {
+                    "ssf"
+                } else {
+                    path.rsplit('/').next().expect("a path")
                 };
                 refused.push((method.to_owned(), caller));
             }
         }
     }
-    // OAuth's paths know their own clients, and no key opens them.
+    // The OAuth endpoints authenticate OAuth clients, and reject API keys.
     for path in ["/oauth2/introspect", "/t/acme/oauth2/revoke"] {
         let header = guarded.header('a').expect("a key");
         let headers =
@@ -357,7 +359,7 @@ async fn support_staff_ends_the_logins_of_one_user_at_a_time() {
     guarded.rig.stop().await;
 }
 
-/// How a stream ends, or begins, for a caller.
+/// Opens a streaming call as `caller`, and returns its initial status code.
 async fn stream(guarded: &Guarded, caller: char, method: &str) -> Code {
     let channel = guarded.rig.channel.clone();
     let tenant = TENANT.to_owned();
@@ -402,7 +404,7 @@ async fn stream(guarded: &Guarded, caller: char, method: &str) -> Code {
     }
 }
 
-/// The code of the answer to each operation in a pipeline.
+/// Sends the operations through a pipeline, and returns their status codes by tag.
 async fn piped(guarded: &Guarded, caller: char, operations: &Value) -> BTreeMap<u64, Code> {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
     let message = pool.get_message_by_name("jeton.v1.PipelineRequest").expect("it is there");
@@ -454,7 +456,7 @@ async fn each_operation_of_a_pipeline_and_a_transaction_is_judged_by_itself() {
         Value::Object(operation)
     });
     let asked = Value::Array(asked.collect());
-    // A part of a transaction that no rule would refuse for its fields.
+    // All operation types that a transaction may contain.
     let parts = fields("jeton.v1.TransactOperation", "operation");
     assert!(parts.len() > 10, "{parts:?}");
     for caller in everybody().filter(|caller| *caller != NOBODY) {
@@ -489,7 +491,7 @@ async fn what_an_operator_changes_counts_at_once_also_on_open_streams() {
     let watching = WatchServiceClient::new(guarded.rig.channel.clone()).watch(asked).await;
     let mut watching = watching.expect("it may").into_inner();
     watching.message().await.expect("it began");
-    // Calls that have begun, and whose messages come when their caller is not known any more.
+    // Start calls whose bodies arrive only after the caller's identity is removed.
     let body = json!({ "tenant": TENANT }).to_string();
     let mut late = Vec::new();
     for (path, body) in [

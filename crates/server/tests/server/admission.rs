@@ -1,4 +1,4 @@
-//! Every door admits its callers by the same rules, and names them in the audit log.
+//! Tests that all endpoints apply the same admission rules, and record callers in the audit log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,14 +22,14 @@ use crate::redis::Redis;
 use crate::rig::{CLIENT, PATIENCE, Rig, TENANT, config, soon};
 use crate::web::{call, get, request};
 
-/// A way to end logins, or to stop their revocations from being sent.
+/// An endpoint that can end logins or stop the delivery of revocations.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Door {
     Grpc,
     GrpcPipeline,
     Json,
     JsonTransaction,
-    /// A method that is no operation. Limits don't count those.
+    /// A method that is not a dispatched operation, so rate limits don't apply to it.
     Erasure,
     OAuthRevocation,
     GlobalRevocationByClient,
@@ -39,7 +39,7 @@ enum Door {
     RedisFlushBesideScript,
 }
 
-/// Each door, and the action under which the audit log lists what it does.
+/// Each endpoint and its action name in the audit log.
 const DOORS: [(Door, &str); 11] = [
     (Door::Grpc, "EndSession"),
     (Door::GrpcPipeline, "RevokeWhere"),
@@ -54,7 +54,7 @@ const DOORS: [(Door, &str); 11] = [
     (Door::RedisFlushBesideScript, "FlushKeys"),
 ];
 
-/// What a caller sees, whatever its protocol.
+/// The admission result as a caller sees it, independent of the protocol.
 #[derive(Debug, PartialEq)]
 enum Seen {
     Admitted,
@@ -66,7 +66,7 @@ enum Seen {
 }
 
 impl Seen {
-    /// `None`: the text is no refusal by the admission.
+    /// Classifies an error message. Returns `None` if it is not an admission error.
     fn in_text(text: &str) -> Option<Self> {
         let known = [
             ("may not", Self::Forbidden),
@@ -88,7 +88,7 @@ impl Seen {
     }
 }
 
-/// An identity and an OAuth client. Both may end logins, or neither.
+/// An identity and an OAuth client with equivalent permissions.
 struct Caller {
     name: &'static str,
     client: &'static str,
@@ -122,7 +122,7 @@ impl Caller {
         request
     }
 
-    /// A connection of the Redis protocol, which has tried to log in.
+    /// Opens a Redis connection and sends `AUTH`, ignoring the reply.
     async fn redis(&self, rig: &Rig) -> Redis {
         let mut redis = Redis::connect(rig).await;
         redis.ask(&["AUTH", TENANT, self.key.reveal()]).await;
@@ -130,13 +130,13 @@ impl Caller {
     }
 }
 
-/// A login that a door can end.
+/// The login that the tests try to revoke.
 struct Login {
     token: String,
     family: Value,
 }
 
-/// A node with both callers and a login, restarted with the settings of a test.
+/// Creates both callers and a login, then restarts the node with the test's settings.
 async fn node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
     node_with(Seams::default(), change).await
 }
@@ -182,7 +182,7 @@ fn base64_of(bytes: &[u8]) -> String {
     base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes)
 }
 
-/// Tries to end the login at a door.
+/// Tries to end the login through an endpoint.
 async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mut Redis) -> Seen {
     const JSON: &str = "application/json";
     let by_key = format!("Bearer {}", caller.key.reveal());
@@ -257,7 +257,7 @@ async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mu
     }
 }
 
-/// Waits for a line that names this caller, with its address.
+/// Waits for a matching audit line of this caller, and checks its address and tenant.
 async fn named_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let is_it = |line: &Value| line["user.name"] == name && is_wanted(line);
     let all = lines(rig, |lines| lines.iter().any(is_it)).await;
@@ -278,7 +278,7 @@ async fn every_door_names_who_ends_logins_and_who_is_refused() {
         assert_eq!(seen, Seen::Forbidden, "{door:?}");
         let refusal = lines(&rig, |lines| lines.len() > before).await.remove(before);
         let is_redis = matches!(door, Door::RedisFlush | Door::RedisFlushBesideScript);
-        // Its login has failed, and has named it in the line before.
+        // A Redis caller is anonymous after its failed `AUTH`, which the previous line records.
         let name = if is_redis { Value::Null } else { forbidden.name_at(door).into() };
         assert_eq!((&refusal["user.name"], &refusal["event.outcome"]), (&name, &json!("failure")));
         assert_eq!(refusal["source.ip"], "127.0.0.1", "{door:?}");
@@ -296,7 +296,8 @@ async fn every_door_names_who_ends_logins_and_who_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_door_refuses_while_a_required_audit_log_fails() {
     let (rig, login) = node(|config| {
-        (config.audit_log, config.audit_log_required) = ("/dev/full".into(), true);
+        config.audit_log = "/dev/full".into();
+        config.audit_log_required = true;
     })
     .await;
     let until = Instant::now() + PATIENCE;
@@ -317,7 +318,7 @@ async fn every_door_refuses_while_a_required_audit_log_fails() {
     rig.stop().await;
 }
 
-/// The clocks of a machine that has been suspended for so many seconds.
+/// A clock that simulates a machine suspend of the stored number of seconds.
 #[derive(Default)]
 struct SuspendedClock(AtomicU64);
 

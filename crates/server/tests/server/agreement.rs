@@ -1,4 +1,4 @@
-//! Logins end in random ways, and all ways to check their access tokens agree.
+//! Revokes logins at random, and checks that `CheckAccess`, introspection and views agree.
 //!
 //! `JETON_AGREEMENT_SEEDS=100` tries more seeds.
 
@@ -17,12 +17,12 @@ use crate::oauth::{API, INTROSPECT, OPS, REVOKE, post, succeeded, with_clients};
 use crate::rig::{PATIENCE, Rig, TENANT, config};
 use crate::signed::{Signer, published};
 
-/// The number of ways in which [`Scene::end`] ends a login.
+/// The number of revocation methods that [`Fixture::end`] supports.
 const WAYS: usize = 14;
 /// How many of the newest logins are ended and checked.
 const RECENT_LOGINS: usize = 6;
 
-/// A login with one access token. All its ids are digits, so the token may have them as numbers.
+/// A login with one access token. Its ids are numeric, so claims can encode them as numbers.
 struct Login {
     /// The `jti`, and the id of the session and of the grant.
     id: String,
@@ -34,7 +34,7 @@ struct Login {
     names_family: bool,
     names_session: bool,
     names_device: bool,
-    /// The form with which the token is introspected.
+    /// The form body of the token's introspection request.
     form: String,
 }
 
@@ -125,7 +125,7 @@ impl Scene {
         self.signer.sign(members)
     }
 
-    /// Ends a login in one of the [`WAYS`]. Returns what must be resumed afterwards.
+    /// Ends a login with the given method. Returns the target to resume if that was a suspension.
     async fn end(&self, login: &Login, way: usize) -> Result<Option<Suspendable>, Error> {
         let tenant = &self.tenant;
         let revoke = async |cut| tenant.revoke_where(cut, PATIENCE).await.map(|_| None);
@@ -154,7 +154,7 @@ impl Scene {
         }
     }
 
-    /// Checks the recent tokens in all ways, and returns for each whether it is active.
+    /// Asserts that all checks agree on the recent tokens. Returns whether each token is active.
     async fn compare(&self, step: &str) -> Result<Vec<bool>, Error> {
         let claims: Vec<_> = self.recent().iter().map(Login::claims).collect();
         let checked =
@@ -174,7 +174,7 @@ impl Scene {
         Ok(checked.value.iter().map(|access| *access == Access::Active).collect())
     }
 
-    /// A new view is fresh only once it has been confirmed after all earlier writes.
+    /// Opens a view, and waits until it reflects all earlier writes.
     async fn fresh_view(&self) -> Result<RevocationView, Error> {
         let probe_every = Duration::from_millis(20);
         let view = self.tenant.view(ViewOptions { probe_every, ..ViewOptions::default() })?;

@@ -1,4 +1,4 @@
-//! What a node logs about its callers.
+//! Tests the audit log.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::pipelines::{Pipeline, operation};
 use crate::rig::{PATIENCE, Rig, TENANT, config, id, soon};
 use crate::web::request;
 
-/// The lines of a server's `audit.jsonl`, once there are enough.
+/// Polls the server's `audit.jsonl` until its lines satisfy `is_complete`, and returns them.
 pub async fn lines(rig: &Rig, enough: impl Fn(&[Value]) -> bool) -> Vec<Value> {
     let file = rig.dir.path().join("audit.jsonl");
     let until = Instant::now() + PATIENCE;
@@ -65,7 +65,7 @@ async fn a_line_names_the_caller_behind_a_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_operators_do_and_what_revokes_much_has_its_line() {
     let rig = audited().await;
-    // The line is written before the answer, so the test doesn't wait.
+    // The line is written before the response, so the test doesn't wait.
     let now = lines(&rig, |_| true).await;
     let made = now.last().expect("a line");
     assert_eq!(
@@ -147,7 +147,7 @@ async fn a_log_that_is_full_stops_operators_only_where_it_is_required() {
     }
 }
 
-/// A call is executed even if its caller hangs up before the answer.
+/// A call is executed even if its caller hangs up before the response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_that_is_gone_leaves_its_line() {
     let rig = audited().await;
@@ -167,7 +167,7 @@ async fn a_caller_that_is_gone_leaves_its_line() {
     let created = |line: &&Value| {
         line["event.action"] == "CreateTenant" && line["event.outcome"] == "success"
     };
-    // Some of them may be under way still.
+    // Some calls may still be in flight.
     let until = Instant::now() + PATIENCE;
     loop {
         let asked = admin::ListTenantsRequest { page_size: 100, ..Default::default() };
@@ -186,7 +186,7 @@ async fn a_caller_that_is_gone_leaves_its_line() {
     rig.stop().await;
 }
 
-/// Callers that try one secret after the other must wait, and callers with the right one don't.
+/// Guessing client secrets is throttled, while callers with the right secret are not delayed.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_secrets_slow_down() {
     let dir = tempfile::tempdir().expect("a directory");

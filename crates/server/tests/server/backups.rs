@@ -1,4 +1,4 @@
-//! Backups that a node makes by itself.
+//! Tests automatic backups.
 
 #![allow(clippy::disallowed_methods, reason = "a test writes what others have left there")]
 
@@ -21,7 +21,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Waits until the node shows this metric.
+/// Waits until the node exports this metric.
 async fn shown(rig: &Rig, metric: &str) {
     let deadline = Instant::now() + PATIENCE;
     while !get(rig.addr, "/metrics").await.body.lines().any(|line| line.starts_with(metric)) {
@@ -38,7 +38,7 @@ async fn the_leader_makes_backups_tries_the_newest_and_removes_the_oldest() {
     let folder = dir.path().join("backups");
     std::fs::create_dir_all(&folder).unwrap();
     let old = |year| format!("jeton-{cluster}-{year}0102T030405Z.backup");
-    // From a clock that was ahead.
+    // Backups dated in the future, as made by a clock that was ahead.
     let ahead = [old(2998), old(2999)];
     let others =
         ["monday.backup", "jeton-00000000000000000000000000000001-20200102T030405Z.backup"];
@@ -101,7 +101,7 @@ async fn a_file_that_hangs_is_reported_and_holds_up_neither_the_node_nor_later_b
     config.backup_to = folder.display().to_string();
     config.backup_passphrase_file = pipe.clone();
     let rig = Rig::start_with(dir, config).await;
-    // It opens when the node reads the pipe, and never writes.
+    // Opening the write end blocks until the node opens the pipe. Nothing is ever written.
     let open = move || std::fs::OpenOptions::new().write(true).open(&pipe).map(|it| (it, pipe));
     let (_writer, pipe) = tokio::task::spawn_blocking(open).await.unwrap().unwrap();
     let pass = async |seconds| {
@@ -113,7 +113,7 @@ async fn a_file_that_hangs_is_reported_and_holds_up_neither_the_node_nor_later_b
     shown(&rig, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1").await;
     std::fs::remove_file(&pipe).unwrap();
     std::fs::write(&pipe, PASSPHRASE).unwrap();
-    // The step is given up, and the pause after a failure ends.
+    // First the step times out, then the retry delay elapses.
     for seconds in [90, 60] {
         pass(seconds).await;
         assert_eq!(get(rig.addr, "/livez").await.status, 200);

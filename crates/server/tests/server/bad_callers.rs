@@ -1,5 +1,5 @@
-//! Callers that break the rules: each gets an error with the cause and the remedy, without any
-//! effect on others.
+//! Tests that invalid requests get an error with the cause and the fix, and don't affect other
+//! callers.
 
 use bytes::Bytes;
 use jeton_wire::Failure;
@@ -35,7 +35,7 @@ async fn a_call_needs_a_deadline_that_has_not_passed() {
     let none = rig.tenants().get_tenant(Request::new(get)).await.expect_err("no deadline");
     expect_failure(&none, Code::InvalidArgument, "DEADLINE_MISSING", "deadline");
 
-    // Nothing of it was executed.
+    // None of the calls was executed.
     let seen =
         v1::GetFamilyRequest { tenant: "acme".into(), family_id: id(1), ..Default::default() };
     let seen = tokens.get_family(soon(seen)).await.expect("an answer").into_inner();
@@ -47,7 +47,7 @@ async fn a_call_needs_a_deadline_that_has_not_passed() {
 async fn an_operation_in_a_pipeline_needs_a_deadline() {
     use tokio_stream::StreamExt as _;
     let rig = Rig::start().await;
-    // tonic's client would not send a unary call that is late already: a pipeline does.
+    // tonic's client won't send an expired unary call, so use a pipeline.
     let operation = v1::Operation {
         tag: 5,
         request: Some(v1::operation::Request::CreateFamily(creation(1))),
@@ -90,7 +90,7 @@ async fn fields_that_are_wrong_are_named() {
     rig.stop().await;
 }
 
-/// A creation whose text may be any bytes.
+/// A `CreateFamilyRequest` whose tenant may be invalid UTF-8.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RawCreation {
     #[prost(bytes = "vec", tag = "1")]
@@ -149,7 +149,7 @@ async fn bytes_that_are_no_http2_end_their_own_connection_only() {
         raw.write_all(garbage).await.expect("sent");
         raw.shutdown().await.expect("closed");
         let mut answer = Vec::new();
-        // Reset or closed, both will do; what matters is that it ends.
+        // Either a reset or a clean close is acceptable.
         let ended = timeout(PATIENCE, raw.read_to_end(&mut answer)).await;
         assert!(ended.is_ok(), "the connection was left open");
     }

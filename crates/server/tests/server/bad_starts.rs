@@ -1,4 +1,4 @@
-//! Servers that can't start: each prints the cause and the remedy, and exits with a code.
+//! Tests that startup errors report the cause, the fix and an exit code.
 
 use jeton_server::config::ConfigError;
 use jeton_server::{App, StartError};

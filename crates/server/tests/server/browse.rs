@@ -1,4 +1,4 @@
-//! What the console shows, and the deletion of a tenant.
+//! Tests the console's browse API and tenant deletion.
 
 use serde_json::{Value, json};
 

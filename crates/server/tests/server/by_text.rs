@@ -1,5 +1,5 @@
-//! Callers who have nothing but JSON: the node makes their tokens, and takes them by their text.
-//! And records as frameworks keep them.
+//! Tests the API for plain JSON callers: tokens that the node mints and accepts as text, and the
+//! record operations that frameworks use.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,7 +25,7 @@ async fn rotate(addr: SocketAddr, token: &Value) -> Value {
     asked(addr, "/v1/TokenService/Rotate", request).await
 }
 
-/// A node that still used the deleted tenant's key would answer a retry unlike the other nodes.
+/// If a node kept the deleted tenant's key, its response to a retry would differ from other nodes'.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_with_a_reused_name_derives_families_from_its_own_key() {
     let rig = Rig::start().await;
@@ -105,7 +105,7 @@ async fn a_record_that_is_read_lives_on_and_ends_when_it_is_not() {
     let put = json!({ "kind": "client", "key": KEY, "value": "AAAA", "indexKeys": [KEY],
                       "idleMs": IDLE.as_millis().to_string() });
     asked(rig.addr, "/v1/RecordService/PutRecord", put).await;
-    // Unread, it would end after five quarters of its idle lifetime.
+    // Without reads, the record would expire after 1.25 times its idle lifetime.
     let until = Instant::now() + IDLE * 3 / 2;
     while Instant::now() < until {
         let read = json!({ "kind": "client", "key": KEY });
@@ -113,7 +113,7 @@ async fn a_record_that_is_read_lives_on_and_ends_when_it_is_not() {
         assert!(read["record"].is_object(), "{read}");
         sleep(Duration::from_millis(100)).await;
     }
-    // A listing is no use of it.
+    // Listing a record does not extend its lifetime.
     let until = Instant::now() + IDLE * 5;
     let list = json!({ "kind": "client", "indexKey": KEY });
     while asked(rig.addr, "/v1/RecordService/FindRecords", list.clone())

@@ -1,4 +1,4 @@
-//! Three servers: any of them takes any call.
+//! Tests that any node of a three-node cluster serves any call.
 
 use futures::future::join_all;
 use jeton_harness::ports::free_address;
@@ -7,13 +7,13 @@ use jeton_wire::pb::v1;
 
 use crate::rig::{Rig, config, rotated, soon};
 
-/// Free peer addresses of three nodes: for each its own first.
+/// Returns a list of free peer addresses for each of three nodes, with the node's own first.
 pub fn peers() -> [Vec<String>; 3] {
     let peers = [(); 3].map(|()| free_address().expect("a free port").to_string());
     [0, 1, 2].map(|first| (0..3).map(|at| peers[(first + at) % 3].clone()).collect())
 }
 
-/// The configuration of one of three nodes.
+/// Configures a member of a three-node cluster that listens on `peers[0]`.
 pub fn member(mut config: Config, peers: &[String]) -> Config {
     config.peer_listen = peers[0].parse().expect("an address");
     config.bootstrap_expect = 3;
@@ -25,7 +25,7 @@ async fn three() -> Vec<Rig> {
     three_with(|config| config).await
 }
 
-/// The same, each with its configuration changed.
+/// Starts a three-node cluster, applying `change` to each node's configuration.
 pub async fn three_with(change: fn(Config) -> Config) -> Vec<Rig> {
     let starting = peers().map(|peers| {
         let dir = tempfile::tempdir().expect("a directory");
@@ -47,8 +47,7 @@ async fn a_token_is_made_on_one_node_rotated_on_another_and_seen_on_the_third() 
     }
     let one = followers[0];
     let two = followers[1];
-    // The second follower may not know tenant, key or family yet when it is asked: it must find
-    // out.
+    // The second follower may not have the tenant, key or family yet, and must catch up.
     one.create_tenant().await;
     let first = two.family(1).await;
     let answer = one.tokens().rotate(soon(first.rotate(10))).await.expect("an answer");

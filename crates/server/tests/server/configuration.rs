@@ -1,4 +1,4 @@
-//! Configuration: where values come from, and every way to get one wrong.
+//! Tests configuration layering and validation.
 
 use std::path::PathBuf;
 
@@ -30,14 +30,14 @@ fn the_default_file_documents_every_key_and_loads_as_the_defaults() {
 
 #[test]
 fn timers_are_as_the_distance_needs_them_but_for_those_that_are_set() {
-    // An operator who starts from the default file must not have them set without knowing.
+    // Copying the default file must not pin the timers.
     let text = Config::default_file();
     for line in ["\n# heartbeat_ms = 80\n", "\n# election_min_ms = 250\n"] {
         assert!(text.contains(line), "{text}");
     }
     let regions = text.replace("timing = \"local\"", "timing = \"regions\"");
     assert_eq!(file(&regions).load().expect("good").heartbeat_ms, None);
-    // What does not fit is named, and where the other value comes from.
+    // The error names the conflicting setting and the origin of the other value.
     let message = error(&file("timing = \"regions\"\nelection_max_ms = 400"));
     assert!(
         message.contains("election_max_ms is 400: it must be above election_min_ms"),

@@ -1,4 +1,4 @@
-//! Clients hold all connections: the node still answers probes.
+//! Tests that a node at its connection limit still serves probes.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::rig::{PATIENCE, Rig, config, soon, within};
 use crate::web::{call, get};
 
-/// A server that takes this many connections; the test's own is one of them.
+/// Starts a server with this connection limit. The test's own channel uses one connection.
 async fn server(connections_max: usize) -> Rig {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
@@ -26,7 +26,7 @@ async fn server(connections_max: usize) -> Rig {
     Rig::start_with(dir, config).await
 }
 
-/// A client that has made a request, and keeps its connection.
+/// Opens a connection, makes one request, and leaves the connection idle.
 async fn idle_client(rig: &Rig) -> TcpStream {
     let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
     stream.write_all(b"*1\r\n$4\r\nPING\r\n").await.expect("sent");
@@ -38,7 +38,7 @@ async fn idle_client(rig: &Rig) -> TcpStream {
 async fn a_node_full_of_clients_is_alive_and_ready_and_says_that_it_is_full() {
     let rig = server(2).await;
     let idle = idle_client(&rig).await;
-    // However many come beyond that, the newest are answered.
+    // The newest excess connections are served, however many there are.
     let more = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
     for path in ["/livez", "/readyz"] {
         let answer = timeout(PATIENCE / 10, get(rig.addr, path)).await.expect("at once");
@@ -75,7 +75,7 @@ async fn who_comes_late_gets_the_place_of_one_that_leaves() {
         );
     let excess = "jeton_client_connections_over_limit 2";
     let until = tokio::time::Instant::now() + PATIENCE;
-    // The one that waits, and the one that asks.
+    // The two excess connections are the waiting call and the metrics request.
     while !get(addr, "/metrics").await.body.lines().any(|line| line == excess) {
         assert!(tokio::time::Instant::now() < until, "it never came");
         tokio::time::sleep(Duration::from_millis(5)).await;

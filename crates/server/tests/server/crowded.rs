@@ -1,5 +1,5 @@
-//! More predicates than may be swept at once: the node makes the next one wait, and the caller
-//! needn't retry.
+//! Tests that a revocation beyond the limit of active predicates waits on the node, so that the
+//! caller doesn't have to retry.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -9,12 +9,12 @@ use tonic::{Code, Status};
 
 use crate::rig::{Rig, TENANT, config, creation, soon, within};
 
-/// Enough for a walk of many entries, one row each.
+/// Enough families for a sweep to take many log entries at one row per entry.
 const FAMILIES: u32 = 800;
-/// Predicates that may be active in a tenant.
+/// Maximum number of active predicates in a tenant.
 const ROOM: u32 = 64;
 
-/// Sixteen bytes for more numbers than a byte has.
+/// Builds a 16-byte id from a namespace and a 32-bit number.
 fn id(space: u8, number: u32) -> Bytes {
     let mut bytes = [space; 16];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
@@ -25,7 +25,7 @@ fn request(space: u8, number: u32) -> Option<v1::RequestName> {
     Some(v1::RequestName { id: id(space, number), ..Default::default() })
 }
 
-/// The revocation of an office of its own.
+/// Builds a revocation of the subnet `10.<number>.0.0/16`.
 fn office(number: u32) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
@@ -62,8 +62,8 @@ async fn who_finds_no_room_waits_as_long_as_its_deadline_allows() {
     let first = join_all((0..ROOM).map(|number| revoke(soon(office(number))))).await;
     first.into_iter().collect::<Result<Vec<_>, Status>>().expect("there is room for these");
 
-    // Less time than the node's next retry takes. On a busy machine the deadline passes first. It
-    // is never accepted.
+    // The deadline is too short for the node's next retry, so the request is never accepted. On a
+    // busy machine, the deadline may pass before the refusal arrives.
     let hurried = revoke(within(office(ROOM), "340m")).await.expect_err("no room yet");
     let failure = Failure::from(&hurried);
     match hurried.code() {
@@ -74,7 +74,7 @@ async fn who_finds_no_room_waits_as_long_as_its_deadline_allows() {
         }
     }
 
-    // The same request with time enough, and another one beside it.
+    // With a longer deadline, the same request succeeds, and so does a concurrent one.
     let waited = join_all([office(ROOM), office(ROOM + 1)].map(|asked| revoke(soon(asked)))).await;
     for response in waited {
         let response = response.expect("room, when a walk is through").into_inner();

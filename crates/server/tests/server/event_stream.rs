@@ -11,7 +11,7 @@ use crate::web::{call, get, request};
 
 const PATH: &str = "/v1/WatchService/Watch";
 
-/// A stream that is open.
+/// A minimal client for server-sent events.
 struct EventSource {
     stream: BufReader<TcpStream>,
     text: String,
@@ -41,7 +41,7 @@ impl EventSource {
             lines.push(line.to_ascii_lowercase());
         }
         assert!(lines[0].contains(" 200 "), "{lines:?}");
-        // Without the last one, nginx holds events back.
+        // Without `x-accel-buffering`, nginx buffers the events.
         for header in
             ["content-type: text/event-stream", "cache-control: no-store", "x-accel-buffering: no"]
         {
@@ -50,14 +50,14 @@ impl EventSource {
         Self { stream, text: String::new() }
     }
 
-    /// One block of the stream, comments as well; `None` at its end.
+    /// Reads the next block, which may be a comment. Returns `None` at the end of the stream.
     async fn block(&mut self) -> Option<String> {
         loop {
             if let Some(at) = self.text.find("\n\n") {
                 let rest = self.text.split_off(at + 2);
                 return Some(std::mem::replace(&mut self.text, rest));
             }
-            // A chunk: its length in a line, its bytes, an empty line.
+            // Chunked encoding: a length line, the data, and a CRLF.
             let mut length = String::new();
             self.stream.read_line(&mut length).await.expect("a length");
             let length = usize::from_str_radix(length.trim(), 16).expect("hexadecimal digits");
@@ -70,7 +70,7 @@ impl EventSource {
         }
     }
 
-    /// What comes next, but comments; `None` at the end.
+    /// Reads the next event, skipping comments. Returns `None` at the end of the stream.
     async fn try_next(&mut self) -> Option<Event> {
         loop {
             let block = timeout(PATIENCE, self.block()).await.expect("in time")?;
@@ -94,7 +94,7 @@ impl EventSource {
         self.try_next().await.expect("not ended")
     }
 
-    /// What comes next, but proofs of freshness.
+    /// Reads the next event, skipping `fresh` events.
     async fn news(&mut self) -> Event {
         loop {
             let event = self.next().await;
@@ -116,7 +116,7 @@ async fn cut(rig: &Rig, subject: &str, number: u8) -> u64 {
     response.into_inner().position
 }
 
-/// That this is the cut of a subject.
+/// Asserts that the event is a cutoff of `subject` at `position`.
 fn is_cut(event: &Event, subject: &str, position: u64) {
     assert_eq!(event.event, "revocation", "{event:?}");
     assert_eq!(event.data["changes"][0]["cutoff"]["subject"], subject, "{event:?}");
@@ -132,7 +132,7 @@ async fn events_have_their_place_as_id_and_who_comes_back_goes_on_behind_it() {
     let first = cut(&rig, "alice", 20).await;
     let alice = source.news().await;
     is_cut(&alice, "alice", first);
-    // The node proves by itself that it is fresh, and that is a place to go on from, too.
+    // The node sends `fresh` events unprompted. Their ids are valid cursors, too.
     let fresh = source.next().await;
     assert_eq!(fresh.event, "fresh");
     let position: u64 = fresh.data["position"].as_str().expect("text").parse().expect("a number");
@@ -153,8 +153,8 @@ async fn events_have_their_place_as_id_and_who_comes_back_goes_on_behind_it() {
     rig.stop().await;
 }
 
-/// As `docs/reference/http.md` recommends: a read returns the position of what was acknowledged
-/// before it, and the stream shows when that was received.
+/// Follows the recipe in `docs/reference/http.md`: a read returns a position that covers all
+/// acknowledged writes, and the client waits until the stream reaches it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_learns_by_a_read_of_its_own_how_fresh_it_is() {
     let rig = Rig::start().await;

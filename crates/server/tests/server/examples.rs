@@ -1,7 +1,7 @@
-//! Checks the reference of operations. A real node gets every example, and must answer as the page
-//! shows.
+//! Checks the API reference. Sends every example to a real node, and compares the response with the
+//! documented one.
 //!
-//! `JETON_EXAMPLES=write` stores the answers instead of comparing them.
+//! `JETON_EXAMPLES=write` stores the responses instead of comparing them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::reference::operations::{self as reference, COMMAND, FOLDER, Operation
 use crate::rig::Rig;
 use crate::web::call;
 
-/// Members that are another at each run: `position` is any name that ends with it.
+/// Name suffixes of the fields that vary between runs, with their placeholders.
 const DIFFERENT: &[(&str, &str)] = &[
     ("osition", "position"),
     ("fence", "fence"),
@@ -25,7 +25,7 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("extPageToken", "page token"),
 ];
 
-/// Also how every other example's tenant is made.
+/// The operation whose example also creates the tenant for every other example.
 const CREATE_TENANT: &str = "TenantService.CreateTenant";
 
 fn root() -> PathBuf {
@@ -52,11 +52,11 @@ fn the_pages_are_what_the_sources_make_of_them() {
     }
     for entry in std::fs::read_dir(&folder).expect("a folder") {
         let name = entry.expect("an entry").file_name().to_string_lossy().into_owned();
-        assert!(pages.contains_key(&name), "{name} is no operation's page any more: {COMMAND}");
+        assert!(pages.contains_key(&name), "{name} documents a removed operation: {COMMAND}");
     }
 }
 
-/// Each reply of each page is shown by a transcript, and nothing is shown that no page lists.
+/// Every documented reply appears in a transcript, and every reply in a transcript is documented.
 #[test]
 fn transcripts_show_every_reply_of_every_operation() {
     let path = root().join("crates/core/tests/shown.txt");
@@ -100,7 +100,7 @@ fn what_the_entries_name_is_there() {
     }
 }
 
-/// Public functions of the Rust client, as `Type::name`.
+/// Returns the public functions of the Rust client, as `Type::name`.
 fn functions() -> BTreeSet<String> {
     let mut functions = BTreeSet::new();
     let mut folders = vec![root().join("crates/client/src")];
@@ -143,7 +143,7 @@ fn the_functions_that_the_entries_name_are_there() {
     assert!(named > 40, "the entries name {named} functions only");
 }
 
-/// One node for all examples, each in a tenant of its own.
+/// Runs all examples on one node, each in its own tenant.
 struct Asker {
     rig: Rig,
     operations: BTreeMap<String, Operation>,
@@ -153,7 +153,7 @@ struct Asker {
 }
 
 impl Asker {
-    /// The answer to an operation's example, after those that come before it, as a page shows it.
+    /// Runs an operation's example after its prerequisites, and returns the normalized response.
     async fn ask(&mut self, name: &str) -> Value {
         self.tenants += 1;
         self.now = self.rig.status().await.clock_unix_ms;
@@ -182,7 +182,7 @@ impl Asker {
         json!({ "status": status, "body": body })
     }
 
-    /// The operations that come before one, and itself.
+    /// Appends an operation's prerequisites to the list, followed by the operation itself.
     fn order(&self, name: &str, order: &mut Vec<String>) {
         let entry = self.operations[name].entry.as_ref().expect("an entry");
         for before in &entry.after {
@@ -193,11 +193,11 @@ impl Asker {
         }
     }
 
-    /// An example's request, with what stands in angle brackets filled in.
+    /// Builds an example's request, filling in the placeholders in angle brackets.
     fn text(&self, name: &str, tenant: &str, answers: &BTreeMap<String, Value>) -> Value {
         let entry = self.operations[name].entry.as_ref().expect("an entry");
         let mut text = entry.request.replace("\"acme\"", tenant);
-        // An issuer is one tenant's alone.
+        // Tenants can't share an issuer.
         text = text.replace("acme.example", &format!("{}.example", tenant.trim_matches('"')));
         text = text.replace("<a minute from now>", &(self.now + 60_000).to_string());
         while let Some((before, rest)) = text.split_once('<') {
@@ -211,7 +211,7 @@ impl Asker {
     }
 }
 
-/// The first member of this name, wherever it is.
+/// Searches a JSON value recursively for the first member with this name.
 fn find(value: &Value, member: &str) -> Option<String> {
     match value {
         Value::Object(members) => match members.get(member) {
@@ -224,11 +224,11 @@ fn find(value: &Value, member: &str) -> Option<String> {
     }
 }
 
-/// Puts names in the place of what is another at each run.
+/// Replaces the values that vary between runs with placeholders.
 fn calm(value: &mut Value, differ: &[String]) {
     match value {
         Value::Object(members) => {
-            // They are counted from time to time.
+            // These counters are updated only periodically.
             for counted in ["logins", "activeLogins", "activeSessions", "samples"] {
                 members.remove(counted);
             }

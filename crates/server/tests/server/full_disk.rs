@@ -1,4 +1,4 @@
-//! A member whose disk is full, so that it can't keep up: it answers as the others do.
+//! Tests that a member that lags because of a full disk responds like the other members.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ use crate::oauth::{API, INTROSPECT, post, with_clients};
 use crate::rig::{PATIENCE, Rig, TENANT, config, id, name, soon};
 use crate::signed::{Signer, published};
 
-/// Entries of 32 KiB that are more than a log has room for.
+/// The number of 32 KiB entries that exceeds the log's remaining capacity.
 const ENOUGH: u8 = 100;
 
 fn key(number: u64) -> ApiKey {
     ApiKey::random(&SeededEntropy::new(number)).expect("a key")
 }
 
-/// A call with this API key.
+/// Builds a request with this API key.
 fn by<T>(key: &ApiKey, message: T) -> Request<T> {
     let mut request = soon(message);
     let header = format!("Bearer {}", key.reveal()).parse().expect("a header");
@@ -104,7 +104,7 @@ async fn a_member_that_can_not_keep_up_knows_who_calls_and_answers_reads() {
         assert_eq!(put.refusal, None);
     }
 
-    // It gets no new entries, and asks its leader for the caller's identity.
+    // The full member gets no new entries, so it asks the leader for the caller's identity.
     let set = identity("server", &server, admin::Role::AuthServer);
     let set = access(&rigs[other]).set_identity(by(&operator, set)).await.expect("an identity");
     let version = set.into_inner().identity.expect("the stored identity").version;
@@ -130,13 +130,13 @@ async fn a_member_that_can_not_keep_up_knows_who_calls_and_answers_reads() {
         panic!("it is not there: {record:?}")
     };
     assert_eq!(record.value[..], [ENOUGH - 1; 32 << 10]);
-    // Whether a token has ended is judged by the cluster's clock.
+    // Token expiry is evaluated against the cluster clock.
     let token = format!("token={}", signer.sign(json!({})));
     assert_eq!(post(&rigs[full], INTROSPECT, API, &token).await.json()["active"], true);
     let ended = format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
     assert_eq!(post(&rigs[full], INTROSPECT, API, &ended).await.json()["active"], false);
 
-    // A removed identity is unknown there at once.
+    // The full member rejects a removed identity immediately.
     let gone = admin::RemoveIdentityRequest { name: "server".to_owned(), version };
     access(&rigs[other]).remove_identity(by(&operator, gone)).await.expect("removed");
     let refused = records.get_record(by(&server, read)).await.expect_err("it was removed");

@@ -1,4 +1,4 @@
-//! Global Token Revocation: who may call it, and whom it logs out.
+//! Tests the authorization and subject matching of Global Token Revocation.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,7 +23,8 @@ async fn start(change: impl FnOnce(&mut Config)) -> Rig {
     start_in(dir, config).await
 }
 
-/// Signs user "7" in, and asks for a logout. Returns the status, which must say what has happened.
+/// Signs user "7" in, and requests a logout. Returns the status after checking that it matches the
+/// effect.
 async fn log_out(rig: &Rig, proof: &str, user: Value) -> u16 {
     let new = json!({ "tenant": "acme", "session": unique(), "subject": "7" });
     done(rig, "/v1/SessionService/CreateSession", new).await;
@@ -38,7 +39,7 @@ fn user_of(issuer: &str) -> Value {
     json!({ "format": "iss_sub", "iss": issuer, "sub": "7" })
 }
 
-/// A request as Okta signs it.
+/// Builds an `Authorization` header with a JWT in Okta's format.
 fn signed(signer: &Signer, client: &str, issuer: &str) -> String {
     let claims = json!({ "iss": issuer, "sub": client, "aud": ISSUER, "jti": unique() });
     format!("Bearer {}", signer.sign_as("global-token-revocation+jwt", claims))

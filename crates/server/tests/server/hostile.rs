@@ -1,4 +1,4 @@
-//! Requests that were damaged on their way, by the hundred: none of them hurts the node.
+//! Tests that a node survives hundreds of corrupted requests.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::rig::{PATIENCE, Rig};
 use crate::web::get;
 
 const REQUESTS: u32 = 400;
-/// Far longer than an answer takes.
+/// How long to wait for a response before closing. Responses take far less.
 const UNTIL_HUNG_UP: Duration = Duration::from_millis(50);
 
-/// Good requests of all kinds, to begin with.
+/// The valid requests that the test corrupts.
 const GOOD: [&str; 4] = [
     "POST /oauth2/introspect HTTP/1.1\r\nHost: n\r\nConnection: close\r\nAuthorization: Basic \
      d2ViOndyb25n\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 27\r\n\r\n\
@@ -27,7 +27,7 @@ const GOOD: [&str; 4] = [
     "GET /metrics HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n",
 ];
 
-/// Numbers that look random, and are the same every time (Knuth's MMIX).
+/// A deterministic linear congruential generator (Knuth's MMIX).
 struct Numbers(u64);
 
 impl Numbers {
@@ -38,7 +38,7 @@ impl Numbers {
     }
 }
 
-/// Some bytes changed, taken out, or put in twice.
+/// Corrupts a request by changing, removing or duplicating random bytes.
 fn damaged(good: &str, numbers: &mut Numbers) -> Vec<u8> {
     let mut bytes = good.as_bytes().to_vec();
     for _ in 0..=numbers.below(4) {
@@ -69,11 +69,11 @@ async fn damaged_requests_hurt_nobody() {
         let bytes = damaged(GOOD[number as usize % GOOD.len()], &mut numbers);
         let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
         let exchange = async {
-            // The node may close as soon as it has seen enough.
+            // The node may close the connection before the whole request is written.
             let _ = stream.write_all(&bytes).await;
             let mut answer = Vec::new();
-            // A client that hangs up before the answer has begun may get none. A request that lacks
-            // its end gets none before that, and one that lacks its `close` is waited for.
+            // Wait briefly before closing, since an early close may suppress the response. The
+            // close is needed for requests that are truncated or have lost `Connection: close`.
             let _ = timeout(UNTIL_HUNG_UP, stream.read_buf(&mut answer)).await;
             let _ = stream.shutdown().await;
             let _ = stream.read_to_end(&mut answer).await;

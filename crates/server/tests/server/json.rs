@@ -1,4 +1,4 @@
-//! The API as JSON: the same answers as over gRPC, and callers that break the rules.
+//! Tests that the JSON API matches gRPC, and how it reports invalid requests.
 
 use jeton_wire::pb::v1;
 use serde_json::{Value, json};
@@ -109,7 +109,7 @@ async fn a_criterion_that_was_sent_empty_revokes_nothing() {
         matches!(seen.into_inner().outcome, Some(v1::validate_response::Outcome::Active(_)));
     assert!(alive, "nobody was logged out");
 
-    // As protobuf's printers write it that print defaults.
+    // Protobuf JSON printers that emit default values produce this form.
     let printed = json!({
         "tenant": TENANT, "request": request, "subject": "", "client": CLIENT, "device": "",
         "wholeTenant": false, "reason": "", "session": "", "region": "", "ip": "",

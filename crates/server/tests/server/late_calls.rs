@@ -1,5 +1,5 @@
-//! Unary calls whose deadline has passed when they come in: no gRPC client sends them, but a queue
-//! on the way may deliver one.
+//! Tests unary calls that arrive after their deadline. No gRPC client sends them, but an
+//! intermediate queue may deliver one.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
@@ -16,12 +16,12 @@ use crate::rig::{PATIENCE, Rig, creation, id, soon};
 
 const CREATE: &str = "jeton.v1.TokenService/CreateFamily";
 
-/// An HTTP/2 connection without a gRPC client.
+/// Opens a raw HTTP/2 connection.
 async fn connect(rig: &Rig) -> SendRequest<Bytes> {
     let tcp = TcpStream::connect(rig.addr).await.expect("a connection");
     let (send, connection) = h2::client::handshake(tcp).await.expect("HTTP/2");
     tokio::spawn(async move {
-        // It ends with the test's connection or with the server, and the calls say which.
+        // Connection errors surface in the individual calls.
         let _ = connection.await;
     });
     send.ready().await.expect("room for a call")
@@ -47,13 +47,13 @@ fn send(
         frame.put_u8(0);
         frame.put_u32(u32::try_from(message.encoded_len()).expect("a small message"));
         message.encode(&mut frame).expect("room");
-        // Who answers from the headers alone may have ended the stream by now.
+        // The server may already have responded to the headers and closed the stream.
         let _ = stream.send_data(frame.freeze(), true);
     }
     (answer, stream)
 }
 
-/// The status that a call ended with, in its headers: there was no message before it.
+/// Returns the failure in a trailers-only gRPC response.
 async fn failure_of(answer: ResponseFuture) -> Failure {
     let answered = timeout(PATIENCE, answer).await.expect("an answer in time");
     let response: Response<_> = answered.expect("an answer and no reset");

@@ -1,4 +1,4 @@
-//! Limits for callers and tenants: beyond them, all but revocations are refused, with a reason.
+//! Tests the rate limits of callers and tenants. Beyond a limit, only revocations are admitted.
 
 use jeton_server::config::Layers;
 use jeton_wire::Failure;

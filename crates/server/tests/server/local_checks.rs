@@ -1,4 +1,4 @@
-//! Which answers a node gives from its own rows.
+//! Tests which checks a node serves from its local state.
 
 use jsonwebtoken::Algorithm;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ async fn is_local(rig: &Rig, call: impl Future) -> bool {
     local_answers(rig).await != before
 }
 
-/// A node needs a fresh round first.
+/// Repeats a call until it is served locally, which requires a recent freshness round.
 async fn becomes_local<F: Future>(rig: &Rig, call: impl Fn() -> F) {
     let tries = async { while !is_local(rig, call()).await {} };
     tokio::time::timeout(std::time::Duration::from_secs(20), tries).await.expect("a local answer");

@@ -1,4 +1,4 @@
-//! Calls that wait: for a lock, or for a result.
+//! Tests calls that wait for a lock or for a published result.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn granted(response: v1::AcquireResponse) -> v1::LockGrant {
     }
 }
 
-/// Asks, and waits until its place is in the queue.
+/// Spawns a blocking `Acquire`, and waits until the queue has `waiters` entries.
 async fn waits(
     rig: &Rig,
     number: u8,
@@ -59,7 +59,7 @@ async fn waits(
     waiting
 }
 
-/// Waits until so many wait.
+/// Waits until the lock has exactly `waiters` waiters.
 async fn queue(rig: &Rig, waiters: u32) {
     let until = Instant::now() + PATIENCE;
     while look(rig).await.waiters != waiters {
@@ -103,7 +103,7 @@ async fn a_call_that_waits_is_answered_when_the_lock_is_its_own() {
     assert_eq!(release(&rig, 12, 2, second.fence).await, None);
     let third = granted(third.await.expect("no panic").expect("an answer"));
     assert!(third.fence > second.fence);
-    // The same request is answered the same, and the queue is empty.
+    // A retry gets the same grant, and does not join the queue.
     let again = granted(acquire(&rig, 3, 15_000).await.expect("an answer"));
     assert_eq!(again, third);
     assert_eq!(look(&rig).await.waiters, 0);
@@ -136,10 +136,10 @@ async fn a_caller_that_has_gone_is_skipped_and_one_that_came_back_keeps_its_plac
     let last = waits(&rig, 4, 3).await;
     gone.abort();
     back.abort();
-    // It repeats the request at once, under the same id.
+    // One caller retries immediately with the same request id.
     let mut locks = locks(&rig);
     let back = tokio::spawn(async move { locks.acquire(soon(asking(3, 15_000))).await });
-    // The place of the one that has gone is taken back after a moment.
+    // The other disconnected caller is removed from the queue shortly afterwards.
     queue(&rig, 2).await;
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
     let back = granted(back.await.expect("no panic").expect("an answer").into_inner());
@@ -157,7 +157,7 @@ async fn a_grant_for_a_caller_that_has_gone_is_the_next_ones() {
     let next = waits(&rig, 3, 2).await;
     gone.abort();
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
-    // The lease is an hour long: it is not by its end that the next one gets it.
+    // The lease lasts an hour, so this handover can't be caused by its expiry.
     let next = granted(next.await.expect("no panic").expect("an answer"));
     assert!(next.fence > first.fence);
     assert_eq!(look(&rig).await.held.expect("it is held").holder, "holder 3");
@@ -230,7 +230,7 @@ async fn a_result_reaches_all_who_wait_for_it() {
 
     let mut pipeline = Pipeline::open(&rig).await;
     let all = (1..=100).map(|tag| operation(tag, Ask::Await(awaiting(0, 15_000))));
-    // The answer to an operation behind them shows that they are waiting.
+    // The response to a later operation proves that the earlier ones are waiting.
     pipeline.send(all.chain([create(200)]).collect()).await;
     pipeline.answers(1).await;
     assert_eq!(publish(&rig, 9, first.fence, true).await, None);

@@ -1,4 +1,4 @@
-//! The numbers of active logins, as a node counts them beside its work.
+//! Tests the background counting of active logins, and the listing of reuses.
 
 use jeton_wire::pb::admin_v1 as admin;
 use jeton_wire::pb::v1;

@@ -1,5 +1,5 @@
-//! A real server on a real node, with a directory and ports of its own, and callers that behave and
-//! that don't.
+//! Integration tests that send valid and invalid requests to a real server. Each server has its own
+//! data directory and ports.
 
 mod access;
 mod access_control;

@@ -17,15 +17,16 @@ pub const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencod
 pub const REVOKE: &str = "/oauth2/revoke";
 pub const INTROSPECT: &str = "/oauth2/introspect";
 
-/// `base64("web:web-secret-0123456789abcdef")`: may revoke and introspect its own.
+/// `base64("web:web-secret-0123456789abcdef")`: may revoke and introspect its own tokens.
 pub const WEB: &str = "Basic d2ViOndlYi1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
-/// `base64("api:api-secret-0123456789abcdef")`: may introspect any.
+/// `base64("api:api-secret-0123456789abcdef")`: may introspect any token.
 pub const API: &str = "Basic YXBpOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 /// `base64("photos:api-secret-0123456789abcdef")`: a resource server.
 pub const PHOTOS: &str = "Basic cGhvdG9zOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
-/// `base64("ops:ops-secret-0123456789abcdef")`: may revoke any.
+/// `base64("ops:ops-secret-0123456789abcdef")`: may revoke any token.
 pub const OPS: &str = "Basic b3BzOm9wcy1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
-/// `base64("app:web-secret-0123456789abcdef")`: may revoke and introspect its own, and has none.
+/// `base64("app:web-secret-0123456789abcdef")`: may revoke and introspect its own tokens, but has
+/// none.
 pub const APP: &str = "Basic YXBwOndlYi1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 
 pub const CLIENTS: &str = "[
@@ -46,7 +47,7 @@ pub const CLIENTS: &str = "[
      \"89e1fa8725570a68730f193a5e77f446dbc0ce0b4c4789b531d457513ba6321d\" },
 ]";
 
-/// A configuration with these clients.
+/// Adds the test's OAuth clients to a configuration.
 pub fn with_clients(mut config: Config) -> Config {
     let flags = vec![("gateway-clients".to_owned(), CLIENTS.to_owned())];
     let clients = Layers { flags, ..Layers::default() }.load().expect("good clients");
@@ -62,7 +63,7 @@ pub async fn start() -> Rig {
     rig
 }
 
-/// The token's text, as its holder has it.
+/// Formats the holder's token as text.
 fn text(holder: &Holder) -> String {
     let mut secret = [holder.family; 32];
     secret[31] = holder.secret;
@@ -100,7 +101,7 @@ pub fn inactive(answer: &Answer) {
     assert_eq!(status_and_body, (200, "{\"active\":false}"), "{answer:?}");
 }
 
-/// Whether the head still rotates.
+/// Returns whether the family's newest token is still active.
 async fn is_alive(rig: &Rig, head: &Holder) -> bool {
     let seen = rig.tokens().validate(soon(head.validate())).await.expect("an answer").into_inner();
     matches!(seen.outcome, Some(v1::validate_response::Outcome::Active(_)))
@@ -112,7 +113,7 @@ async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
     let first = rig.family(1).await;
     let answer = rig.tokens().rotate(soon(first.rotate(10))).await.expect("an answer");
     let head = first.next(&rotated(answer.into_inner()));
-    // A spent token revokes as the head does, and hints don't matter.
+    // A spent token also revokes its family, and the type hint is ignored.
     let form = format!("token={}&token_type_hint=access_token", text(&first));
     succeeded(&post(&rig, REVOKE, WEB, &form).await);
     let answer = rig.tokens().rotate(soon(head.rotate(11))).await.expect("an answer");
@@ -366,7 +367,7 @@ async fn without_a_quorum_clients_learn_when_to_retry() {
     last.stop().await;
 }
 
-/// A client that the cluster keeps, with these secrets from now on.
+/// Stores an OAuth client with these secrets in the cluster. Returns its new version.
 async fn keep(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, tonic::Status> {
     let keys = secrets.iter().map(|secret| admin::ApiKey {
         sha256: Sha256::digest(secret).to_vec().into(),

@@ -1,4 +1,4 @@
-//! A new cluster denies the access tokens of the lost cluster in whose place it has formed.
+//! Tests that a cluster that replaces a lost one denies the lost cluster's access tokens.
 
 use jeton_client::{
     Access, Claims, Client, Config, Consistency, Error, FamilyId, NewFamily, Position, UnixMs,
@@ -27,7 +27,7 @@ async fn a_token_with_a_position_from_before_the_forming_is_denied() -> Result<(
         (Claims { family: Some(FamilyId([9; 16])), ..old }, false),
         (Claims { issued_at: Some(UnixMs(now_ms - 3_000)), ..old }, true),
         (Claims { issued_at: None, ..old }, true),
-        // It was issued before its server moved to Jeton.
+        // A token issued before its authorization server adopted Jeton.
         (Claims { position: None, ..old }, true),
         // An import gives a family the same id in each cluster.
         (Claims { family: Some(own.family), ..old }, false),

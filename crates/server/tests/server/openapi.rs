@@ -1,4 +1,4 @@
-//! The OpenAPI document: up to date, and true.
+//! Tests that the OpenAPI document is up to date and matches the server.
 
 use serde_json::Value;
 
@@ -67,7 +67,7 @@ async fn every_path_of_the_document_answers() {
                 401 => {
                     ["invalid_client", "UNAUTHENTICATED"].iter().any(|it| answer.body.contains(it))
                 }
-                // Nothing to do, or nobody to do it with, on a node alone.
+                // Some operations can't succeed on a single node, but their path must exist.
                 404 | 409 | 503 => !answer.body.contains("/openapi.json lists all paths"),
                 _ => false,
             };

@@ -1,4 +1,4 @@
-//! Many operations on one stream.
+//! Tests pipelines, which carry many operations on one stream.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl Pipeline {
         self.send.send(v1::PipelineRequest { operations }).await.expect("the stream is open");
     }
 
-    /// Takes answers until `count` have come.
+    /// Reads `count` responses, and returns them by tag.
     pub async fn answers(&mut self, count: usize) -> BTreeMap<u64, Answer> {
         let mut all = BTreeMap::new();
         while all.len() < count {
@@ -46,7 +46,7 @@ impl Pipeline {
         timeout(PATIENCE, self.answers.message()).await.expect("an answer in time")
     }
 
-    /// No more operations.
+    /// Closes the request stream, and returns the response stream.
     pub fn finish(self) -> Streaming<v1::PipelineResponse> {
         self.answers
     }
@@ -71,7 +71,7 @@ fn get(tag: u64, level: Option<v1::consistency::Level>) -> v1::Operation {
     operation(tag, Ask::GetFamily(request))
 }
 
-/// A read that waits until its deadline, since its position never comes.
+/// Builds a read that blocks until its deadline, because it waits for an unreachable position.
 pub fn never(tag: u64, deadline_ms: u64) -> v1::Operation {
     let future = get(tag, Some(v1::consistency::Level::AtLeastPosition(u64::MAX)));
     v1::Operation { deadline_ms, ..future }

@@ -35,7 +35,7 @@ async fn every_service_answers_health_checks_by_its_name() {
     let pool = DescriptorPool::decode(jeton_wire::DESCRIPTORS).expect("descriptors");
     let names: Vec<_> = pool.services().map(|service| service.full_name().to_owned()).collect();
     assert!(names.len() > 10, "{names:?}");
-    // This service learns a moment later that the node serves.
+    // The health service lags slightly behind the node's readiness.
     let until = Instant::now() + PATIENCE;
     loop {
         let whole = health.check(soon(HealthCheckRequest::default())).await.expect("an answer");
@@ -50,7 +50,7 @@ async fn every_service_answers_health_checks_by_its_name() {
         let response = health.check(soon(asked)).await.expect("it is known").into_inner();
         assert_eq!(response.status(), ServingStatus::Serving, "{service}");
     }
-    // A watch reports that a service is unknown, and goes on.
+    // A watch of an unknown service reports that, and stays open.
     let asked = HealthCheckRequest { service: "unknown".to_owned() };
     let mut watch = health.watch(asked).await.expect("it is watched").into_inner();
     let first = watch.message().await.expect("an answer").expect("it lasts");
@@ -61,7 +61,7 @@ async fn every_service_answers_health_checks_by_its_name() {
     rig.stop().await;
 }
 
-/// A node that lost its quorum reports this within a few elections, with the reason.
+/// Waits until a node that lost its quorum reports that it is not ready, and why.
 pub async fn says_not_ready(rig: &Rig) {
     let until = Instant::now() + PATIENCE;
     let answer = loop {

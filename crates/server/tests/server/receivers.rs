@@ -1,5 +1,5 @@
-//! Receivers of events as other companies build them, with what their descriptions say, and callers
-//! that end all logins of a user.
+//! Tests compatibility with third-party event receivers, as their documentation describes them, and
+//! with callers that end all logins of a user.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -35,7 +35,7 @@ const SESSION_REVOKED: &str = "https://schemas.openid.net/secevent/caep/event-ty
 pub const GLOBAL: &str = "/t/acme/oauth2/global-token-revocation";
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
-/// A call with JSON that shows this.
+/// Sends a JSON request with this `Authorization` header.
 pub async fn show(rig: &Rig, proof: &str, method: &str, path: &str, body: &Value) -> Answer {
     let headers = [JSON, ("Authorization", proof)];
     let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -56,11 +56,11 @@ fn is_read_by_sgnl(subject: &Value) -> bool {
     }
 }
 
-/// The same requests as those of `caep.dev/ssfreceiver`, the library of SGNL. Answers and events
-/// are read as it reads them.
+/// Sends the same requests as SGNL's library `caep.dev/ssfreceiver`, and parses responses and
+/// events as that library does.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_library_of_sgnl_reads_any_backlog() {
-    // It takes only maps of maps of texts.
+    // The library accepts only a map of string maps.
     type Read = HashMap<String, BTreeMap<String, String>>;
     let rig = start().await;
     let wanted = json!({
@@ -111,7 +111,7 @@ async fn the_library_of_sgnl_reads_any_backlog() {
     }
     let first = poll(Value::Null).await;
     assert_eq!(first.len(), 100, "there are more");
-    // It can't use the first one now, and goes on.
+    // The receiver acknowledges all events except the first.
     let ack: Vec<_> = first.keys().skip(1).collect();
     let rest = poll(json!(ack)).await;
     assert_eq!((rest.len(), rest.keys().next()), (21, first.keys().next()));
@@ -144,7 +144,7 @@ async fn apple_and_okta_find_what_they_read() {
     assert_eq!(ask(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
     until(&calls, |calls| calls.iter().any(|got| got.claims.to_string().contains("\"so\""))).await;
 
-    // Bob's is refused, and comes again later. Carol's follows at once.
+    // Bob's event is refused and retried later, without delaying Carol's.
     for user in ["bob", "carol", "alice"] {
         let all = json!({ "tenant": "acme", "subject": user });
         done(&rig, "/v1/RevocationService/RevokeWhere", all).await;
@@ -164,7 +164,7 @@ async fn apple_and_okta_find_what_they_read() {
     rig.stop().await;
 }
 
-/// Makes an identity that can show the key.
+/// Creates an identity with these grants, and returns its API key.
 pub async fn known(rig: &Rig, name: &str, number: u64, grants: Vec<admin::Grant>) -> ApiKey {
     let key = ApiKey::random(&SeededEntropy::new(number)).expect("a key");
     let sha256 = key.hash().0.to_vec().into();
@@ -192,7 +192,8 @@ async fn a_receivers_token_or_key_opens_streams_and_nothing_else() {
     let signer = Signer::new("1", Algorithm::ES256);
     let (keys, _beside) = published(&[&signer], None);
     let mut config = config(dir.path());
-    (config.access_control, config.access_token_keys) = (true, keys);
+    config.access_control = true;
+    config.access_token_keys = keys;
     let rig = Rig::start_as(dir, config, Some(operator)).await;
 
     let token = |claims: Value| {
@@ -220,7 +221,7 @@ async fn a_receivers_token_or_key_opens_streams_and_nothing_else() {
         (&manages, "POST", "/v1/RevocationService/CheckAccess", 401, ""),
         (&mail, "POST", "/v1/RevocationService/CheckAccess", 403, "insufficient_scope"),
         (&stranger, "GET", STREAM, 403, "insufficient_scope"),
-        // An owner may read its stream, not change what it gets.
+        // An owner may read its stream, but not reconfigure it.
         (&mail, "POST", STREAM, 403, "insufficient_scope"),
     ] {
         let answer = show(&rig, proof, method, path, &json!({ "tenant": "acme" })).await;
@@ -256,7 +257,7 @@ async fn a_receivers_token_or_key_opens_streams_and_nothing_else() {
     rig.stop().await;
 }
 
-/// A node whose tenant has an issuer, and a client that signs who it is.
+/// Starts a node with an issuer and a `private_key_jwt` client.
 async fn start_with_signer(signer: &Signer) -> (Rig, TempDir) {
     let (keys, beside) = published(&[signer], None);
     let dir = tempfile::tempdir().expect("a directory");
@@ -460,7 +461,7 @@ async fn what_a_receiver_echoes_of_its_token_and_credential_is_not_reported() {
     rig.stop().await;
 }
 
-/// Authenticates by its TLS certificate (RFC 8705 §2.1).
+/// Covers mutual TLS client authentication (RFC 8705 §2.1).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_shows_its_certificate() {
     const DAY: Duration = Duration::from_secs(86_400);
@@ -486,7 +487,8 @@ async fn a_client_shows_its_certificate() {
     config.client_tls_key = node.key;
     config.client_tls_authorities = node.authorities;
     let client = &mut config.gateway_clients[0];
-    (client.secret_sha256, client.certificate) = (None, Some("web.acme.example".to_owned()));
+    client.secret_sha256 = None;
+    client.certificate = Some("web.acme.example".to_owned());
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
 
@@ -498,7 +500,7 @@ async fn a_client_shows_its_certificate() {
         let mut stream = Dial::servers(tls).call(uri).await.expect("a connection").into_inner();
         stream.write_all(&written("POST", REVOKE, &content, form)).await.expect("sent");
         let mut answer = Vec::new();
-        // A server may close without a word of TLS.
+        // The server may close without a TLS `close_notify`.
         let _ = stream.read_to_end(&mut answer).await;
         Answer::parse(&answer)
     };
@@ -510,7 +512,7 @@ async fn a_client_shows_its_certificate() {
     rig.stop().await;
 }
 
-/// Nothing else on this machine trusts it.
+/// The test's CA is not in the system trust store.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receivers_certificate_may_come_from_an_authority_that_a_setting_names() {
     let dir = tempfile::tempdir().expect("one");

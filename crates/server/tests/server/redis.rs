@@ -1,4 +1,4 @@
-//! The Redis protocol on the client port, byte by byte as libraries speak it.
+//! Tests the Redis protocol on the client port at the wire level.
 
 mod channels;
 mod costs;
@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use crate::rig::{PATIENCE, Rig, TENANT, config, soon};
 
-/// A connection whose answers are shown as text: `[a b]` is an array, and `-ERR …` an error.
+/// A Redis connection that renders replies as text: `[a b]` is an array, and `-ERR …` an error.
 pub struct Redis(BufReader<TcpStream>);
 
-/// A command as clients send it.
+/// Encodes a command as a RESP array.
 fn command(words: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -31,7 +31,7 @@ impl Redis {
         Self(BufReader::new(TcpStream::connect(rig.addr).await.expect("a connection")))
     }
 
-    /// A connection for the keys of [`TENANT`].
+    /// Connects and authenticates as [`TENANT`].
     async fn log_in(rig: &Rig) -> Self {
         let mut redis = Self::connect(rig).await;
         assert_eq!(redis.ask(&["AUTH", TENANT, "any"]).await, "OK");
@@ -49,7 +49,7 @@ impl Redis {
     }
 
     async fn answer(&mut self) -> String {
-        // How many parts are still to come, for each array that has begun.
+        // `remaining` counts the unread elements of each open array.
         let mut shown = String::new();
         let mut left = vec![1_usize];
         loop {
@@ -89,7 +89,7 @@ impl Redis {
         self.answer().await
     }
 
-    /// Sends commands one by one. Each line is a command and how its answer begins.
+    /// Sends each command and asserts its reply. An expected error matches by prefix.
     async fn talk(&mut self, lines: &[(&str, &str)]) {
         for (line, expected) in lines {
             let words: Vec<&str> = line.split(' ').collect();
@@ -222,7 +222,7 @@ async fn a_watched_key_that_was_absent_or_ends_stops_the_transaction() {
     other.talk(&[("SET code a", "OK")]).await;
     one.talk(&failing).await;
 
-    // It is absent again at the end, but the client has read it.
+    // The key is absent again at `EXEC`, but the client has read it in between.
     for read in [&["GET", "code"][..], &["EVAL", "return redis.call('GET', KEYS[1])", "1", "code"]]
     {
         other.talk(&[("DEL code", "1")]).await;
@@ -235,7 +235,7 @@ async fn a_watched_key_that_was_absent_or_ends_stops_the_transaction() {
         other.talk(&[("SET code c", "OK")]).await;
     }
 
-    // Clients may send the transaction without waiting for this answer.
+    // Clients may send the transaction without waiting for the reply to `WATCH`.
     let refused = one.ask(&["WATCH", "code", &"k".repeat(20_000)]).await;
     assert!(refused.starts_with('-'), "{refused}");
     one.talk(&failing).await;
@@ -248,7 +248,7 @@ async fn a_watched_key_that_was_absent_or_ends_stops_the_transaction() {
     rig.stop().await;
 }
 
-/// Counts in a window, as rate limiters do.
+/// A fixed-window rate limiter.
 const COUNT: &str = "local hits = redis.call('INCR', KEYS[1]) \
                      if hits == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end \
                      return {hits, redis.call('PTTL', KEYS[1]) > 0}";
@@ -300,7 +300,7 @@ async fn scripts_run_whole_and_many_on_one_key_at_once() {
     rig.stop().await;
 }
 
-/// A sliding window that names each request by its time, as many libraries do.
+/// A sliding-window rate limiter that uses `TIME` as the request id, as many libraries do.
 const LIMIT: &str = "local t = redis.call('TIME') \
                      if redis.call('ZCARD', KEYS[1]) >= 10 then return 0 end \
                      redis.call('ZADD', KEYS[1], t[1], t[1] .. '.' .. t[2]) return 1";
@@ -321,7 +321,7 @@ async fn a_limiter_that_names_requests_by_their_time_counts_each() {
     rig.stop().await;
 }
 
-/// Takes a lock by a command that writes, whether it is free or not.
+/// Acquires a lock with a write command, which runs even if the lock is taken.
 const LOCK: &str = "if redis.call('MSETNX', KEYS[1], ARGV[1]) == 0 then return false end \
                     redis.call('PEXPIRE', KEYS[1], 60000) return redis.status_reply('OK')";
 

@@ -1,4 +1,4 @@
-//! What no descriptor knows of an operation: one table of a service's TOML file.
+//! Parses and validates an operation's documentation: one table in its service's TOML file.
 //!
 //! To add an operation, add a table with its name to the file of its service; to add a service, add
 //! its file to `FILES`.
@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::{FOLDER, Operation, first};
 
-/// Services, and their files.
+/// The name and the TOML source of each service.
 const FILES: &[(&str, &str)] = &[
     ("AccessService", include_str!("AccessService.toml")),
     ("AuditService", include_str!("AuditService.toml")),
@@ -30,59 +30,59 @@ const FILES: &[(&str, &str)] = &[
     ("WatchService", include_str!("WatchService.toml")),
 ];
 
-/// A reply: what it is, when it comes, what changes, and what transcripts show of it if its name
-/// does not say so: see `shown.rs`.
+/// A documented reply: name, condition, effect, and its labels in transcripts if they differ from
+/// the name. See `coverage.rs`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Replied(pub String, pub String, pub String, #[serde(default)] pub String);
 
-/// A failure that is particular to an operation: its reason, and when it comes.
+/// An operation-specific failure: reason and condition.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Failed(pub String, pub String);
 
-/// What the reference says of one operation, beside its descriptor.
+/// The documentation of an operation that supplements its descriptor.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Which replies come before its own: a name of `first.rs`.
+    /// The group in `first.rs` whose replies take precedence over the operation's own.
     pub first: String,
-    /// Of a stream that is served over HTTP as well: how, with a link.
+    /// How to call a streaming operation over HTTP, with a link. Empty if that isn't supported.
     #[serde(default)]
     pub http: String,
-    /// Command line; empty: none.
+    /// The equivalent CLI command, or empty.
     #[serde(default)]
     pub cli: String,
-    /// Function of the Rust client; empty: none.
+    /// The equivalent function of the Rust client, or empty.
     #[serde(default)]
     pub rust: String,
-    /// Page that explains it, seen from `docs/reference`.
+    /// The page that explains the operation, relative to `docs/reference`.
     pub guide: String,
-    /// Transcripts of the contract that show it, without `.txt`.
+    /// The contract transcripts that cover the operation, without `.txt`.
     #[serde(default)]
     pub transcripts: Vec<String>,
-    /// Its own replies, in order of precedence.
+    /// Operation-specific replies, in order of precedence.
     pub replies: Vec<Replied>,
-    /// Failures that are particular to it.
+    /// Operation-specific failures.
     #[serde(default)]
     pub failures: Vec<Failed>,
-    /// What else must be known, a paragraph each.
+    /// Additional notes, one paragraph each.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// Operations whose examples come before this one's.
+    /// Operations whose examples must run first.
     #[serde(default)]
     pub after: Vec<String>,
-    /// The example: a request in JSON. `<mac of TokenService.Rotate>` stands for a member of the
-    /// last answer to that operation.
+    /// The example request in JSON. A placeholder such as `<mac of TokenService.Rotate>` refers to
+    /// a field of that operation's latest response.
     #[serde(default)]
     pub request: String,
-    /// Members of the answer that differ each time, beside those that always do.
+    /// Response fields that vary between runs, in addition to the common ones.
     #[serde(default)]
     pub differ: Vec<String>,
-    /// Of a stream, instead of a request: what is said, in words.
+    /// A description of an example exchange. Streaming operations use it instead of `request`.
     #[serde(default)]
     pub session: String,
 }
 
-/// All entries, by the operations' names.
+/// Parses all entries, keyed by operation name.
 pub(super) fn all() -> BTreeMap<String, Entry> {
     let mut all = BTreeMap::new();
     for (service, text) in FILES {
@@ -93,7 +93,7 @@ pub(super) fn all() -> BTreeMap<String, Entry> {
     all
 }
 
-/// What is missing or wrong in an entry.
+/// Returns the validation errors of an operation's entry.
 pub(super) fn faults(operation: &Operation) -> Vec<String> {
     let name = &operation.name;
     let (service, method) = name.split_once('.').unwrap_or((name, ""));
@@ -118,7 +118,7 @@ pub(super) fn faults(operation: &Operation) -> Vec<String> {
     }
     if first::rows(&entry.first).is_none() {
         faults.push(format!(
-            "[{method}] of {file}: first = {:?} is no name of {FOLDER}/first.rs",
+            "[{method}] of {file}: first = {:?} is not a group in {FOLDER}/first.rs",
             entry.first
         ));
     }

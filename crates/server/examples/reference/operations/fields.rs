@@ -1,4 +1,4 @@
-//! Fields of messages as tables: names as in the .proto files, meanings from their comments.
+//! Renders message fields as Markdown tables, with the names and comments of the .proto files.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use jeton_server::Comments;
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
 
-/// What every answer may hold, explained on a page of its own.
+/// The refusal message, which any response may contain. It has its own page.
 const REFUSAL: &str = "jeton.v1.Refusal";
 
 /// Messages and enumerations that a page must explain below its tables.
@@ -17,8 +17,8 @@ pub(super) struct Types {
 }
 
 impl Types {
-    /// A field's type, with a link to where it is explained. `operations` are the names of those
-    /// messages that have a page of their own, with it.
+    /// Renders a type as a link to its documentation. `operations` maps request and response
+    /// messages to their pages.
     fn link(&mut self, kind: &Kind, operations: &[(String, String)]) -> String {
         let (full, short) = match kind {
             Kind::Message(message) => (message.full_name().to_owned(), message.name().to_owned()),
@@ -46,7 +46,7 @@ fn cell(text: &str) -> String {
     text.replace('|', "\\|")
 }
 
-/// The fields of a message: those of messages within it are shown one level deep.
+/// Renders a message's fields. With `expand_nested`, includes one level of nested fields.
 pub(super) fn table(
     message: &MessageDescriptor,
     types: &mut Types,
@@ -73,7 +73,7 @@ fn rows(
     for field in message.fields() {
         let inner = inner(&field, operations).filter(|_| deep);
         let shown = match &inner {
-            // Shown right below: it needs no other place.
+            // The nested fields follow directly, so the type needs no link.
             Some(inner) => format!("`{}`", inner.name()),
             None => kind(&field, types, operations),
         };
@@ -91,7 +91,7 @@ fn rows(
     }
 }
 
-/// The message that is shown together with the field that holds it.
+/// Returns the field's message type if it should be expanded inline.
 fn inner(field: &FieldDescriptor, operations: &[(String, String)]) -> Option<MessageDescriptor> {
     let Kind::Message(message) = field.kind() else { return None };
     let elsewhere = message.full_name() == REFUSAL
@@ -100,7 +100,9 @@ fn inner(field: &FieldDescriptor, operations: &[(String, String)]) -> Option<Mes
 }
 
 fn kind(field: &FieldDescriptor, types: &mut Types, operations: &[(String, String)]) -> String {
-    if let (true, Kind::Message(entry)) = (field.is_map(), field.kind()) {
+    if field.is_map()
+        && let Kind::Message(entry) = field.kind()
+    {
         let key = types.link(&entry.map_entry_key_field().kind(), operations);
         let value = types.link(&entry.map_entry_value_field().kind(), operations);
         return format!("map of {key} to {value}");
@@ -114,7 +116,7 @@ fn kind(field: &FieldDescriptor, types: &mut Types, operations: &[(String, Strin
     if optional && alone { format!("{one}, optional") } else { one }
 }
 
-/// All that was linked to, and what that links to in turn.
+/// Renders all types that the page references, directly or transitively.
 pub(super) fn explained(types: &mut Types, operations: &[(String, String)]) -> String {
     let mut out = String::new();
     while !types.waiting.is_empty() {
@@ -133,7 +135,7 @@ pub(super) fn explained(types: &mut Types, operations: &[(String, String)]) -> S
     out
 }
 
-/// The values of an enumeration.
+/// Renders the values of an enum as a table.
 pub(super) fn enumeration(kind: &EnumDescriptor) -> String {
     let comments = Comments::of(&kind.parent_file());
     let words = comments.at(kind.path());

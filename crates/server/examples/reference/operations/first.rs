@@ -1,7 +1,7 @@
-//! Replies that come before an operation's own, since all operations of a sort share them: the same
-//! order as in `jeton_wire::decode`, `dispatcher.rs` and the core's `machine.rs`.
+//! Replies that a group of operations shares, and that take precedence over an operation's own. The
+//! order matches `jeton_wire::decode`, `dispatcher.rs` and the core's `machine.rs`.
 
-/// Reply, when, what changes, and what transcripts show of it: see `shown.rs`.
+/// A reply's name, condition, effect and transcript labels. See `coverage.rs`.
 type Row = (&'static str, &'static str, &'static str, &'static str);
 
 const FIELD: Row = (
@@ -78,32 +78,32 @@ const OPERATOR_NAME: Row = (
 const OPERATOR_AGAIN: Row =
     ("the first answer again", "a retry within 20 minutes, with current data", "nothing", "again");
 
-/// The rows of a sort; `None` if there is none of that name.
+/// Returns the shared replies of a group, or `None` for an unknown group.
 pub(super) fn rows(sort: &str) -> Option<&'static [Row]> {
     Some(match sort {
-        // What answers in an order of its own.
+        // An operation that defines its entire reply order.
         "nothing" => &[],
         "field" => &[FIELD],
-        // A mutation that is remembered by its name.
+        // A mutation that is deduplicated by request id.
         "named" => &[FIELD, STALE, TENANT, NAME, AGAIN],
-        // One that makes or changes something that can die.
+        // A deduplicated mutation whose result can be revoked later.
         "named_alive" => &[FIELD, STALE, TENANT, NAME, AGAIN_IF_ALIVE],
-        // One that is judged anew each time.
+        // A mutation that is evaluated again on each retry.
         "anew" => &[FIELD, STALE, TENANT],
-        // One that presents a token, and is remembered by its family's row.
+        // A mutation that presents a token, and is deduplicated through the family's row.
         "token" => &[FIELD, FORGED_TENANT, FORGED, STALE, TENANT],
-        // Its tokens are checked one by one, and a success reported all of them as active.
+        // A transaction checks each token, and its success reports all of them as active.
         "transact" => &[FIELD, FORGED_PART, STALE, TENANT, NAME, AGAIN_IF_ALIVE],
         // RFC 7009: a forged token is success.
         "revoke_token" => &[FIELD, FORGED_TENANT, FORGED_UNKNOWN, STALE, TENANT, NAME, AGAIN],
         "read" => &[FIELD, FRESH, TENANT],
         "read_token" => &[FIELD, FRESH, TENANT, FORGED],
-        // A change by an operator: refusals are failures there.
+        // Admin mutations report refusals as failures.
         "operator" => &[FIELD, OPERATOR_STALE, OPERATOR_TENANT, OPERATOR_NAME, OPERATOR_AGAIN],
         "operator_first" => &[FIELD, OPERATOR_STALE, OPERATOR_NAME, OPERATOR_AGAIN],
         // Without a tenant.
         "operator_page" => &[FIELD, FRESH],
-        // The deadline stands in for a consistency there.
+        // Admin reads take a deadline instead of a consistency level.
         "operator_read" => &[FIELD, FRESH, OPERATOR_TENANT],
         _ => return None,
     })

@@ -1,4 +1,4 @@
-//! A page, from all that is known of an operation.
+//! Renders the Markdown pages of the API reference.
 
 use std::fmt::Write as _;
 
@@ -8,10 +8,10 @@ use serde_json::Value;
 use super::fields::{self, Types};
 use super::{Entry, Operation, first};
 
-/// What opens every page.
+/// The first line of every generated page.
 const MADE: &str = "<!-- Made by `cargo run --example reference -- operations`. Don't edit. -->";
 
-/// Messages that are an operation's input or output, and its page.
+/// Maps each request and response message to its operation's page.
 fn linked(operations: &[Operation]) -> Vec<(String, String)> {
     let ends = operations.iter().flat_map(|it| {
         [it.method.input(), it.method.output()].map(|m| (m.full_name().to_owned(), it.name.clone()))
@@ -19,7 +19,7 @@ fn linked(operations: &[Operation]) -> Vec<(String, String)> {
     ends.collect()
 }
 
-/// The page of an operation.
+/// Renders the page of an operation.
 pub(super) fn of(operation: &Operation, answer: Option<&str>, all: &[Operation]) -> String {
     let method = &operation.method;
     let name = &operation.name;
@@ -44,7 +44,7 @@ pub(super) fn of(operation: &Operation, answer: Option<&str>, all: &[Operation])
     out
 }
 
-/// How it is called, and where it is explained.
+/// Writes the table of ways to call the operation, with links to its guide and transcripts.
 fn ways(operation: &Operation, out: &mut String) {
     let service = operation.method.parent_service();
     let _ = writeln!(out, "| | |\n|---|---|");
@@ -121,7 +121,7 @@ fn example(operation: &Operation, entry: &Entry, answer: Option<&str>, out: &mut
     let _ = writeln!(out, "\n`<…>` differs each time.");
 }
 
-/// The page that leads to all others.
+/// Renders the index page.
 pub(super) fn index(operations: &[Operation]) -> String {
     let mut out = format!(
         "{MADE}\n# Operations\n\nA page for each operation of the API: inputs with their limits, \
@@ -151,7 +151,7 @@ pub(super) fn index(operations: &[Operation]) -> String {
     out
 }
 
-/// The page of what every answer may hold.
+/// Renders the page on refusals, which any response may contain.
 pub(super) fn refusal(operations: &[Operation]) -> String {
     let mut out = format!("{MADE}\n# Refusals\n\n");
     let linked = linked(operations);

@@ -1,17 +1,17 @@
-//! Which replies of the pages the transcripts of the core must show, and whether they do.
+//! Checks that the core's transcripts cover the replies that the reference documents.
 //!
-//! `crates/core/tests/shown.txt` lists what they show: an operation, a reply, and in which of them;
-//! `order.txt` beside it which answer comes first where several might.
-//! A reply of a page is called there as its fourth word says, or else by the names in capitals
-//! that it bears itself. More than one name: all of them are shown. `?NAME`: it may be shown, but
-//! need not, since a node refuses it before the state machine does. `node`: it comes from the
-//! node, and a state machine never says it.
+//! `crates/core/tests/shown.txt` lists each operation and reply with the transcripts that cover it.
+//! `order.txt` lists which reply takes precedence when several apply.
+//!
+//! A documented reply is matched by the labels in its fourth element, or else by the uppercase
+//! names in its text. Every label must be covered. `?NAME` is optional, since the node refuses the
+//! request before the state machine does. `node` marks a reply that only the node returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FOLDER, Operation, first, operations};
 
-/// What only the machine's own upkeep does, and the Redis protocol. It has no pages.
+/// Internal maintenance commands and the Redis protocol, which have no reference pages.
 const UPKEEP: &[&str] = &[
     "DigestAt",
     "ExpireLeases",
@@ -24,10 +24,10 @@ const UPKEEP: &[&str] = &[
     "SweepRevocation",
 ];
 
-/// What the transcripts show of one operation: replies, each with their titles.
+/// Maps each reply of an operation to the titles of the transcripts that cover it.
 type Shown<'a> = BTreeMap<&'a str, &'a str>;
 
-/// Where pages and transcripts differ, by what `shown.txt` holds.
+/// Returns the mismatches between the pages and the contents of `shown.txt`.
 #[must_use]
 pub fn differences(shown: &str) -> Vec<String> {
     let mut by_operation: BTreeMap<&str, Shown<'_>> = BTreeMap::new();
@@ -74,7 +74,7 @@ fn compare(operation: &Operation, shown: &Shown<'_>, faults: &mut Vec<String>) {
     }
 }
 
-/// Where the order of a page's replies is another than that of the answers in `order.txt`.
+/// Returns the mismatches between the documented reply order and `order.txt`.
 #[must_use]
 pub fn misplaced(order: &str) -> Vec<String> {
     let mut faults = Vec::new();
@@ -91,7 +91,7 @@ pub fn misplaced(order: &str) -> Vec<String> {
         let mut at = 0;
         for label in answers.split(", ") {
             let holds = |row: &Row<'_>| row.names.contains(&label);
-            // What only the node's own look at the fields may say as well is not looked for.
+            // Skip optional labels, which the node's field validation may also return.
             let Some(last) = rows.iter().rposition(holds) else { continue };
             match rows[at..].iter().position(holds) {
                 Some(further) => at += further,
@@ -113,10 +113,10 @@ pub fn misplaced(order: &str) -> Vec<String> {
     faults
 }
 
-/// What comes from the node, and never from a state machine.
+/// Labels a reply that comes from the node, never from the state machine.
 const NODE: &str = "node";
 
-/// A reply of a page, and what transcripts call it.
+/// A documented reply and its labels in transcripts.
 struct Row<'a> {
     reply: &'a str,
     names: Vec<&'a str>,
@@ -134,7 +134,7 @@ fn rows(operation: &Operation) -> Vec<Row<'_>> {
     rows.collect()
 }
 
-/// Whether a word is in capitals, as refusals are.
+/// Returns whether a word is uppercase, like a refusal code.
 fn is_name(word: &&str) -> bool {
     word.chars().all(|c| c.is_ascii_uppercase() || c == '_')
 }

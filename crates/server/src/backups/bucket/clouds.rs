@@ -1,4 +1,4 @@
-//! Opens a bucket with the settings and the usual variables of its cloud.
+//! Opens a bucket using the settings and the cloud provider's standard environment variables.
 //!
 //! Without credentials, `object_store` would ask the cloud's metadata service. That may only happen
 //! with `backup_machine_role`: otherwise a missing variable is an error at the start.
@@ -23,7 +23,7 @@ use crate::backups::BackupSettings;
 pub(super) const NO_BUCKET: &str =
     "names no bucket: write s3://bucket/folder, gs://bucket/folder or az://container/folder";
 
-/// Sets of variables, each of which is enough to sign in.
+/// Alternative sets of environment variables, each sufficient to authenticate.
 type Credentials = &'static [&'static [&'static str]];
 
 const AMAZON: Credentials = &[
@@ -48,16 +48,16 @@ const ALIASES: [(&str, &str); 4] = [
     ("IDENTITY_ENDPOINT", "AZURE_IDENTITY_ENDPOINT"),
 ];
 
-/// What backups need of a cloud.
+/// The object store operations that backups need.
 pub(super) trait Store: ObjectStore + PaginatedListStore {}
 
 impl<T: ObjectStore + PaginatedListStore> Store for T {}
 
-/// A setting, and what is wrong with it.
+/// The name of an invalid setting, and the error message.
 type Fault = (&'static str, String);
 
-/// The variables of the process. Their values are trimmed, since a secret that was made from a
-/// file often ends with a line break.
+/// The process's environment variables. Values are trimmed, since a secret created from a file
+/// often ends with a newline.
 pub(super) struct Environment(BTreeMap<String, String>);
 
 impl Environment {
@@ -124,7 +124,7 @@ impl Environment {
             return Err(("backup_s3_region", format!("is {region:?}: write it like eu-central-1")));
         }
         let mut amazon = self.apply("AWS_", AmazonS3Builder::with_config);
-        // Google's storage and some others lack the request that deletes many objects.
+        // Google Cloud Storage and some others don't support bulk deletes.
         amazon = amazon.with_bucket_name(bucket).with_region(region).with_disable_bulk_delete(true);
         let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
         let endpoint = self.first_of(&settings.s3_endpoint, &variables);
@@ -165,7 +165,7 @@ impl Environment {
         Err(("backup_to", problem))
     }
 
-    /// Gives a new builder all variables with this prefix that it knows.
+    /// Creates a builder, and configures it from the supported variables that start with `prefix`.
     fn apply<B: Default, K: FromStr>(&self, prefix: &str, set: fn(B, K, String) -> B) -> B {
         let own = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
         let known =
@@ -187,7 +187,7 @@ impl Environment {
     }
 }
 
-/// Whether a credential can stand in a header.
+/// Returns whether a credential is non-empty visible ASCII, and so is valid in an HTTP header.
 pub(super) fn is_one_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
@@ -201,7 +201,7 @@ fn is_endpoint(url: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// No client here sends a request.
+    /// This test sends no requests.
     #[test]
     fn missing_credentials_and_wrong_settings_are_named() {
         let key = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret";

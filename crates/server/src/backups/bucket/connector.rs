@@ -1,5 +1,5 @@
-//! Lets `object_store` send its requests through the node's [`Transport`]. This limits their time
-//! and the size of their responses, and keeps secrets out of their errors.
+//! Sends the requests of `object_store` through the node's [`Transport`]. Enforces timeouts and
+//! response size limits, and redacts secrets from errors.
 
 use std::io;
 use std::time::Duration;
@@ -19,14 +19,15 @@ use super::{ANSWERED_WITHIN, BYTES_PER_SECOND_MIN};
 
 /// The largest response that is not a backup, such as a page of a listing.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// Begins the errors that are worded here.
+/// The prefix of this module's error messages.
 const THE_SERVER: &str = "the server at ";
 
 /// Sends the requests for objects and for credentials.
 #[derive(Debug, Clone)]
 pub(super) struct Connector(pub(super) Transport);
 
-/// The part of the library's error that was worded here, if any. The rest repeats the whole URL.
+/// Extracts this module's message, if any, from an `object_store` error. The wrapper repeats the
+/// whole URL.
 pub(super) fn own_words(error: &str) -> &str {
     &error[error.find(THE_SERVER).unwrap_or(0)..]
 }
@@ -55,7 +56,7 @@ fn interrupted(error: Box<dyn std::error::Error + Send + Sync>) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Interrupted, error)
 }
 
-/// The code and the message of an error in XML, as the clouds send it. Other text stays whole.
+/// Extracts the code and message from a cloud's XML error. Returns other text unchanged.
 fn reason(text: &str) -> String {
     let element = |tag| text.split_once(tag)?.1.split('<').next();
     let found: Vec<_> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
@@ -79,7 +80,8 @@ impl HttpService for Connector {
             Ok(Err(error)) => format!("{server} gives no answer: {error}"),
             Err(_) => format!("{server} gives no answer within {} s", time.as_secs()),
         };
-        // This kind is repeated. That is safe, since a name never gets another content.
+        // `object_store` retries this error kind. Retries are safe, since a name is never reused
+        // for other content.
         Err(HttpError::new(HttpErrorKind::Request, io::Error::other(why)))
     }
 }

@@ -1,4 +1,4 @@
-//! Amazon's file of credentials. It is read for each request, since an agent may renew it.
+//! The AWS shared credentials file. It is read for each request, since an agent may renew it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,7 @@ use object_store::aws::AwsCredential;
 
 use crate::backups::steps::THREADS;
 
-/// One profile in such a file.
+/// Provides the credentials of one profile in an AWS credentials file.
 #[derive(Debug)]
 pub(super) struct CredentialsFile {
     pub(super) path: PathBuf,

@@ -1,5 +1,5 @@
-//! Requests on a connection that has no place yet, because its caller has not identified itself or
-//! all places are taken. Requests on other connections never come here.
+//! Handles requests on connections that are on probation, because the caller has not authenticated
+//! or the connection limit is reached.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -21,18 +21,20 @@ use tonic::codegen::http::{Request, Response, Version};
 use super::Gate;
 use crate::port;
 
-/// How long a call waits for another connection to close, unless its deadline comes first. So its
-/// caller learns within a second that it should use another node.
+/// Timeout for waiting for a free connection slot, capped by the call's deadline. It is short, so
+/// that the caller can fail over to another node within a second.
 const CONNECTION_WAIT: Duration = Duration::from_millis(400);
-/// The memory that an open stream of HTTP/2 counts for. A few bytes open one, with large headers.
+/// Memory charged for each open HTTP/2 stream. A few bytes on the wire can open a stream with large
+/// headers.
 const STREAM_BYTES: usize = 16 * 1024;
-/// From this age on, an answer by HTTP/1 ends its connection. So a prober that keeps its connection
-/// opens another one, and doesn't send a request just when the probation ends.
+/// Connection age after which an HTTP/1 response carries `Connection: close`. A health checker then
+/// reconnects, instead of racing with the end of the probation.
 const LAST_ANSWER_AFTER: Duration = Duration::from_secs(30);
-/// The same after so many bytes, all of which count as memory of the connection.
+/// Received bytes after which an HTTP/1 response closes the connection. All received bytes are
+/// charged to the connection's memory.
 const LAST_ANSWER_AFTER_BYTES: usize = 16 * 1024;
 
-/// Answers a request on a connection on probation.
+/// Handles a request on a connection that is on probation.
 pub(super) async fn answer(
     gate: Gate,
     slot: Arc<ConnectionSlot>,
@@ -56,7 +58,7 @@ pub(super) async fn answer(
     } else {
         port::refuse(&request, failures::no_connection_left())
     };
-    // A stream is accepted before its request has ended. gRPC refuses with a header.
+    // A streaming call is accepted before its request ends. A gRPC refusal is in the headers.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);
     if is_open_to_all && response.status().is_success() && !is_refused {
         slot.remote.identify();
@@ -76,7 +78,7 @@ pub(super) async fn answer(
     Ok(response)
 }
 
-/// Counts a stream as memory of its connection until this is dropped.
+/// A guard that charges a stream's memory to its connection until dropped.
 struct OpenStream(Arc<Probation>);
 
 impl OpenStream {
@@ -92,7 +94,7 @@ impl Drop for OpenStream {
     }
 }
 
-/// A body that keeps a function, and calls it when the last byte has been read.
+/// A body that runs a callback after its last byte has been read.
 struct ObservedBody {
     body: Body,
     at_end: Box<dyn Fn() + Send>,
