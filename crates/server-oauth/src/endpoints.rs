@@ -6,7 +6,7 @@
 //!       ─▶ dispatcher, as any other operation ─▶ 200, or an error as in RFC 6749 §5.2
 //! ```
 //!
-//! These requests contain whole tokens. A token is never logged and never part of an answer, and
+//! These requests contain whole tokens. A token is never logged and never part of a response, and
 //! its memory is erased when the request ends. Buffers of the HTTP library are not erased.
 
 pub mod admin;
@@ -65,7 +65,7 @@ const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 /// Largest form, in bytes.
 pub(crate) const FORM_BYTES_MAX: usize = 16 * 1024;
 
-/// The answer to browsers that ask whether a page may call.
+/// The response to CORS preflight requests.
 const PREFLIGHT: (StatusCode, [(&str, &str); 4]) = (
     StatusCode::NO_CONTENT,
     [
@@ -82,22 +82,22 @@ pub struct Endpoints {
     pub clients: Clients,
     /// Keys that verify signed access tokens.
     pub token_keys: TokenVerifier,
-    /// The identity providers whose names of users are the subjects of tenants.
+    /// The identity providers whose user ids serve as each tenant's subjects.
     pub subject_issuers: Vec<SubjectIssuer>,
 }
 
-/// A request whose client has yet to prove who it is.
+/// A request whose client is not yet authenticated.
 #[derive(Clone, Copy)]
 struct Unproved<'a> {
     endpoints: &'a Endpoints,
-    /// The tenant in its path.
+    /// The tenant in the request path.
     tenant: Option<&'a str>,
     request: &'a Parts,
     revokes: bool,
     deadline: Instant,
 }
 
-/// The client that sent a request, or why it is not believed.
+/// The authenticated client, or the reason for refusing it.
 type Authenticated = Result<Arc<GatewayClient>, OAuthError>;
 
 /// A request whose client is authenticated and admitted.
@@ -108,18 +108,18 @@ struct ClientRequest {
     client: Arc<GatewayClient>,
     tenant: TenantId,
     form: Form,
-    /// It wants a signed answer (RFC 9701).
+    /// Whether the client requests a signed response (RFC 9701).
     wants_signed: bool,
     deadline: Instant,
 }
 
-/// The paths of the endpoints.
+/// Returns the router for the OAuth endpoints.
 pub fn routes(endpoints: Endpoints) -> Router {
     let endpoint = |revokes| {
         let answer =
             move |State(endpoints), tenant, request| answer(endpoints, tenant, request, revokes);
-        // Apps in browsers give back their own tokens. Each caller presents a token or a secret, so
-        // other pages can do nothing in a user's name.
+        // Browser apps revoke their own tokens. Each caller presents a token or a secret, so other
+        // origins can't act in a user's name.
         post(answer).options(async || PREFLIGHT)
     };
     Router::new()
@@ -151,7 +151,7 @@ async fn answer(
     answer
 }
 
-/// Everything before the request itself: reads the form, and authenticates the client.
+/// Reads the form, then authenticates and admits the client.
 async fn ask(
     endpoints: Arc<Endpoints>,
     tenant: Option<&str>,
@@ -180,7 +180,7 @@ async fn ask(
     } else {
         Action::method("/oauth2/introspect").for_clients_with(ClientRight::Introspect)
     };
-    // Its operations are admitted one by one, and count then.
+    // The request's operations are admitted and counted individually later.
     let admission = &endpoints.dispatcher.services().admission;
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
     let node = &endpoints.dispatcher.services().node;
@@ -190,8 +190,8 @@ async fn ask(
     Ok(ClientRequest { endpoints, caller, client, tenant, form, wants_signed, deadline })
 }
 
-/// The client that sent a request. This node may lag: an unknown client is refused only after it
-/// has caught up.
+/// Authenticates the client of a request. This node may lag, so it catches up before it refuses an
+/// unknown client.
 async fn authenticate(sent: Unproved<'_>, form: &Form) -> Authenticated {
     let Unproved { endpoints, tenant, request, deadline, .. } = sent;
     if let Some(signed) = form.get("client_assertion") {
@@ -220,7 +220,8 @@ async fn authenticate(sent: Unproved<'_>, form: &Form) -> Authenticated {
     let find = || endpoints.clients.authenticate(tenant, &request.headers, form, names, kept);
     match find() {
         Err(error) if error.is_wrong_client() => {
-            // Not the caller's deadline: a short one would end the check without a trace.
+            // Extend the caller's deadline: a short one would abort the check without an audit
+            // record.
             if let Err(failure) = catch_up(node, deadline.max(Instant::now() + CATCH_UP)).await {
                 refuse_wrong_client(sent).await;
                 return Err(failure.into());
@@ -231,7 +232,8 @@ async fn authenticate(sent: Unproved<'_>, form: &Form) -> Authenticated {
     }
 }
 
-/// Passes on the result of an authentication, once its consequences for the caller have followed.
+/// Audits and delays a failed authentication, or marks a non-public client's connection as
+/// identified. Returns the result unchanged.
 async fn check_authentication(sent: Unproved<'_>, authenticated: Authenticated) -> Authenticated {
     match &authenticated {
         Err(error) if error.is_wrong_client() => refuse_wrong_client(sent).await,
@@ -244,7 +246,7 @@ async fn check_authentication(sent: Unproved<'_>, authenticated: Authenticated) 
     authenticated
 }
 
-/// Writes a failed authentication to the audit log, and delays its answer.
+/// Writes a failed authentication to the audit log, and delays its response.
 async fn refuse_wrong_client(sent: Unproved<'_>) {
     let Unproved { endpoints, tenant, request, .. } = sent;
     let words = "unknown client id, or wrong secret";
@@ -257,7 +259,7 @@ async fn refuse_wrong_client(sent: Unproved<'_>) {
     access.slow_down(&caller).await;
 }
 
-/// The sender of a request, as the client that it has proved to be.
+/// Returns the request's caller with the rights of the authenticated client.
 fn client_caller(client: &GatewayClient, request: &Parts, revokes: bool) -> Arc<Caller> {
     let rights = [
         (client.revoke != Reach::None).then_some(ClientRight::Revoke),
@@ -270,8 +272,8 @@ fn client_caller(client: &GatewayClient, request: &Parts, revokes: bool) -> Arc<
 }
 
 impl ClientRequest {
-    /// The token in the form: native, or opaque if it has another format. Only its digest is passed
-    /// on. `None` if it can't be a token of this tenant.
+    /// Parses the form's token as a native or opaque token, keeping only its digest. Returns `None`
+    /// if it can't be a token of this tenant.
     fn token(&self) -> Result<Option<v1::PresentedToken>, OAuthError> {
         let text = self.form.get("token").ok_or_else(|| OAuthError::missing("token"))?;
         if !text.starts_with(PREFIX) {
@@ -291,7 +293,7 @@ impl ClientRequest {
         self.form.get("token").is_some_and(check::is_pasted)
     }
 
-    /// The token, if it has the form of a JWT: three parts, the first of which is a JSON object.
+    /// Returns the token if it looks like a JWT: three parts, of which the first is a JSON object.
     fn signed(&self) -> Option<&str> {
         let text = self.form.get("token")?;
         let mut parts = text.split('.');
@@ -300,12 +302,12 @@ impl ClientRequest {
         (parts.count() == 2 && header.is_ok_and(|header| header.is_object())).then_some(text)
     }
 
-    /// Executes an operation for the client, in the remaining time of the caller.
+    /// Executes an operation for the client within the request's deadline.
     async fn ask<Q: Asks>(&self, message: Q) -> Result<Q::Response, Failure> {
         unary::ask(&self.endpoints.dispatcher, &self.caller, self.deadline, message).await
     }
 
-    /// Logs that the client wanted to revoke another one's token, and returns the error for that.
+    /// Audits an attempt to revoke another client's token, and returns the error.
     fn refuse_foreign_token(&self) -> OAuthError {
         let words = "the token was issued to another client";
         let failure = Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, words);

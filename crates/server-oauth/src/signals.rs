@@ -9,7 +9,7 @@
 //! There is no queue. Pending events are made from the feed each time they are sent, and only the
 //! progress of each receiver is stored. So a slow or unreachable receiver costs one row, and a new
 //! leader continues where the old one stopped. An event always has the same `jti`, whichever node
-//! sends it. `retry_schedule.rs` has those that a receiver did not accept.
+//! sends it. `retry_schedule.rs` tracks the events that a receiver did not accept.
 
 pub mod admin;
 pub(crate) mod events;
@@ -40,7 +40,7 @@ pub struct Transmitter {
     dispatcher: Arc<Dispatcher>,
     /// Keys that verify the access tokens of receivers.
     token_keys: TokenVerifier,
-    /// Calls the receivers that want to be called.
+    /// Sends events to push receivers.
     http_client: HttpClient,
     /// Events that receivers did not accept.
     retries: Retries,
@@ -49,7 +49,7 @@ pub struct Transmitter {
 }
 
 impl Transmitter {
-    /// Verifiers may use a status list for `status_list_ttl`.
+    /// Creates a transmitter whose status lists may be cached for `status_list_ttl`.
     pub fn new(
         dispatcher: Arc<Dispatcher>,
         token_keys: TokenVerifier,
@@ -62,12 +62,12 @@ impl Transmitter {
         Arc::new(Self { services, dispatcher, token_keys, http_client, retries, status_lists })
     }
 
-    /// The problem of this node, if receivers have not accepted its events for a while.
+    /// Returns a health problem if receivers have not accepted this node's events for a while.
     pub fn trouble(&self) -> Option<Trouble> {
         self.retries.trouble()
     }
 
-    /// The receivers' problems as a protobuf message, for the other members.
+    /// Encodes the receivers' delivery problems as protobuf, for the other members.
     pub fn report(&self) -> Vec<u8> {
         self.retries.report().encode_to_vec()
     }

@@ -4,9 +4,9 @@
 //!  applied entry ─▶ the tenant's queue ─▶ its task matches ─▶ mailboxes ─▶ connections
 //! ```
 //!
-//! Every node applies every entry, so nodes exchange nothing else, and all deliver in one order.
-//! Nothing here ever waits for a subscriber. One that would miss a message is disconnected instead,
-//! so an open connection has no gaps.
+//! Every node applies every entry, so nodes exchange nothing else, and all deliver in the same
+//! order. Delivery never waits for a subscriber. A subscriber that would miss a message is
+//! disconnected instead, so an open connection has no gaps.
 
 mod mailbox;
 mod subscriptions;
@@ -42,10 +42,10 @@ const SUBSCRIPTION_BYTES: usize = 512;
 #[derive(Default)]
 pub(crate) struct Channels {
     tenants: Mutex<BTreeMap<TenantId, Weak<TenantChannels>>>,
-    /// By the numbers of their connections.
+    /// Mailboxes by connection id.
     mailboxes: Mutex<BTreeMap<u64, Arc<Mailbox>>>,
     backlog: Backlog,
-    /// The part of it that has not reached any mailbox yet.
+    /// The part of `backlog` that has not reached a mailbox yet.
     queued: Backlog,
     last_message: AtomicU64,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Subscriber {
     channels: Arc<Channels>,
     of_tenant: Arc<TenantChannels>,
     pub(crate) mailbox: Arc<Mailbox>,
-    /// By their [`TopicKind`].
+    /// Subscribed topics, indexed by [`TopicKind`].
     topics: [BTreeSet<Bytes>; 3],
     memory: Claim,
 }
@@ -74,12 +74,12 @@ impl Channels {
         self.tenants.lock().get(tenant)?.upgrade()
     }
 
-    /// How many subscribers of this node would receive a message.
+    /// Returns how many subscribers of this node would receive a message.
     pub(crate) fn receivers(&self, tenant: &TenantId, message: &ChannelMessage) -> usize {
         self.of(tenant).map_or(0, |channels| channels.subscriptions.lock().receivers(message))
     }
 
-    /// A subscriber without subscriptions, for the connection with this number.
+    /// Creates a subscriber without subscriptions for a connection.
     pub(crate) fn join(
         self: &Arc<Self>,
         tenant: &TenantId,
@@ -91,13 +91,12 @@ impl Channels {
         let mut tenants = self.tenants.lock();
         let of_tenant = tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
             let (queue, messages) = unbounded_channel();
-            let (queued, last_queued, last_delivered, subscriptions) = Default::default();
             let new = Arc::new(TenantChannels {
                 queue,
-                queued,
-                last_queued,
-                last_delivered,
-                subscriptions,
+                queued: Backlog::default(),
+                last_queued: AtomicU64::default(),
+                last_delivered: watch::Sender::default(),
+                subscriptions: Mutex::default(),
             });
             tenants.retain(|_, others| others.strong_count() > 0);
             tenants.insert(tenant.clone(), Arc::downgrade(&new));
@@ -148,7 +147,7 @@ impl Channels {
         let message = QueuedMessage::new(message, number, is_event, &self.backlog);
         let share = [&of_tenant.queued, &self.queued].map(|it| it.add(message.bytes()));
         of_tenant.last_queued.store(number, Ordering::SeqCst);
-        // While the node is short of room, only a tenant whose task keeps up gets any.
+        // While the node is over capacity, only tenants whose tasks keep up may queue messages.
         let parts = if self.queued.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
         let fits = of_tenant.queued.bytes() <= QUEUE_BYTES_MAX / parts;
         if !fits || of_tenant.queue.send((message, share)).is_err() {
@@ -191,13 +190,13 @@ impl Subscriber {
         self.topics.iter().all(BTreeSet::is_empty)
     }
 
-    /// The number that Redis reports after a change to subscriptions of this kind.
+    /// Returns the count that Redis reports after a change to subscriptions of this kind.
     pub(crate) fn count(&self, kind: TopicKind) -> usize {
         let [channels, patterns, shards] = self.topics.each_ref().map(BTreeSet::len);
         if kind == TopicKind::Shard { shards } else { channels + patterns }
     }
 
-    /// It receives the messages of all entries that this node applies from now on.
+    /// Subscribes to a topic, starting with the next entry that this node applies.
     pub(crate) fn subscribe(&mut self, kind: TopicKind, name: &[u8]) -> Result<(), RedisError> {
         if self.topics(kind).contains(name) {
             return Ok(());

@@ -1,13 +1,13 @@
-//! The commands that Jeton has beside those on keys, and those that it doesn't have, and why.
+//! Lists the supported non-key commands, and the unsupported commands with their reasons.
 
 use jeton_core::command::RedisError;
 
-/// The release of Redis whose commands these are. Clients decide by it what they use.
+/// The emulated Redis version. Clients use it to detect features.
 pub(crate) const REDIS_VERSION: &str = "7.2.0";
 pub(crate) const REDIS_VERSION_NUMBER: u32 = 0x07_02_00;
 
-/// Commands that are answered here, besides those on keys: with the number of their words as in
-/// [`jeton_core::command::RedisCommandSpec`], and a flag of `COMMAND`.
+/// The supported non-key commands: name, arity as in [`jeton_core::command::RedisCommandSpec`], and
+/// a `COMMAND` flag.
 pub(crate) const OWN: [(&str, i64, &str); 43] = [
     ("asking", 1, "fast"),
     ("auth", -2, "noscript"),
@@ -63,7 +63,7 @@ const ONE_BY_ONE: &str = "Jeton doesn't have this way to combine or sort values"
 
 const MODULES: [&str; 8] = ["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
 
-/// Commands of Redis that are refused, by the reason. Blanks separate their names.
+/// Unsupported Redis commands, separated by spaces and grouped by reason.
 const REFUSED: [(&str, &str); 4] = [
     (
         QUEUES,
@@ -85,22 +85,22 @@ const REFUSED: [(&str, &str); 4] = [
     (ONE_BY_ONE, "sort sort_ro lcs lmpop zmpop zintercard zrangestore zrandmember"),
 ];
 
-/// A name or an option in the form in which it is compared.
+/// Lowercases a command name or option for comparison.
 pub(crate) fn lower(word: &[u8]) -> String {
     String::from_utf8_lossy(word).to_ascii_lowercase()
 }
 
-/// The name of a command that is answered, for metrics.
+/// Returns the metric label of a non-key command, or `"other"` if it is unsupported.
 pub(crate) fn known(name: &str) -> &'static str {
     OWN.into_iter().find(|own| own.0 == name).map_or("other", |own| own.0)
 }
 
-/// Whether Redis has a command that scripts can't call here.
+/// Returns whether `name` is in either table. Scripts can't call these commands.
 pub(crate) fn is_of_redis(name: &str) -> bool {
     known(name) != "other" || reason(name).is_some()
 }
 
-/// The error for a command that scripts can't call here.
+/// Returns the error for a command that scripts can't call here.
 pub(crate) fn in_script(name: &str) -> RedisError {
     let why = reason(name).map(|(_, why)| format!(": {why}")).unwrap_or_default();
     RedisError::new(&format!(
@@ -108,7 +108,7 @@ pub(crate) fn in_script(name: &str) -> RedisError {
     ))
 }
 
-/// A command that Jeton doesn't have, and why.
+/// Returns the name of an unsupported command, and the reason.
 pub(crate) fn reason(name: &str) -> Option<(&'static str, &'static str)> {
     // The commands of modules have names like `json.set`.
     let module = name.split_once('.').filter(|(module, _)| MODULES.contains(module));

@@ -1,4 +1,4 @@
-//! One connection of the Redis protocol: takes requests in order, and answers them in order.
+//! Serves one Redis connection: reads requests and replies to them in order.
 //!
 //! Commands on keys that arrive together run together: one read for all of them, or one entry.
 
@@ -58,17 +58,17 @@ const CONNECTION_WAIT: Duration = Duration::from_millis(400);
 const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another node";
 /// The error for a client that must log in first.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
-/// Requests that are taken at once.
+/// Maximum requests per batch.
 const REQUESTS_MAX: usize = 1_000;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 * 1024;
 /// Bytes of later requests that are read while a script waits or runs.
 const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
 
-/// The answer to a command, or its error.
+/// The reply to a command, or its error.
 type CommandResult = Result<RedisAnswer, RedisError>;
 
-/// What a connection knows of its client.
+/// The state of one client connection.
 pub(super) struct Session {
     pub(super) server: Arc<RedisServer>,
     pub(super) slot: Arc<ConnectionSlot>,
@@ -78,20 +78,20 @@ pub(super) struct Session {
     pub(super) db: u8,
     pub(super) version: Version,
     pub(super) number: u64,
-    /// What the client calls itself.
+    /// The name from `CLIENT SETNAME`.
     pub(super) name: Bytes,
     pub(super) library: String,
-    /// The transaction that has begun.
+    /// The open transaction, if any.
     pub(super) queue: Option<Queue>,
     pub(super) watched: Watched,
-    /// Whether the connection is closed after the current answer.
+    /// Whether the connection is closed after the current reply.
     pub(super) ends: bool,
     pub(super) departure: Departure,
     /// When the current requests were read.
     received: Instant,
     /// The permits of the next scripts of a pipeline: each counts once towards the limits.
     admitted: Vec<Permit>,
-    /// `None`: it has no subscription.
+    /// The connection's subscriptions, if any.
     subscriber: Option<Subscriber>,
 }
 
@@ -122,9 +122,13 @@ impl Session {
     /// Resets the connection's state, except for its library.
     pub(super) fn reset(&mut self) {
         self.caller = Arc::new(Caller::with_key(b"", &self.slot.remote));
-        (self.tenant, self.subscriber) = (None, None);
-        (self.db, self.version, self.name) = (0, Version::Two, Bytes::new());
-        (self.queue, self.watched) = (None, Watched::default());
+        self.tenant = None;
+        self.subscriber = None;
+        self.db = 0;
+        self.version = Version::Two;
+        self.name = Bytes::new();
+        self.queue = None;
+        self.watched = Watched::default();
     }
 
     /// Serves the connection until it ends.
@@ -139,7 +143,7 @@ impl Session {
         }
         let mut requests = Requests::default();
         let mut arrived = BytesMut::new();
-        // The most that an incomplete request has taken of the current buffer.
+        // Accounts for the largest incomplete request in the current buffer.
         let mut input = self.server.pinned.claim(None);
         let mut closed = pin!(closing.wait_for(|closing| *closing));
         while self.forward_messages(&mut out).await.is_ok() {
@@ -160,7 +164,7 @@ impl Session {
                 broken = broken.or(input.set_for(self.tenant.as_ref(), incomplete).err());
             }
             if taken.is_empty() && broken.is_none() {
-                // Room that is left is used first: a word that is kept keeps all of it.
+                // Use spare capacity first: a retained argument pins its whole buffer.
                 if arrived.capacity() - arrived.len() < READ_BYTES / 4 {
                     arrived.reserve(READ_BYTES);
                 }
@@ -180,7 +184,7 @@ impl Session {
                 taken.clear();
                 broken = Some(RedisError::new(TOO_MANY_CLIENTS));
             }
-            // Until the answers are sent, a stopping node waits for them.
+            // A stopping node waits until these replies are sent.
             let _begun = self.server.services.get().map(|it| it.begin(taken.len()));
             let mut answered = self.answer(taken, &mut arrived, &mut out).await;
             if let Some(error) = broken {
@@ -279,8 +283,8 @@ impl Session {
         }
     }
 
-    /// Answers the first of some commands that may run scripts, and returns how many. Reads on
-    /// meanwhile: only the end of its requests shows that the client has left.
+    /// Runs a prefix of `commands`, which may run scripts, and returns its length. Keeps reading
+    /// meanwhile, since only EOF reveals that the client has disconnected.
     async fn script_commands(
         &mut self,
         commands: &[Vec<Bytes>],
@@ -316,14 +320,14 @@ impl Session {
             self.reply(out, answer).await?;
         }
         self.ends |= departure.has_stopped_script();
-        // Behind so many requests, only a write that fails shows it.
+        // With a full read-ahead buffer, only a failed write reveals a disconnect.
         if arrived.len() >= READ_AHEAD_BYTES {
             out.send().await?;
         }
         Ok(count)
     }
 
-    /// Answers a command that isn't one on single keys.
+    /// Dispatches a non-key command.
     async fn other_command(&mut self, name: &str, args: &[Bytes]) -> RedisAnswer {
         let begun = Instant::now();
         let answered = match self.connecting(name, args).await {
@@ -332,7 +336,8 @@ impl Session {
                 Err(error) => {
                     if name == "exec" {
                         // Otherwise all that follows would be queued, too.
-                        (self.queue, self.watched) = (None, Watched::default());
+                        self.queue = None;
+                        self.watched = Watched::default();
                     }
                     Err(error)
                 }
@@ -368,7 +373,7 @@ impl Session {
         }
     }
 
-    /// Counts a command that was answered.
+    /// Records a completed command in the metrics.
     pub(super) fn count(&self, name: &'static str, begun: Instant) {
         if let Some(services) = self.server.services.get() {
             services.metrics.redis.count(name, begun.elapsed());
@@ -381,7 +386,7 @@ impl Session {
         let server = Arc::clone(&self.server);
         let until = Instant::now() + PATIENCE;
         if self.tenant.is_none() && !(server.access.is_on() && self.caller.is_anonymous()) {
-            // A client certificate is enough; without access control, so is nothing.
+            // No password is needed with a client certificate, or without access control.
             return self.log_in(b"", b"").await;
         }
         let admission = &server.services()?.admission;
@@ -440,12 +445,13 @@ impl Session {
                 only_tenant(known.as_ref().map_or(&[], |known| &known.grants[..]))?
             }
         };
-        (self.caller, self.tenant) = (caller, Some(tenant.clone()));
+        self.caller = caller;
+        self.tenant = Some(tenant.clone());
         Ok(tenant)
     }
 }
 
-/// The error for a request that was skipped.
+/// Returns the error for an oversized request.
 fn too_large(words: usize, bytes: usize) -> RedisError {
     let limit = if words > REQUEST_WORDS_MAX { "REQUEST_WORDS_MAX" } else { "REQUEST_BYTES_MAX" };
     let words = format!(
@@ -459,13 +465,13 @@ fn default_tenant() -> TenantId {
     TenantId::new(TENANT).expect("a good name")
 }
 
-/// The tenant of an identity whose client names none.
+/// Chooses a tenant from an identity's grants when the client names none.
 fn only_tenant(grants: &[Grant]) -> Result<TenantId, RedisError> {
     let grants = grants.iter().filter(|grant| grant.role == Role::AuthServer);
     let tenants: Option<Vec<&TenantId>> = grants.map(|grant| grant.tenant.as_ref()).collect();
     match tenants.as_deref() {
         Some([one]) => Ok((*one).clone()),
-        // It may use all tenants, or this one among others.
+        // The identity may use all tenants, including the default tenant.
         None => Ok(default_tenant()),
         Some(some) => {
             let names: Vec<_> = some.iter().map(|tenant| tenant.as_str()).collect();

@@ -20,14 +20,14 @@ use crate::command_table::{is_of_redis, lower};
 use crate::connection::Session;
 use crate::server::RedisServer;
 
-/// Connections that wait for the server of gRPC and HTTP to take them.
+/// Maximum connections queued for the gRPC and HTTP server.
 const WAITING_MAX: usize = 64;
 
-/// No command has a longer name.
+/// Upper bound for the length of a command name.
 const NAME_BYTES_MAX: usize = 32;
 
-/// Serves the connections that speak Redis, and passes on the others. Each connection has a task
-/// until then, so that TLS handshakes run side by side.
+/// Serves Redis connections, and returns a stream of all other connections. Detection runs in one
+/// task per connection, so that TLS handshakes are concurrent.
 pub fn detect_protocol(
     incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
     server: Arc<RedisServer>,
@@ -81,7 +81,7 @@ async fn open(
         Ok(true) => tokio::select! {
             biased;
             () = Box::pin(Session::new(server, &connection).run(connection, closing)) => {}
-            // A session that waits, as after a wrong password, doesn't look at its connection.
+            // A delayed session, such as after a wrong password, doesn't poll its connection.
             () = slot.probation().closed() => {}
         },
         Ok(false) => {
@@ -93,7 +93,7 @@ async fn open(
     }
 }
 
-/// Reads until the protocol is clear. Returns these bytes, and whether it is that of Redis.
+/// Reads until the protocol is known. Returns the bytes read, and whether the protocol is Redis.
 async fn read_start(connection: &mut Connection, first: u8) -> io::Result<(Bytes, bool)> {
     let mut start = BytesMut::from(&[first][..]);
     loop {
@@ -106,7 +106,7 @@ async fn read_start(connection: &mut Connection, first: u8) -> io::Result<(Bytes
     }
 }
 
-/// `None`: more bytes must decide.
+/// Returns whether `start` begins a Redis request, or `None` if more bytes are needed.
 fn is_redis(start: &[u8]) -> Option<bool> {
     // People press Enter first, and files begin with empty lines.
     let blanks = start.iter().take(NAME_BYTES_MAX).take_while(|it| it.is_ascii_whitespace());

@@ -8,8 +8,8 @@ use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use tonic::Code;
 
-/// A failure as clients of Redis recognize it. Only what was certainly not executed gets a code
-/// that they repeat by themselves.
+/// Converts a failure to a Redis error. Only a command that certainly did not execute gets a code
+/// that clients retry automatically.
 pub(crate) fn error_of(failure: Failure) -> RedisError {
     let code = match (failure.code, &*failure.reason) {
         (_, reason::SHUTTING_DOWN) if failure.not_executed => "LOADING",
@@ -28,7 +28,7 @@ pub(crate) fn error_of(failure: Failure) -> RedisError {
     }
 }
 
-/// A refusal by the state machine.
+/// Converts a refusal by the state machine to a Redis error.
 pub(crate) fn by_state(tenant: &TenantId, refusal: &Refusal) -> RedisError {
     RedisError::new(&match refusal {
         // Commands on keys have no other limit that refuses them all.

@@ -12,7 +12,7 @@
 //! No request of a web page counts as a command. The state machine defines what keys are, and what
 //! commands do. This crate never changes a key itself.
 
-// Parts that know no connection.
+// Building blocks that don't depend on connections.
 mod command_table;
 mod errors;
 mod lua;
@@ -29,13 +29,13 @@ mod proposal;
 // The scripts of all connections, in batches.
 mod scripts;
 
-// What all connections share.
+// State shared by all connections.
 mod server;
 
 // One connection, and its commands.
 mod connection;
 
-// Which connections speak this protocol.
+// Protocol detection on the client port.
 pub mod detect_protocol;
 
 pub use detect_protocol::detect_protocol;

@@ -1,8 +1,8 @@
 //! Runs Lua 5.1 scripts within a [`ScriptBudget`].
 //!
-//! Each call of a script has an interpreter of its own, without files, modules, or a way to load
-//! code. The scripts of one transaction share one, and its budget. This module knows no keys: its
-//! creator runs the commands that scripts call.
+//! Each script call gets its own interpreter, without files, modules or code loading. The scripts
+//! of a transaction share one interpreter and budget. This module doesn't access keys: the caller
+//! supplies a callback that runs commands.
 
 mod arguments;
 mod bit;
@@ -34,17 +34,17 @@ use crate::command_table::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 use budget::SCRIPT_MEMORY_BYTES_MAX;
 pub(crate) use budget::{Departure, SLOW, ScriptBudget, thread_time};
 
-/// Instructions between two checks of the budget. They are few, because one of them can compare
-/// megabytes, and a dozen can make these.
+/// Instructions between budget checks. The interval is short, because one instruction can compare
+/// megabytes, and a dozen can build strings of that size.
 const CHECK_EVERY: u32 = 8;
-/// Steps for a command, without its words and its answer.
+/// The base cost of a command in steps, excluding its arguments and reply.
 const COMMAND_STEPS: usize = 200;
 /// With more bytes in use, garbage is collected before the next script of a transaction.
 const GARBAGE_BYTES: usize = SCRIPT_MEMORY_BYTES_MAX / 4;
-/// What scripts are called in errors.
+/// The chunk name of scripts in error messages.
 const NAME: &str = "@user_script";
 
-/// Runs a command that a script calls. It has at least one word.
+/// The callback that runs a script's command. The argument list is never empty.
 pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisAnswer>>;
 
 /// One script with its arguments.
@@ -57,7 +57,7 @@ pub(crate) struct Script {
     pub(crate) only_reads: bool,
 }
 
-/// The digest by which clients of Redis name scripts.
+/// Returns the hex SHA-1 digest that identifies a script.
 pub(crate) fn sha1(text: &[u8]) -> String {
     use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
     hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref())
@@ -86,7 +86,8 @@ impl Interpreter {
         let environment = globals::of_scripts(&lua, &globals, budget)?;
         let compiled = lua.create_table()?;
         lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
-        let (budget, checked) = (Rc::clone(budget), Rc::clone(budget));
+        let checked = Rc::clone(budget);
+        let budget = Rc::clone(budget);
         let when = HookTriggers::new().on_calls().every_nth_instruction(CHECK_EVERY);
         lua.set_global_hook(when, move |_, _| {
             checked.spend(CHECK_EVERY as usize).map(|()| VmState::Continue)
@@ -94,7 +95,7 @@ impl Interpreter {
         Ok(Self { globals, environment, compiled, pcall, budget, lua })
     }
 
-    /// Runs a script. If the budget has a refusal afterwards, the answer means nothing.
+    /// Runs a script. The reply must be discarded if the budget holds a refusal afterwards.
     pub(crate) fn run(&self, script: &Script) -> RedisAnswer {
         self.interpret(script).unwrap_or_else(|error| {
             if errors::is_lack_of_memory(&error) {
@@ -126,7 +127,7 @@ impl Interpreter {
         }
         Ok(match lua.coerce_string(raised)? {
             Some(text) => error_answer(&values::line_of(budget, &text)?),
-            None => error_answer("the script raised an error that is no text and has no field err"),
+            None => error_answer("the script raised a non-string error without a field err"),
         })
     }
 
@@ -135,7 +136,7 @@ impl Interpreter {
             return Ok(function);
         }
         self.budget.spend(steps_to_compile(&script.text))?;
-        // Lua's parser uses its name, but does not keep it from being freed.
+        // Keep the chunk name alive: Lua's parser doesn't protect it from garbage collection.
         let name = self.lua.create_string(NAME)?;
         let text = self.lua.load(&script.text[..]).set_name(NAME).set_mode(ChunkMode::Text);
         let function = text.set_environment(self.environment.clone()).into_function()?;
@@ -145,8 +146,8 @@ impl Interpreter {
     }
 }
 
-/// Nothing stops Lua's compiler, so it is charged first. For each jump, it walks along the earlier
-/// jumps of the same expression or statement.
+/// Estimates the cost of compiling, which can't be interrupted and is charged up front. For each
+/// jump, the compiler scans the earlier jumps of the same expression or statement.
 fn steps_to_compile(text: &[u8]) -> usize {
     let words = text.split(|byte| !byte.is_ascii_alphanumeric());
     let jumps = words.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count();
@@ -158,7 +159,7 @@ fn error_answer(text: &str) -> RedisAnswer {
     RedisError::new(&format!("ERR {line}")).into()
 }
 
-/// The functions that scripts call as `redis.…`.
+/// Builds the `redis` table that scripts call.
 fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     for (name, raises) in [("call", true), ("pcall", false)] {
@@ -185,7 +186,8 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::R
     }
     let status = |lua: &Lua, text: LuaString| lua.create_table_from([("ok", text)]);
     redis.set("status_reply", lua.create_function(status)?)?;
-    let [replying, hashing] = [(); 2].map(|()| Rc::clone(budget));
+    let replying = Rc::clone(budget);
+    let hashing = Rc::clone(budget);
     let error = move |lua: &Lua, text: LuaString| {
         replying.copy(3 * text.as_bytes().len())?;
         let text = text.to_string_lossy();

@@ -1,9 +1,9 @@
 //! Memory that clients keep in use for as long as they like, or while they wait: incomplete
-//! requests, queued transactions, watched keys, subscriptions, and scripts with their answers.
+//! requests, queued transactions, watched keys, subscriptions, and scripts with their replies.
 //!
-//! Each of these has a limit of its own, but a tenant can have thousands of connections. So large
-//! ones are also counted for the node. A tenant may hold as much as remains free, so some always
-//! remains for the next tenant. Small ones are never refused: `connections_max` bounds them.
+//! Each use has its own limit, but a tenant can have thousands of connections, so large claims also
+//! count towards a node-wide limit. A tenant may hold as much as remains free, which always leaves
+//! some memory for the next tenant. Small claims are never refused: `connections_max` bounds them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use parking_lot::Mutex;
 
-/// Bytes that all clients of a node pin together; with little memory down to a quarter of this.
+/// Maximum pinned bytes per node. A node with little memory allows as little as a quarter.
 const PINNED_BYTES_MAX: usize = 256 << 20;
-/// Bytes of a claim that is not counted.
+/// Claims up to this size are not counted.
 const SMALL_BYTES: usize = 16 * 1024;
 
 /// The memory that all connections keep in use, by tenant.
@@ -26,7 +26,7 @@ pub(crate) struct PinnedMemory {
 
 #[derive(Default)]
 struct Held {
-    /// `None`: clients that have not logged in.
+    /// Pinned bytes by tenant. `None` stands for clients that have not logged in.
     by_tenant: HashMap<Option<TenantId>, usize>,
     bytes: usize,
 }
@@ -39,13 +39,13 @@ pub(crate) struct Claim {
 }
 
 impl PinnedMemory {
-    /// For a node whose state may use this much memory.
+    /// Creates the tracker for a node whose state may use `memory_bytes`.
     pub(crate) fn beside_state(memory_bytes: usize) -> Arc<Self> {
         let bytes_max = (memory_bytes / 2).clamp(PINNED_BYTES_MAX / 4, PINNED_BYTES_MAX);
         Arc::new(Self { bytes_max, held: Mutex::default() })
     }
 
-    /// A claim of no bytes yet.
+    /// Creates an empty claim.
     pub(crate) fn claim(self: &Arc<Self>, tenant: Option<&TenantId>) -> Claim {
         Claim { pinned: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
     }
@@ -61,7 +61,8 @@ impl Held {
 
     fn give_back(&mut self, tenant: &Option<TenantId>, bytes: usize) {
         if let Some(own) = self.by_tenant.get_mut(tenant).filter(|_| bytes > SMALL_BYTES) {
-            (*own, self.bytes) = (*own - bytes, self.bytes - bytes);
+            *own -= bytes;
+            self.bytes -= bytes;
             if *own == 0 {
                 self.by_tenant.remove(tenant);
             }
@@ -108,7 +109,8 @@ impl Claim {
             }
             held.take(&tenant, bytes);
         }
-        (self.tenant, self.bytes) = (tenant, bytes);
+        self.tenant = tenant;
+        self.bytes = bytes;
         Ok(())
     }
 }
@@ -121,12 +123,12 @@ impl Drop for Claim {
     }
 }
 
-/// Copies of words that don't keep the buffer in memory in which they have arrived.
+/// Copies arguments, so that they don't pin their read buffer.
 pub(crate) fn copies(words: &[Bytes]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
 }
 
-/// The memory that such copies take.
+/// Returns the memory that copies of these arguments take.
 pub(crate) fn bytes_of(words: &[Bytes]) -> usize {
     words.iter().map(|word| word.len() + size_of::<Bytes>()).sum()
 }

@@ -19,15 +19,15 @@ use crate::session_subjects::SessionSubjects;
 
 /// The method whose permission all commands need.
 pub(crate) const METHOD: &str = "/redis";
-/// How long a command may take.
+/// Timeout for one command.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
-/// Pause before a command that was not proposed is tried again.
+/// Delay before retrying a command that was not proposed.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The answers to commands that have run together; `None`: a guard failed.
+/// The replies of commands that ran together, or `None` if a guard failed.
 pub(crate) type GuardedResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
 
-/// Proposes a command until it was answered. It takes effect at most once.
+/// Proposes `run`, retrying while the cluster agrees on its level. It takes effect at most once.
 pub(crate) async fn propose(
     permit: &Permit,
     services: &Services,
@@ -62,8 +62,8 @@ pub(crate) async fn propose(
     }
 }
 
-/// Fails if a command that was read at `received` may have waited for all of [`PATIENCE`] while
-/// this node stood still. The time that earlier commands of its pipeline took doesn't count.
+/// Fails if this node may have stalled for the whole [`COMMAND_TIMEOUT`] since `received`. Time
+/// spent on earlier commands of the pipeline doesn't count.
 pub(crate) fn check_in_time(node: &Node, received: Instant) -> Result<(), RedisError> {
     deadline::of_write(node, received, Instant::now() + PATIENCE).map(drop).map_err(error_of)
 }
@@ -79,8 +79,8 @@ fn answers(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResul
     }
 }
 
-/// The level by whose rules commands on keys run. If that is unknown or has no keys yet, this is
-/// the newest: proposals then wait for it, or are refused.
+/// Returns the level under which key commands run. Falls back to the newest level if the current
+/// level is unknown or predates keys; proposals then wait for it, or are refused.
 pub(crate) fn level(node: &Node) -> Level {
     let in_force = node.view(|rows, _| level::in_force(rows)).ok();
     in_force.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)
@@ -92,7 +92,8 @@ pub(crate) fn check_level(node: &Node, step: &RedisCommand) -> Result<(), RedisE
     is_known.then_some(()).ok_or(RedisError::BeyondLevel)
 }
 
-/// A random number for commands like SPOP. Every command draws one, so it takes no system call.
+/// Returns a random number for commands like `SPOP`. Avoids a system call, since every command
+/// draws one.
 pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(())
 }

@@ -1,18 +1,18 @@
 //! Lua scripts, and transactions that contain some.
 //!
 //! ```text
-//!  scripts with the same first key ─▶ one draft over this node's rows ─▶ one entry ─▶ answers
+//!  scripts with the same first key ─▶ one draft over this node's rows ─▶ one entry ─▶ replies
 //!                                          ▲                               │
 //!                                          └── a key that was read changed ┘
 //! ```
 //!
-//! Scripts run on a node, never in the state machine. What they read becomes guards, and what they
-//! wrote becomes the steps of a `RunKeys`. Those that wait for the same key run one after another
-//! over one draft. So a counter that many callers raise by a script costs one entry for them all.
+//! Scripts run on a node, never in the state machine. Their reads become the guards of a `RunKeys`,
+//! and their writes become its steps. Scripts that wait for the same key run in sequence over one
+//! draft, so many increments of one counter cost a single entry.
 //!
-//! Across regions, each entry takes a round trip. So there a script first runs over the rows as
-//! they are, since its guards check them anyway. The scripts of a pipeline share a draft whatever
-//! their keys are. And scripts whose key changes under them [run at the leader](relay).
+//! Across regions, each entry takes a round trip. There a script first runs optimistically without
+//! a read barrier, since its guards validate the reads. The scripts of a pipeline share a draft
+//! regardless of their keys, and scripts on a contended key [run at the leader](relay).
 
 mod batch;
 mod cache;
@@ -59,7 +59,7 @@ pub(crate) enum Item {
         writes: bool,
     },
     Script(Script),
-    /// Its answer was known at once.
+    /// A command whose reply was known when it was queued.
     Answer(RedisAnswer),
 }
 
@@ -69,15 +69,15 @@ impl Item {
     }
 }
 
-/// What one client wants to be run at once, within one budget.
+/// One client's script or transaction, which runs atomically within one budget.
 pub(crate) struct Job {
     items: Vec<Item>,
     guards: Vec<RedisKeyGuard>,
     departure: Departure,
     permit: Permit,
-    /// It is refused if it has not begun by then.
+    /// The job is refused if it has not started by this time.
     until: Instant,
-    /// If another node has relayed it: the term in which this node led then.
+    /// For a relayed job, the term in which this node received it as the leader.
     relayed_in: Option<u64>,
 }
 
@@ -92,12 +92,13 @@ impl Job {
         Self { items, guards, departure, permit, until, relayed_in: None }
     }
 
-    /// Whether it was relayed to a leadership that has ended. Its caller may have gone on since.
+    /// Returns whether this node has lost the leadership under which the job was relayed. The
+    /// caller may have moved on.
     fn is_outdated(&self, node: &Node) -> bool {
         self.relayed_in.is_some_and(|term| node.leads_in() != Some(term))
     }
 
-    /// The first key of its first script.
+    /// Returns the first key that the job's scripts declare.
     fn key(&self) -> Bytes {
         let key = self.items.iter().find_map(|item| match item {
             Item::Script(script) => script.keys.first().cloned(),
@@ -107,17 +108,18 @@ impl Job {
     }
 }
 
-/// The jobs of a connection that wait for their turn. A connection waits at most once.
+/// The queued jobs of one connection, which has at most one such entry.
 struct Waiting {
-    /// At least one.
+    /// The jobs in order; never empty.
     jobs: Vec<Arc<Job>>,
-    /// Whether they may still go to the leader.
+    /// Whether the jobs may still be relayed to the leader.
     may_move: bool,
-    /// Receives the results of the first jobs. None of them: they should run in another way.
+    /// Receives the results of the first jobs. An empty list means that the jobs must be
+    /// rescheduled.
     results: oneshot::Sender<Vec<GuardedResult>>,
 }
 
-/// Tenant, database, and first key.
+/// Identifies a job queue by tenant, database and first key.
 type Turn = (TenantId, u8, Bytes);
 
 /// The scripts of all connections: their texts, and the jobs that wait for a key.
@@ -126,7 +128,7 @@ pub(crate) struct Scripts {
     subjects: Arc<SessionSubjects>,
     channels: Arc<Channels>,
     pub(crate) cache: Mutex<ScriptCache>,
-    /// What waits for a key. There is an entry as long as a task works it off.
+    /// The job queue of each key. An entry exists as long as its worker runs.
     waiting: Mutex<HashMap<Turn, VecDeque<Waiting>>>,
     contended: ContendedKeys,
     threads: ScriptThreads,
@@ -138,8 +140,15 @@ impl Scripts {
         subjects: Arc<SessionSubjects>,
         channels: Arc<Channels>,
     ) -> Arc<Self> {
-        let (cache, waiting, contended, threads) = Default::default();
-        Arc::new(Self { pinned, subjects, channels, cache, waiting, contended, threads })
+        Arc::new(Self {
+            pinned,
+            subjects,
+            channels,
+            cache: Mutex::default(),
+            waiting: Mutex::default(),
+            contended: ContendedKeys::default(),
+            threads: ScriptThreads::default(),
+        })
     }
 
     /// Runs the first of a connection's jobs when its key is free, and as many of the following
@@ -165,7 +174,7 @@ impl Scripts {
         let Some(turn) = jobs.first().map(|job| (tenant.clone(), db, job.key())) else {
             return Vec::new();
         };
-        // A job would disturb those that wait for its own key.
+        // A job on another busy key would conflict with the jobs queued for that key.
         let may_join = |job: &Job| {
             let own = (tenant.clone(), db, job.key());
             own == turn || !self.contended.has(&own) && !self.waiting.lock().contains_key(&own)
@@ -198,7 +207,7 @@ impl Scripts {
         let is_first = !waiting.contains_key(turn);
         waiting.entry(turn.clone()).or_default().push_back(jobs);
         if is_first {
-            // A task of its own: it also runs the scripts of others, whatever becomes of this one.
+            // The worker also runs other clients' scripts, so it must outlive this request.
             let scripts = Arc::clone(self);
             let services = Arc::clone(services);
             tokio::spawn(KeyWorker { scripts, services, turn: turn.clone() }.work_off());

@@ -1,4 +1,4 @@
-//! What all connections of the Redis protocol share.
+//! State shared by all Redis connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,11 +24,11 @@ use crate::pinned_memory::PinnedMemory;
 use crate::scripts::{Scripts, relay};
 use crate::session_subjects::SessionSubjects;
 
-/// A tenant's `KEYS` and `DBSIZE` that run at once on a node. They share its pace, so more of them
-/// would all end late.
+/// Maximum concurrent `KEYS` and `DBSIZE` commands per tenant and node. They share the tenant's
+/// read pacing, so more would only delay each other.
 pub(crate) const WALKS_MAX: u32 = 2;
 
-/// What all connections share.
+/// The Redis server of one node.
 pub struct RedisServer {
     progress: Arc<StartProgress>,
     pub(crate) access: Arc<Access>,
@@ -40,15 +40,15 @@ pub struct RedisServer {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) pinned: Arc<PinnedMemory>,
-    /// Commands that read all keys of a database.
+    /// Permits for commands that scan a whole database.
     pub(crate) walks: Shares<TenantId>,
-    /// What `INFO` has last said about the keys of tenants that have many, and when.
+    /// The cached `INFO keyspace` section of each large tenant, with its time.
     pub(crate) keyspaces: Mutex<BTreeMap<TenantId, (Instant, String)>>,
     connections: AtomicU64,
 }
 
 impl RedisServer {
-    /// `subjects` are the entries of the setting `redis_subjects`.
+    /// Creates the server. `subjects` holds the entries of the setting `redis_subjects`.
     pub fn new(
         progress: Arc<StartProgress>,
         access: Arc<Access>,
@@ -77,12 +77,12 @@ impl RedisServer {
         })
     }
 
-    /// Receives the messages for its subscribers from the node.
+    /// Returns the sink through which the node delivers messages to subscribers.
     pub fn subscribers(&self) -> Arc<dyn EventSink> {
         self.channels.clone()
     }
 
-    /// From now on commands on keys are answered.
+    /// Starts serving key commands.
     pub fn open(&self, services: Arc<Services>) {
         // Set only here.
         let _ = self.services.set(services);
@@ -98,21 +98,22 @@ impl RedisServer {
         Box::pin(async move { relay::answer(&self.scripts, self.services.get()?, call).await })
     }
 
-    /// The started node.
+    /// Returns the node's services, or a `LOADING` error until the node has started.
     pub(crate) fn services(&self) -> Result<&Arc<Services>, RedisError> {
         self.services.get().ok_or_else(|| {
             RedisError::new(&format!("LOADING this node has not started: {}", self.progress.why()))
         })
     }
 
-    /// The same, unless it is stopping. This is for commands that need no admission.
+    /// Returns the node's services unless it is starting or draining. For commands that skip
+    /// admission.
     pub(crate) fn serving(&self) -> Result<&Arc<Services>, RedisError> {
         let services = self.services()?;
         services.admission.check_not_draining().map_err(error_of)?;
         Ok(services)
     }
 
-    /// A number for a new connection.
+    /// Allocates an id for a new connection.
     pub(crate) fn number(&self) -> u64 {
         self.connections.fetch_add(1, Ordering::Relaxed) + 1
     }

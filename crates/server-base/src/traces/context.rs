@@ -1,6 +1,6 @@
-//! Traces of callers, as their `traceparent` header names them (W3C Trace Context), or the field of
-//! an operation in a pipeline. The audit log and the lines about slow and failed calls contain the
-//! trace's id, so that they can be found from the caller's side.
+//! Parses W3C Trace Context from the `traceparent` header, or from the field of a pipelined
+//! operation. The audit log and the logs of slow and failed calls contain the trace id, so that
+//! callers can search for it.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,26 +15,27 @@ use tonic::codegen::http::HeaderMap;
 
 /// A call that takes longer is logged.
 const SLOW: Duration = Duration::from_secs(1);
-/// Lines of one second. A cluster without a leader fails thousands of calls.
+/// Maximum log lines per second. A cluster without a leader fails thousands of calls.
 const LINES_MAX: u32 = 10;
 
-/// A call's place in a trace. Its text is the trace's id.
+/// The trace context of a call. It displays as the trace id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Trace {
     id: [u8; 16],
     /// The caller's span.
     pub(crate) parent: [u8; 8],
-    /// Whether the caller records it.
+    /// Whether the caller records the trace.
     pub(crate) is_sampled: bool,
 }
 
 impl Trace {
-    /// The trace in a request's headers. An invalid one counts as none, as the standard says.
+    /// Reads the trace context from request headers. Ignores an invalid one, as the standard
+    /// requires.
     pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
         Self::parse(headers.get("traceparent")?.to_str().ok()?)
     }
 
-    /// The trace in the text of such a header.
+    /// Parses the value of a `traceparent` header.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let version = parts.next()?;
@@ -61,7 +62,7 @@ impl fmt::Display for Trace {
     }
 }
 
-/// Logs a traced call that was slow, or that failed on this side.
+/// Logs a traced call that was slow or failed with a server error.
 pub(crate) fn note(trace_id: Trace, kind: Kind, took: Duration, failure: Option<&Failure>) {
     let ours = [Code::Unavailable, Code::DeadlineExceeded, Code::Internal, Code::Unknown];
     let failure = failure.filter(|failure| ours.contains(&failure.code));
@@ -79,7 +80,7 @@ pub(crate) fn note(trace_id: Trace, kind: Kind, took: Duration, failure: Option<
     }
 }
 
-/// Whether this second has room for another line.
+/// Returns whether the rate limit allows another log line.
 fn may_log() -> bool {
     static LINES: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
     let mut lines = LINES.lock();

@@ -1,8 +1,8 @@
 //! Exports traces of calls to the [`Collector`], by OTLP: JSON over HTTP.
 //!
-//! A call becomes a span of its caller's trace, if the `traceparent` header says that the trace is
-//! sampled. Below it are the steps of this node: writing the command to the log, with the sync, and
-//! applying it. Time between them is spent with waiting for others: the leader, or a quorum.
+//! A call becomes a span of its caller's trace if `traceparent` marks the trace as sampled. Its
+//! child spans are this node's steps: the log write with its fsync, and applying the command. The
+//! gaps between them are waits for the leader or a quorum.
 //!
 //! No call waits for the collector. Spans that it does not accept are lost, and counted.
 
@@ -27,9 +27,9 @@ use crate::http_client::{HttpResponse, Transport, origin};
 use crate::traces::collector::Collector;
 use crate::traces::context::Trace;
 
-/// How often a message is sent to a collector that is busy or away.
+/// Maximum attempts to send a message to a busy or unreachable collector.
 const ATTEMPTS: u32 = 4;
-/// The longest pause that a collector can ask for.
+/// Upper limit for a collector's `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Calls in one message; more are dropped.
 const CALLS_MAX: usize = 2_000;
@@ -40,7 +40,7 @@ pub(crate) struct TracedCall {
     pub(crate) kind: Kind,
     pub(crate) received: Instant,
     pub(crate) ended: Instant,
-    /// Where its command is in the log, if it has one.
+    /// The position of the call's command, if it has one.
     pub(crate) position: Option<Position>,
     pub(crate) failure: Option<Failure>,
 }
@@ -55,7 +55,7 @@ pub struct SpanExporter {
 }
 
 impl SpanExporter {
-    /// It adds the spans that it loses to `lost`.
+    /// Creates an exporter that counts dropped spans in `lost`.
     pub fn new(collector: Collector, clock: Arc<dyn Clock>, lost: Arc<AtomicU64>) -> Arc<Self> {
         let transport = Transport::new(&collector.authorities);
         Arc::new(Self { collector, transport, clock, ended: Mutex::default(), lost })
@@ -98,13 +98,15 @@ impl SpanExporter {
         }
     }
 
-    /// Sends a message, and repeats it where OTLP allows that. Returns the response's beginning.
+    /// Sends a message, with retries where OTLP allows them. Returns the start of the response
+    /// body.
     async fn send(&self, message: Bytes) -> Result<String, String> {
         let Collector { uri, headers, timeout, .. } = &self.collector;
         let mut failure = String::new();
         for attempt in 0..ATTEMPTS {
             let mut request = Request::new(message.clone().into());
-            (*request.method_mut(), *request.uri_mut()) = (Method::POST, uri.clone());
+            *request.method_mut() = Method::POST;
+            *request.uri_mut() = uri.clone();
             request.headers_mut().clone_from(headers);
             let mut pause = Duration::from_secs(1 << attempt);
             match HttpResponse::fetch(&self.transport, request, *timeout, true).await {
@@ -143,7 +145,7 @@ impl SpanExporter {
             };
             let path = call.kind.path().trim_start_matches('/');
             let parent = hex::encode(&call.trace.parent);
-            // 2: the span of a server. 1: a step within it.
+            // Span kind 2 is `SERVER`, and 1 is `INTERNAL`.
             let mut whole = span(&id, &parent, path, 2, (call.received, call.ended));
             if let Some(failure) = &call.failure {
                 whole["status"] = json!({ "code": 2, "message": failure.reason });
@@ -162,7 +164,7 @@ impl SpanExporter {
         spans
     }
 
-    /// An `ExportTraceServiceRequest`.
+    /// Builds an `ExportTraceServiceRequest`.
     fn message(&self, node: &Node, spans: &[Value]) -> Value {
         let id = node.id().to_string();
         let cluster = node.cluster().to_string();
@@ -185,14 +187,15 @@ fn attribute((key, value): (&str, &str)) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 
-/// The number in a response's `partialSuccess`. The response may be cut off, so it is no JSON.
+/// Extracts the count from `partialSuccess`. The response may be truncated, so it isn't parsed as
+/// JSON.
 fn rejected_spans(response: &str) -> u64 {
     let (_, rest) = response.split_once("\"rejectedSpans\"").unwrap_or_default();
     let mut number = rest.trim_start_matches([':', ' ', '"']).split(|c: char| !c.is_ascii_digit());
     number.next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
-/// A new id. If the system has no randomness, zeros: collectors refuse such a span.
+/// Returns a random span id, or zeros if the system has no randomness. Collectors refuse a zero id.
 fn span_id() -> String {
     hex::encode(&getrandom::u64().unwrap_or(0).to_ne_bytes())
 }

@@ -1,4 +1,4 @@
-//! Calls that belong to traces, until they are answered.
+//! Tracks traced calls while they are in flight.
 
 use std::collections::HashMap;
 
@@ -17,7 +17,8 @@ use crate::traces::otlp::TracedCall;
 pub struct TracedCalls(Mutex<HashMap<u64, TracedCall>>);
 
 impl TracedCalls {
-    /// Records which operations of a message belong to a trace: their own, or else `trace`.
+    /// Starts tracking the traced operations of a message. `trace` applies to operations without
+    /// their own `traceparent`.
     pub fn begin(&self, operations: &[v1::Operation], received: Instant, trace: Option<Trace>) {
         if trace.is_none() && operations.iter().all(|it| it.traceparent.is_empty()) {
             return;

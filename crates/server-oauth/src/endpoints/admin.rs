@@ -67,8 +67,8 @@ async fn list_oauth_clients(
     Ok(pb::ListOauthClientsResponse { clients })
 }
 
-/// The clients in the cluster's state, all or those with this id. They are read in steps, so that
-/// applying commands never waits for long.
+/// Returns the clients in the cluster's state, optionally filtered by `id`. Reads page by page, so
+/// that applying commands never waits for long.
 pub(crate) fn kept(node: &Node, id: Option<&ClientId>) -> Result<Vec<Client>, Failure> {
     let mut found: Vec<Client> = Vec::new();
     loop {

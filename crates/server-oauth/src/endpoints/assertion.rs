@@ -1,6 +1,6 @@
-//! Clients that sign who they are: `private_key_jwt` (RFC 7523 §3), and identity providers that
-//! call [Global Token Revocation](super::global_revocation). The setting `gateway_clients` names
-//! their keys.
+//! Verifies client assertions: `private_key_jwt` (RFC 7523 §3), and the bearer tokens of identity
+//! providers that call [Global Token Revocation](super::global_revocation). The keys come from the
+//! setting `gateway_clients`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::endpoints::settings::GatewayClient;
 use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verified;
 
-/// `client_assertion_type`.
+/// The required value of `client_assertion_type`.
 pub(super) const TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 /// How far the clocks of clients may differ from this node's, in seconds.
 const SKEW_S: f64 = 60.0;
@@ -45,14 +45,15 @@ pub(super) struct Assertion {
     pub(super) provider: Option<String>,
 }
 
-/// Checks an assertion for this path. It is accepted once, at whichever endpoint.
+/// Verifies an assertion for the request's path. Each assertion is accepted only once across all
+/// endpoints.
 pub(super) async fn verify(
     sent: Unproved<'_>,
     assertion: &str,
     used: Use,
 ) -> Result<Assertion, OAuthError> {
     let Unproved { endpoints, tenant, request, .. } = sent;
-    // Not verified yet: it only says whose keys to take.
+    // The unverified `sub` only selects the keys.
     let named = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let named = named.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
     let named = named.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
@@ -94,8 +95,8 @@ fn is_of_assertion(kind: Option<&str>, used: Use) -> bool {
     }
 }
 
-/// Returns the seconds in which the assertion is valid, if it is valid now by a clock that differs
-/// by up to [`SKEW_S`].
+/// Returns the assertion's validity period in Unix seconds if it includes `now`, with a tolerance
+/// of [`CLOCK_SKEW_S`].
 fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
     let ends = claims.seconds("exp").ok()??;
     let claimed = claims.seconds("nbf").ok()?.or(claims.seconds("iat").ok()?);
@@ -130,8 +131,8 @@ async fn use_up(
     }
 }
 
-/// Whether the assertion names this server. The header `Host` doesn't count: a caller that got an
-/// assertion for another server could choose it.
+/// Returns whether `aud` names this server. Ignores the `Host` header, which a caller could forge
+/// to use another server's assertion.
 fn is_for_here(
     endpoints: &Endpoints,
     client: &GatewayClient,

@@ -26,11 +26,11 @@ use crate::jwt::verify::TokenVerifier;
 /// Longest credentials in a header, before base64.
 const BASIC_BYTES_MAX: usize = 2_048;
 
-/// The clients in this node's settings, and the clock that decides when secrets of other clients
-/// expire.
+/// Authenticates OAuth clients. Holds the clients in this node's settings, and the clock by which
+/// stored clients' secrets expire.
 pub struct Clients {
     configured: Vec<Arc<GatewayClient>>,
-    /// Public keys of those that sign who they are.
+    /// Public keys of the clients that authenticate with assertions.
     pub(super) keys: TokenVerifier,
     clock: Arc<dyn Clock>,
 }
@@ -48,7 +48,7 @@ impl Claim {
         Self { id: Zeroizing::new(id.to_owned()), secret }
     }
 
-    /// `names` are those in the caller's certificate.
+    /// Returns whether the credentials match `client`. `names` come from the caller's certificate.
     fn is_of(&self, client: &GatewayClient, names: Option<&Names>) -> bool {
         let proved = match (&self.secret, &client.secret_sha256, &client.certificate) {
             (Some(shown), Some(known), _) => shown == known,
@@ -59,8 +59,8 @@ impl Claim {
         (client.id == *self.id) & proved
     }
 
-    /// Whether these are the credentials of a client in the cluster's state. Its id was already
-    /// compared.
+    /// Returns whether the credentials match a stored client. The caller has already compared the
+    /// id.
     fn proves(&self, client: &OauthClient, now: UnixMs) -> bool {
         let Some(shown) = &self.secret else { return client.kind == OauthKind::Public };
         let lives = |secret: &&ApiKey| secret.ends_at.is_none_or(|at| at > now);
@@ -69,7 +69,7 @@ impl Claim {
     }
 }
 
-/// Converts a client in the cluster's state into the form of those in the settings.
+/// Converts a stored client into the type of configured clients.
 fn of_kept(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
     let OauthClient { kind, revoke, introspect, access_token_kind, secrets: _ } = client;
     let access_token_kind = access_token_kind.map(|kind| kind.to_string());
@@ -96,12 +96,12 @@ impl Clients {
         Self { configured: configured.into_iter().map(Arc::new).collect(), keys, clock }
     }
 
-    /// The time by which secrets and assertions expire.
+    /// Returns the current time, for checking the expiry of secrets and assertions.
     pub(super) fn now(&self) -> UnixMs {
         self.clock.wall()
     }
 
-    /// The clients of a tenant in this node's settings.
+    /// Returns a tenant's clients in this node's settings.
     pub(super) fn of_tenant<'c>(
         &'c self,
         tenant: &'c TenantId,
@@ -109,7 +109,7 @@ impl Clients {
         self.configured.iter().filter(|client| client.tenant == tenant.as_str())
     }
 
-    /// The clients with this id that sign who they are.
+    /// Returns the clients with this id that have keys for assertions.
     pub(super) fn with_keys<'c>(
         &'c self,
         tenant: Option<&'c str>,
@@ -121,8 +121,8 @@ impl Clients {
         self.configured.iter().filter(|client| client.keys.is_some()).filter(is_meant)
     }
 
-    /// Authenticates the client of a request. `tenant` is the one in the path, `names` are those in
-    /// the caller's certificate. `kept` looks up clients in the cluster's state by their id.
+    /// Authenticates the client of a request. `tenant` comes from the path, and `names` from the
+    /// caller's certificate. `find_stored` looks up clients in the cluster's state by id.
     pub(super) fn authenticate(
         &self,
         tenant: Option<&str>,
@@ -160,7 +160,7 @@ impl Clients {
     }
 }
 
-/// The credentials in a request, in each way that they can be read.
+/// Returns every possible decoding of a request's credentials.
 fn claims(headers: &HeaderMap, form: &Form) -> Result<Vec<Claim>, OAuthError> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let header = values.next();
@@ -254,7 +254,7 @@ mod tests {
         Ok(Vec::new())
     }
 
-    /// The tenant of the authenticated client, or the error's name.
+    /// Returns the tenant of the authenticated client, or the error code.
     fn who(tenant: Option<&str>, basic: Option<&str>, form: &str) -> String {
         let mut headers = HeaderMap::new();
         if let Some(text) = basic {

@@ -10,7 +10,7 @@ use serde_json::json;
 use tonic::Code;
 use tracing::error;
 
-/// Seconds until a retry, if the failure contains no time.
+/// The default `Retry-After`, in seconds.
 const RETRY_AFTER_S: u64 = 1;
 
 /// A refused request.
@@ -55,13 +55,13 @@ impl OAuthError {
         Self::invalid_request(format!("the parameter {parameter} is missing"))
     }
 
-    /// The client's assertion can't be accepted.
+    /// Creates the error for an invalid client assertion.
     pub(super) fn assertion(problem: &str) -> Self {
         let words = format!("the client assertion {problem}");
         Self::new(StatusCode::UNAUTHORIZED, "invalid_client", words)
     }
 
-    /// The same for a path that has other errors than OAuth's.
+    /// Converts the error for an endpoint that doesn't use OAuth's error format.
     pub(super) fn into_failure(self) -> Failure {
         let (code, reason) = match self.status {
             StatusCode::UNAUTHORIZED => (Code::Unauthenticated, reason::UNAUTHENTICATED),
@@ -73,18 +73,18 @@ impl OAuthError {
         Failure::new(code, reason, self.description)
     }
 
-    /// Whether it is [`Self::invalid_client`].
+    /// Returns whether the error code is `invalid_client`.
     pub(super) fn is_wrong_client(&self) -> bool {
         self.error == "invalid_client"
     }
 }
 
-/// Errors with a fixed text.
+/// Defines constructors for errors with a fixed description.
 macro_rules! errors {
-    ($( $(#[$doc:meta])* $name:ident = $status:ident, $error:literal, $words:literal; )*) => {
+    ($( $(#[$doc:meta])* $name:ident = $status:ident, $error:literal, $message:literal; )*) => {
         impl OAuthError {
             $( $(#[$doc])* pub(super) fn $name() -> Self {
-                Self::new(StatusCode::$status, $error, $words)
+                Self::new(StatusCode::$status, $error, $message)
             } )*
         }
     };
@@ -108,11 +108,11 @@ errors! {
         "client authentication failed: use client_secret_basic, client_secret_post, \
          private_key_jwt or tls_client_auth with a client that `jeton oauth-client list`, or this \
          node's gateway_clients, names";
-    /// RFC 7009 §2.2.1.
+    /// This signed token can't be revoked (RFC 7009 §2.2.1).
     signed_token = BAD_REQUEST, "unsupported_token_type",
         "signed access tokens (JWT) can't be revoked here: nothing was revoked. Revoke the \
          refresh token, or the session";
-    /// RFC 7009 §2.1.
+    /// The token belongs to another client (RFC 7009 §2.1).
     issued_to_another = BAD_REQUEST, "invalid_grant",
         "the token was issued to another client; nothing was revoked";
     server = INTERNAL_SERVER_ERROR, "server_error",
@@ -165,7 +165,7 @@ impl From<Failure> for OAuthError {
     }
 }
 
-/// The message of a failure, without the characters that a description must not contain.
+/// Returns a failure's message without the characters that `error_description` forbids.
 fn description(failure: &Failure) -> String {
     failure.message.chars().filter(|c| c.is_ascii() && is_allowed(*c as u8)).collect()
 }
@@ -175,7 +175,7 @@ fn is_allowed(byte: u8) -> bool {
     matches!(byte, 0x20..=0x7e) && !matches!(byte, b'"' | b'\\')
 }
 
-/// Headers that forbid caching the answers of RFC 7009 and RFC 7662 (RFC 6749 §5.1).
+/// Headers that forbid caching the responses of RFC 7009 and RFC 7662 (RFC 6749 §5.1).
 pub(super) const NEVER_KEPT: [(&str, &str); 2] =
     [("cache-control", "no-store"), ("pragma", "no-cache")];
 

@@ -2,13 +2,13 @@
 //! tokens of a user. Identity providers and security tools call it, as Okta's Universal Logout
 //! does.
 //!
-//! | case | answer |
+//! | case | response |
 //! |---|---|
 //! | no or wrong authentication | 401 |
 //! | the caller may not revoke other clients' tokens | 403 |
 //! | the body names no user | 400 |
 //! | the user is another provider's, or there is no such tenant | 404 |
-//! | everything that is older has ended, on every node | 204 |
+//! | all earlier logins have ended, on every node | 204 |
 //! | no quorum | 503, `Retry-After` |
 //!
 //! The store has no list of users, and a user without rows may still have signed access tokens. So
@@ -60,7 +60,7 @@ enum Subject {
     IssSub { iss: String, sub: String },
 }
 
-/// `POST /t/{tenant}/oauth2/global-token-revocation`.
+/// Handles `POST /t/{tenant}/oauth2/global-token-revocation`.
 pub(super) async fn answer(
     State(endpoints): State<Arc<Endpoints>>,
     Path(tenant): Path<String>,
@@ -77,7 +77,7 @@ pub(super) async fn answer(
     let named = Some(tenant.as_str());
     let sent = Unproved { endpoints, tenant: named, request: &parts, revokes: true, deadline };
     let (caller, provider) = identify(sent, &tenant).await?;
-    // Its operations are admitted one by one, and count then.
+    // The request's operations are admitted and counted individually later.
     let action =
         Action::method(v1::RevokeWhereRequest::PATH).for_clients_with(ClientRight::RevokeAny);
     let admission = &endpoints.dispatcher.services().admission;
@@ -119,7 +119,7 @@ pub(super) async fn answer(
     }
 }
 
-/// The caller: an identity with its API key, or an OAuth client.
+/// Authenticates the caller as an identity with an API key, or as an OAuth client.
 async fn identify(
     sent: Unproved<'_>,
     tenant: &TenantId,
@@ -145,7 +145,8 @@ async fn identify(
     Ok((client_caller(&client, sent.request, true), Provider { client: Some(client), issuer }))
 }
 
-/// The caller with an API key. The admission checks the key only if access control is on.
+/// Returns the caller for an API key. Checks the key here if access control is off, because
+/// admission then skips it.
 async fn holder_of_key(
     sent: Unproved<'_>,
     tenant: &TenantId,

@@ -1,13 +1,14 @@
 //! Token introspection, RFC 7662: whether a refresh token could be rotated now, or whether an
 //! access token is active, and its claims.
 //!
-//! The answer for an inactive token is `{"active":false}`, without a reason or an owner (§2.2).
-//! Tokens that the caller may not use get the same answer, since many callers only check `active`:
+//! The response for an inactive token is `{"active":false}`, without a reason or an owner (§2.2).
+//! Tokens that the caller may not use get the same response, since many callers only check
+//! `active`:
 //!
 //! - tokens of other clients, if the client may only introspect its own;
 //! - for a resource server, everything except access tokens for its audience.
 //!
-//! Callers that accept only signed answers get them from the tenant's issuer (RFC 9701).
+//! Callers that accept only signed responses get them from the tenant's issuer (RFC 9701).
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
@@ -23,7 +24,7 @@ use super::error::{NEVER_KEPT, OAuthError};
 use super::{ClientRequest, reference_tokens, signed_tokens};
 use crate::jwt::sign;
 
-/// The content type of signed answers.
+/// The content type of signed responses.
 pub(super) const SIGNED_TYPE: &str = "application/token-introspection+jwt";
 
 pub(super) async fn introspect(asked: &ClientRequest) -> Result<Response, OAuthError> {
@@ -36,10 +37,11 @@ pub(super) async fn introspect(asked: &ClientRequest) -> Result<Response, OAuthE
     Ok(([(CONTENT_TYPE, kind)], NEVER_KEPT, body).into_response())
 }
 
-/// What the caller may know of the token. `None`: it is not active.
+/// Returns the response members that the caller may see, or `None` if the token is inactive.
 async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let token = asked.token()?;
-    // Only a round shows that there is no record, but an active signed token needs none.
+    // Proving that no record exists takes a quorum round trip, which an active signed token can
+    // skip.
     let is_signed_first =
         token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(asked, token));
     if is_signed_first && let Some(members) = signed_tokens::introspected(asked).await? {
@@ -61,7 +63,7 @@ async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     }
 }
 
-/// The signed answer (RFC 9701 §5). `None`: the tenant has no issuer.
+/// Signs the response (RFC 9701 §5). Returns `None` if the tenant has no issuer.
 async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
     let node = &asked.endpoints.dispatcher.services().node;
     let now = match node.local_checks().point(None) {
@@ -81,7 +83,7 @@ async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, 
     Ok(Some(signed.map_err(|error| not_created(&error))?))
 }
 
-/// The response for a refresh token. `None` if it could not be rotated now.
+/// Returns the response for a refresh token, or `None` if it could not be rotated now.
 async fn refresh_token(
     asked: &ClientRequest,
     token: v1::PresentedToken,
@@ -109,8 +111,8 @@ async fn refresh_token(
     }
 }
 
-/// Times are whole seconds (RFC 7662 §2.2). The end is rounded down, so that nobody trusts a token
-/// for too long.
+/// Builds the response for an active family. Times are whole seconds (RFC 7662 §2.2); the expiry is
+/// rounded down, so that no caller trusts a token for too long.
 fn active(asked: &ClientRequest, family: &v1::Family, position: u64) -> Value {
     let ends_ms = family.expires_at_unix_ms.min(family.idle_expires_at_unix_ms);
     let mut members = json!({

@@ -1,5 +1,5 @@
 //! Decides whether a user that is named by `iss` and `sub` (RFC 9493 §3.2.3) is a subject of a
-//! tenant. A tenant has one space of names, and user "7" of one identity provider is not user "7"
+//! tenant. A tenant has one namespace, and user "7" of one identity provider is not user "7"
 //! of another.
 //!
 //! | `iss` is | `sub` is the subject |
@@ -25,9 +25,9 @@ use super::{Endpoints, admin};
 /// The caller of Global Token Revocation, as a possible identity provider.
 #[derive(Default)]
 pub(super) struct Provider {
-    /// `None`: it has an API key.
+    /// The OAuth client, or `None` if the caller used an API key.
     pub(super) client: Option<Arc<GatewayClient>>,
-    /// The `iss` under which it has signed the request.
+    /// The `iss` of the caller's assertion.
     pub(super) issuer: Option<String>,
 }
 

@@ -8,7 +8,7 @@
 //!
 //! A token is active while its record exists, is not expired or consumed, and has no revoked root.
 //! The times in its claims must allow its use, too. If the value is not a JSON object with a
-//! `client_id` (but sealed, for instance), it is no token.
+//! `client_id` (but sealed, for instance), it is not a token.
 
 use bytes::Bytes;
 use jeton_core::command::{Command, Operation, SetLocalChecks};
@@ -36,7 +36,7 @@ pub(super) struct Reference {
     position: u64,
 }
 
-/// The reference access token in a request, if its client's tenant stores them and it is one.
+/// Looks up the presented token as a reference token, if the client has an `access_token_kind`.
 pub(super) async fn find(
     asked: &ClientRequest,
     token: &v1::PresentedToken,
@@ -54,15 +54,16 @@ pub(super) async fn find(
     Reference::of(asked.ask(question).await?)
 }
 
-/// The reference access token in a request if a suspension hides it. It can still be revoked: else
-/// it would be active again after the suspension.
+/// Looks up a reference token that a suspension hides. It must stay revocable, or it would be
+/// active again after the suspension.
 pub(super) async fn find_suspended(
     asked: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Result<Option<Reference>, OAuthError> {
     let Some((kind, key)) = record_name(asked, token) else { return Ok(None) };
     let node = &asked.endpoints.dispatcher.services().node;
-    // The leader may have answered the first question, as this node lags. Then it has no newer row.
+    // If this node lags, the leader may have served the first read, and the row may not be here
+    // yet.
     let now = cluster_time(node, asked.deadline).await?;
     let found = node.ask(|rows, _| read::record_to_delete(rows, now, &asked.tenant, &kind, &key));
     let Ok(found) = found.map_err(|error| unreadable(&error))? else { return Ok(None) };
@@ -100,7 +101,7 @@ fn check_locally_from_now_on(asked: &ClientRequest, kind: &str) {
 }
 
 impl Reference {
-    /// `None`: there is no such record, or it is no active token.
+    /// Parses the record. Returns `None` if it is missing or is not an active token.
     fn of(answered: v1::GetRecordResponse) -> Result<Option<Self>, OAuthError> {
         use v1::get_record_response::Outcome;
         let record = match answered.outcome {
@@ -122,7 +123,8 @@ impl Reference {
         Ok(Some(Self { claims, client, record, position }))
     }
 
-    /// The response for it. `None` if it is not active, or not for this caller.
+    /// Returns the introspection response, or `None` if the token is inactive or hidden from this
+    /// caller.
     pub(super) async fn introspected(
         self,
         asked: &ClientRequest,
@@ -138,7 +140,7 @@ impl Reference {
         Ok(Some(claims.shown(asked, position, ends_s)))
     }
 
-    /// Deletes its record, which makes it invalid at all nodes.
+    /// Deletes the token's record, which invalidates the token on all nodes.
     pub(super) async fn revoke(self, asked: &ClientRequest) -> Result<(), OAuthError> {
         let deletion = v1::DeleteRecordRequest {
             tenant: asked.tenant.as_str().to_owned(),

@@ -1,10 +1,10 @@
 //! Token revocation, RFC 7009.
 //!
-//! | case | answer |
+//! | case | response |
 //! |---|---|
 //! | the client may not revoke | 400 `unauthorized_client` |
 //! | no `token` | 400 `invalid_request` |
-//! | no token of this tenant, forged, unknown, forgotten | 200: it is not valid anyway (§2.2) |
+//! | another tenant's, forged, unknown or swept token | 200: it is not valid anyway (§2.2) |
 //! | the same, with quotes, a line end or `Bearer` around it | 400 `invalid_request` |
 //! | a signed token (JWT) that can't be denied here | 400 `unsupported_token_type` (§2.2.1) |
 //! | another client's, and the client may only revoke its own | 400 `invalid_grant` (§2.1) |
@@ -33,8 +33,8 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Response, OAuthError
         let Some(token) = token else { return Ok(false) };
         revoke_kept(asked, token).await
     };
-    // Opaque tokens that are stored here may also be signed, and look like a JWT. With local
-    // checks each revocation waits, so neither comes after the other.
+    // A stored opaque token may also be a signed JWT. With local checks each revocation waits, so
+    // run both concurrently.
     let (was_kept, denied) = tokio::join!(kept, signed_tokens::revoke(asked));
     let was_kept = was_kept?;
     if !was_kept && asked.is_pasted() {
@@ -65,7 +65,7 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
         Reach::Any => owner(asked, &token).await?,
         Reach::Own | Reach::None => None,
     };
-    // The store remembers an unknown token, too, so that no import brings it back.
+    // The store also records an unknown token, so that a later import can't restore it.
     let client = owner.unwrap_or_else(|| asked.client.id.clone());
     let revocation = v1::RevokeTokenRequest {
         tenant: asked.tenant.as_str().to_owned(),
@@ -78,7 +78,7 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
     match answered.outcome {
         Some(Outcome::Result(result)) => Ok(result != i32::from(v1::RevocationResult::Unknown)),
         Some(Outcome::Refusal(refusal)) => match refusal.code() {
-            // The operation has its line in the audit log.
+            // The operation has already been audited.
             Code::ClientMismatch => Err(OAuthError::issued_to_another()),
             Code::NotFound | Code::TenantUnknown => Ok(false),
             _ => Err(OAuthError::server()),
@@ -87,7 +87,8 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
     }
 }
 
-/// The client that owns the token's family. A client that may revoke any token acts in its name.
+/// Returns the client that owns the token's family. A client that may revoke any token acts on the
+/// owner's behalf.
 async fn owner(
     asked: &ClientRequest,
     token: &v1::PresentedToken,
@@ -106,7 +107,8 @@ async fn owner(
     }
 }
 
-/// The same for a family that reads no longer show. The revocation itself checks the token.
+/// Returns the owner of a family that reads no longer return. The revocation itself verifies the
+/// token.
 fn forgotten_owner(
     asked: &ClientRequest,
     token: &v1::PresentedToken,
@@ -117,7 +119,7 @@ fn forgotten_owner(
     Ok(found.map_err(|error| unreadable(&error))?.ok().map(|client| client.to_string()))
 }
 
-/// A random request id. Callers send none, and may safely repeat the request.
+/// Generates a random request id. OAuth callers send none, and may safely repeat a request.
 pub(super) fn fresh_name() -> Result<v1::RequestName, OAuthError> {
     Ok(v1::RequestName { id: Bytes::copy_from_slice(&random::<16>()?), age_ms: 0 })
 }

@@ -11,33 +11,34 @@ use crate::jwt::verify::TokenKeys;
 /// A client of OAuth's endpoints.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GatewayClient {
-    /// Its `client_id`.
+    /// The OAuth `client_id`.
     pub id: String,
-    /// The tenant whose tokens it knows.
+    /// The tenant that the client belongs to.
     pub tenant: String,
-    /// What it is.
+    /// Whether the client is confidential, public or a resource server.
     pub kind: ClientKind,
-    /// Of its secret, which must have 128 bits of randomness or more. Public clients have none.
+    /// The hash of the client's secret, which needs at least 128 bits of entropy. Public clients
+    /// have none.
     pub secret_sha256: Option<SecretHash>,
-    /// What it may revoke.
+    /// Which tokens the client may revoke.
     pub revoke: Reach,
-    /// What it may introspect.
+    /// Which tokens the client may introspect.
     pub introspect: Reach,
-    /// The kind of records that its tenant's reference access tokens are kept in.
+    /// The record kind that stores the tenant's reference access tokens.
     pub access_token_kind: Option<String>,
-    /// A file with its public keys, a JWK set, if it signs who it is (`private_key_jwt`).
+    /// A JWK set file with the client's public keys, for `private_key_jwt`.
     pub keys: Option<PathBuf>,
-    /// A DNS name or URI in its TLS certificate, if that shows who it is (`tls_client_auth`).
+    /// A DNS name or URI in the client's TLS certificate, for `tls_client_auth`.
     pub certificate: Option<String>,
 }
 
 impl GatewayClient {
-    /// The name under which its keys are looked up.
+    /// Returns the name under which the verifier stores this client's keys.
     pub(crate) fn keys_name(&self) -> String {
         format!("{:?} {:?}", self.tenant, self.id)
     }
 
-    /// Where its keys are, if it has any.
+    /// Returns the source of the client's keys, if it has any.
     pub fn token_keys(&self) -> Option<TokenKeys> {
         let file = self.keys.clone()?;
         Some(TokenKeys { tenant: self.keys_name(), file, issuer: None })

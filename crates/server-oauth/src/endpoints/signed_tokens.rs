@@ -28,11 +28,11 @@ use crate::jwt::verify::Verified;
 pub(super) enum Denied {
     /// The token is invalid now, or always was.
     Dead,
-    /// It is not signed.
+    /// The token is not a JWT.
     NotSigned,
-    /// It may still be valid.
+    /// The token may still be valid.
     MayLive,
-    /// It was issued to another client, and stays valid.
+    /// The token was issued to another client, and stays valid.
     Foreign,
 }
 
@@ -65,13 +65,13 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> 
             Some(v1::revoke_access_token_response::Outcome::Result(_)) => Ok(Denied::Dead),
             _ => Err(OAuthError::server()),
         },
-        // The token expires later than its tenant's tokens may.
+        // The token's expiry exceeds the tenant's maximum lifetime.
         Err(failure) if failure.code == Code::InvalidArgument => Ok(Denied::MayLive),
         Err(failure) => Err(failure.into()),
     }
 }
 
-/// The response for a signed access token. `None` if it is not one, or is not active.
+/// Returns the introspection response, or `None` unless the token is an active signed access token.
 pub(super) async fn introspected(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let Some(token) = asked.signed() else { return Ok(None) };
     let verified = asked.endpoints.token_keys.verify(asked.tenant.as_str(), token);

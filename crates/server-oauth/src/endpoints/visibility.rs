@@ -1,4 +1,4 @@
-//! Which access tokens a client may introspect, and what it sees of them (RFC 7662 §2.2).
+//! Decides which access tokens and claims a client may introspect (RFC 7662 §2.2).
 
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 use jeton_raft::LocalChecks;
@@ -11,9 +11,9 @@ use crate::jwt::claims::Claims;
 /// Where the claims of an access token come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TokenForm {
-    /// The token contains them.
+    /// The token contains the claims.
     Signed,
-    /// A record contains them.
+    /// A record contains the claims.
     Reference,
 }
 
@@ -56,8 +56,8 @@ impl Claims {
         Ok(visible && self.is_current(form, asked).await?)
     }
 
-    /// The response for an active token. Times are whole seconds, rounded so that nobody trusts the
-    /// token for longer. `ends_s` is another end that it has.
+    /// Builds the response for an active token. Times are rounded to whole seconds without
+    /// extending the validity. `expires_at_s` is an upper bound for `exp`.
     pub(super) fn shown(self, asked: &ClientRequest, position: u64, ends_s: Option<u64>) -> Value {
         let whole = |name| self.seconds(name).ok().flatten();
         let named_s = whole("exp").map(|s| s as u64);
@@ -70,8 +70,7 @@ impl Claims {
         if let Some(ends_s) = ends_s.into_iter().chain(named_s).min() {
             members.insert("exp".to_owned(), json!(ends_s));
         }
-        // RFC 9449 §6.2: callers with this token must prove that they have the key, whatever type
-        // it names.
+        // RFC 9449 §6.2: a key-bound token needs proof of possession, whatever type it claims.
         if members.get("cnf").is_some_and(|cnf| cnf["jkt"].is_string()) {
             members.insert("token_type".to_owned(), json!("DPoP"));
         }

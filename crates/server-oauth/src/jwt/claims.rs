@@ -9,7 +9,7 @@ use jeton_core::text::hex;
 use jeton_wire::pb::v1;
 use serde_json::{Map, Value};
 
-/// The largest whole number up to which a float is exact.
+/// The largest safe integer in an `f64`: 2^53 - 1.
 const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// A claim has a form that no revocation could match, so its token must be refused.
@@ -17,17 +17,18 @@ const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_991.0;
 #[error("the claim {0} has the wrong form")]
 pub(crate) struct MalformedClaim(&'static str);
 
-/// The members of the JSON object.
+/// The claims of a token, as a JSON object.
 #[derive(Debug, Clone)]
 pub(crate) struct Claims(pub(crate) Map<String, Value>);
 
 impl Claims {
-    /// The claim with this name, if it is a string.
+    /// Returns the claim with this name, if it is a string.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name).and_then(Value::as_str)
     }
 
-    /// A time in seconds since 1970. `None` if it is absent, an error if it can't be parsed.
+    /// Returns a time claim in Unix seconds, or `None` if it is absent. Fails if it can't be
+    /// parsed.
     pub(crate) fn seconds(&self, name: &str) -> Result<Option<f64>, ()> {
         let seconds = match self.0.get(name) {
             None | Some(Value::Null) => return Ok(None),
@@ -46,8 +47,8 @@ impl Claims {
         ends == Ok(true) && begins == Ok(true)
     }
 
-    /// Whether they are those of an access token, and not of another token that was signed with the
-    /// same key (RFC 9068 §4). `kind` is the header's `typ`.
+    /// Returns whether the claims belong to an access token, and not to another token signed with
+    /// the same key (RFC 9068 §4). `kind` is the header's `typ`.
     pub(crate) fn are_of_access_token(&self, kind: Option<&str>) -> bool {
         let kind = kind.unwrap_or_default().to_ascii_lowercase();
         match kind.trim_start_matches("application/") {
@@ -57,7 +58,8 @@ impl Claims {
         }
     }
 
-    /// ID tokens have an `azp`, too. But they have no scope, and are meant for that client alone.
+    /// Returns whether `azp` marks an access token. ID tokens also have an `azp`, but have no
+    /// scope, and that client is their only audience.
     fn has_azp_of_access_token(&self) -> bool {
         let Ok(Some(client)) = self.id("azp") else { return false };
         (self.has("scope") || self.has("scp")) && !self.audiences().eq([client.as_str()])
@@ -67,8 +69,8 @@ impl Claims {
     /// libraries.
     pub(crate) fn for_check(&self) -> Result<v1::AccessClaims, MalformedClaim> {
         let client = self.client()?;
-        // A `jti` without a client, or a long one, can't be revoked, and an attempt fails. All
-        // other revocations reach its token, as they reach a token without a `jti`.
+        // A `jti` that is too long or lacks a client can't be revoked; an attempt fails. All other
+        // revocations still apply, as for a token without a `jti`.
         let is_long = self.text("jti").is_some_and(|jti| jti.len() > ID_BYTES_MAX);
         let jti = if client.is_some() && !is_long { self.id("jti")? } else { None };
         let family = self.parsed("jeton_family", hex::decode_array::<16>)?;
@@ -90,7 +92,7 @@ impl Claims {
         self.id("client_id")?.map_or_else(|| self.id("azp"), |client| Ok(Some(client)))
     }
 
-    /// Returns a claim that identifies something. Some issuers write ids as numbers.
+    /// Returns an identifier claim as a string. Some issuers write ids as numbers.
     pub(crate) fn id(&self, name: &'static str) -> Result<Option<String>, MalformedClaim> {
         let id = match self.0.get(name).filter(|_| self.has(name)) {
             None => return Ok(None),
@@ -138,7 +140,7 @@ impl Claims {
         self.0.get(name).is_some_and(|value| !value.is_null() && value != "")
     }
 
-    /// The values of `aud`.
+    /// Returns the values of `aud`.
     pub(crate) fn audiences(&self) -> impl Iterator<Item = &str> {
         let (one, all) = match self.0.get("aud") {
             Some(Value::Array(all)) => (None, &all[..]),

@@ -41,7 +41,7 @@ const CURVES: [&EcdsaSigningAlgorithm; 2] =
 const RSA_BITS_MIN: usize = 2_048;
 const RSA_BITS_MAX: usize = 8_192;
 
-/// Why something can't be signed, or why a key can't be used.
+/// A failure to sign, or an unusable key.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct SigningError(String);
@@ -56,7 +56,7 @@ fn unusable(words: &str) -> SigningError {
     SigningError(words.to_owned())
 }
 
-/// An error about a key file, which also says what to write instead.
+/// Creates an error about a key file that lists the accepted formats.
 fn refused(cause: &str) -> SigningError {
     SigningError(format!(
         "{cause}: write a private key in PEM, as `openssl genpkey` does: RSA with 2048 bits or \
@@ -64,12 +64,12 @@ fn refused(cause: &str) -> SigningError {
     ))
 }
 
-/// The algorithm with this name. `None` if there is none.
+/// Returns the supported algorithm with this name, if any.
 pub(crate) fn named(name: &str) -> Option<Algorithm> {
     ALGORITHMS.into_iter().find(|it| format!("{it:?}") == name)
 }
 
-/// Creates a key. For RSA this takes much processor time, since it looks for two primes.
+/// Generates a private key. This is CPU-intensive for RSA, which searches for two primes.
 pub(crate) fn draw(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningError> {
     let failed = |_| unusable("no key could be made: this machine gives no random bytes");
     let ecdsa = |curve| EcdsaKeyPair::generate(curve)?.to_pkcs8v1();
@@ -86,7 +86,7 @@ pub(crate) fn draw(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningEr
     Ok(Zeroizing::new(made.map_err(failed)?.as_ref().to_vec()))
 }
 
-/// Reads a key in PEM, as all tools write it. `wanted` is how it shall sign.
+/// Parses a PEM private key in any common format. `requested` selects the signing algorithm.
 pub(crate) fn from_pem(
     text: &str,
     wanted: Option<Algorithm>,
@@ -157,7 +157,7 @@ fn stored_form(der: &[u8], wanted: Option<Algorithm>) -> Result<Zeroizing<Vec<u8
     }
 }
 
-/// Converts an RSA key in PKCS #1 to the form that is stored. Its file declared it for `own`.
+/// Converts a PKCS #1 RSA key to the stored form. `declared` is the algorithm in its file.
 fn stored_rsa(
     key: &[u8],
     own: Algorithm,
@@ -188,15 +188,17 @@ fn wrong_algorithm(own: Algorithm, wanted: Algorithm) -> SigningError {
     SigningError(format!("is for {own:?}, and can't sign with {wanted:?}"))
 }
 
-/// The size of an RSA key in PKCS #1, which begins with its version and modulus (RFC 8017 §A.1.2).
+/// Returns the size of a PKCS #1 RSA key, which begins with its version and modulus (RFC 8017
+/// §A.1.2).
 fn modulus_bits(key: &[u8]) -> der::Result<usize> {
     let mut fields = SliceReader::new(AnyRef::decode(&mut SliceReader::new(key)?)?.value())?;
-    let (_version, modulus): (u8, UintRef<'_>) = (fields.decode()?, fields.decode()?);
+    let _version: u8 = fields.decode()?;
+    let modulus: UintRef<'_> = fields.decode()?;
     let unused = modulus.as_bytes().first().map_or(0, |first| first.leading_zeros() as usize);
     Ok(modulus.as_bytes().len() * 8 - unused)
 }
 
-/// Parses a PKCS #8 key. It ignores bytes behind the key, which a stored key may have.
+/// Parses a PKCS #8 key. Ignores trailing bytes, which a stored key may have.
 fn read_pkcs8(key: &[u8]) -> der::Result<PrivateKeyInfoRef<'_>> {
     SliceReader::new(key)?.decode()
 }
@@ -222,7 +224,7 @@ fn algorithm_of(key: &PrivateKeyInfoRef<'_>) -> Option<Algorithm> {
     }
 }
 
-/// How a stored key signs.
+/// Returns the algorithm and the encoding key for a stored key.
 fn signer(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
     let Ok(info) = read_pkcs8(private) else {
         return Ok((Algorithm::RS256, EncodingKey::from_rsa_der(private)));
@@ -248,15 +250,14 @@ fn public(private: &[u8]) -> Result<Jwk, SigningError> {
     Ok(Jwk::from_encoding_key(&key, algorithm)?)
 }
 
-/// A private key in the form that is stored. Its name is the thumbprint of its public key (RFC
-/// 7638).
+/// Builds a signing key whose id is the thumbprint of its public key (RFC 7638).
 pub(crate) fn key(private: &[u8], signs_from: UnixMs) -> Result<SigningKey, SigningError> {
     let id = public(private)?.thumbprint(ThumbprintHash::SHA256)?;
     let private = Hidden(private.to_vec());
     Ok(SigningKey { id: id.into(), private, signs_from, ends_at: None })
 }
 
-/// The JWK set that an issuer publishes.
+/// Returns the JWK set that an issuer publishes.
 pub(crate) fn key_set(issuer: &Issuer, now: UnixMs) -> Result<Value, SigningError> {
     let mut keys = Vec::new();
     for key in issuer.published_at(now) {

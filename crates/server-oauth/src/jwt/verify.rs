@@ -21,11 +21,11 @@ use tracing::{error, info};
 /// A file of public keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenKeys {
-    /// Whose access tokens are signed with them.
+    /// The tenant whose access tokens the keys verify.
     pub tenant: String,
     /// A JWK set, as its authorization server publishes it.
     pub file: PathBuf,
-    /// Who issues them (`iss`), if others sign with the same keys.
+    /// The required `iss`, if several issuers share the keys.
     pub issuer: Option<String>,
 }
 
@@ -55,7 +55,7 @@ pub enum KeysError {
     Text {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The location and cause of the decoding error.
         #[source]
         source: TextError,
     },
@@ -71,7 +71,7 @@ pub enum KeysError {
     },
 }
 
-/// The keys of all tenants. Clones share them.
+/// Verifies tokens with the keys of all tenants. Clones share the keys.
 #[derive(Clone, Default)]
 pub struct TokenVerifier(Arc<[Source]>);
 
@@ -85,7 +85,7 @@ struct Source {
 
 struct Key {
     id: Option<String>,
-    /// The only algorithm that may be used with it, if the key names a known one.
+    /// The only algorithm allowed with this key, if the JWK names a known one.
     algorithm: Option<KeyAlgorithm>,
     public: DecodingKey,
 }
@@ -102,7 +102,7 @@ struct KeySet {
 pub(crate) enum Verified {
     /// Signed with one of the tenant's keys.
     Signed {
-        /// Its header's `typ`.
+        /// The header's `typ`.
         kind: Option<String>,
         claims: Map<String, Value>,
     },
@@ -122,7 +122,7 @@ impl Key {
     }
 }
 
-/// The keys in a JWK set that verify signatures. Shared secrets are left out: a node needs none.
+/// Parses the signature keys in a JWK set. Skips shared secrets, which a node doesn't need.
 fn keys_in(text: &str) -> Vec<Key> {
     let set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
     let known = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
@@ -188,7 +188,7 @@ impl TokenVerifier {
         }
     }
 
-    /// Rereads them regularly while a clone exists.
+    /// Reloads the key files periodically while a clone of the verifier exists.
     pub fn follow(&self) {
         if !self.0.is_empty() {
             reread::regularly(&self.0, |sources| Self(sources).reload());
@@ -200,7 +200,8 @@ impl TokenVerifier {
         let Ok(header) = jsonwebtoken::decode_header(token) else { return Verified::Unknown };
         let mut rules = Validation::new(header.alg);
         rules.required_spec_claims.clear();
-        (rules.validate_exp, rules.validate_aud) = (false, false);
+        rules.validate_exp = false;
+        rules.validate_aud = false;
         let mut known = false;
         let mut is_of_others = false;
         for source in self.0.iter().filter(|source| source.from.tenant == tenant) {

@@ -29,15 +29,15 @@ use crate::signals::events::{self, UPDATED};
 use crate::signals::outbox::{Outbox, ReadLimit};
 use crate::signals::retry_schedule::problem_of;
 
-/// How long a key is published before it signs, if the request doesn't contain that.
+/// The default time between publishing a key and signing with it.
 const AHEAD: DurationMs = DurationMs::from_secs(60 * 60);
-/// The longest such time that a request may contain.
+/// Upper limit for `publish_ahead_ms`.
 const AHEAD_MAX: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
 /// How long a key stays published after another one has replaced it.
 const CHECKED_FOR: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// How far the feed is read to show whether a stream has pending events. This is short, so that a
-/// stream with few events doesn't delay the answer.
+/// stream with few events doesn't delay the response.
 const SHOWN: ReadLimit = ReadLimit { entries: 128, ..ReadLimit::items(1) };
 /// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
 const BY_OPERATOR: &str = "changed by an operator";
@@ -161,13 +161,12 @@ async fn set_stream(
             .execute(&services.node, events::for_stream(&tenant, &id, UPDATED, &said)?, until)
             .await?;
     }
-    // The leader has applied it; this node may do so a moment later.
+    // The leader has applied the change, but this node may lag.
     catch_up(&services.node, until).await?;
     Ok(pb::SetStreamResponse { stream: Some(show(&services.node, &tenant, &id).await?) })
 }
 
-/// Checks whether a stream can work as an operator wants to change it. Replaces short names of
-/// events by their full ones.
+/// Validates an operator's change to a stream, and expands short event names.
 fn check_stream(
     transmitter: &Transmitter,
     tenant: &TenantId,
@@ -207,7 +206,7 @@ fn check_stream(
     if is_new_owner && !stream.owner.is_empty() && !stream.owner.starts_with(Stream::OF_CLIENT) {
         let known = read_state(&services.node, |rows, _| identity::identities(rows))?;
         if known.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
-            return wrong("stream.owner", "is no identity: `jeton access list` shows them");
+            return wrong("stream.owner", "is not an identity: `jeton access list` shows them");
         }
     }
     Ok(())
@@ -257,7 +256,7 @@ fn is_upgraded(services: &Services) -> bool {
     others.all(|member| member.health.release == release::name())
 }
 
-/// The given key, or a new one.
+/// Imports the key in `pem`, or generates a key if `pem` is empty.
 async fn key(
     services: &Services,
     tenant: &TenantId,

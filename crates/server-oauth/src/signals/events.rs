@@ -32,9 +32,9 @@ use sha2::{Digest as _, Sha256};
 
 /// A session, a login or a token has ended (CAEP §3.1).
 const SESSION_REVOKED: &str = "https://schemas.openid.net/secevent/caep/event-type/session-revoked";
-/// RISC §2.3.
+/// An account was disabled (RISC §2.3).
 const DISABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-disabled";
-/// RISC §2.4.
+/// An account was enabled (RISC §2.4).
 const ENABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-enabled";
 /// Tests whether a stream works (SSF §8.1.4). Streams don't request it: it is sent only to the
 /// stream that it is about.
@@ -42,28 +42,27 @@ pub(crate) const VERIFICATION: &str =
     "https://schemas.openid.net/secevent/ssf/event-type/verification";
 /// Notifies clients that a user has signed out (OpenID Connect Back-Channel Logout §2.4).
 const LOGOUT: &str = "http://schemas.openid.net/event/backchannel-logout";
-/// The stream is in another state than its receiver knows (SSF §8.1.5): paused, disabled, enabled
-/// again, or with missed events.
+/// The stream was paused, disabled or enabled again, or has missed events (SSF §8.1.5).
 pub(crate) const UPDATED: &str =
     "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
 
 /// An event to be sent.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SecurityEvent {
-    /// Its type.
+    /// The event type URI.
     pub(crate) event: Arc<str>,
-    /// Its subject, `sub_id`.
+    /// The `sub_id` claim.
     pub(crate) subject: Value,
-    /// Its fields.
+    /// The event-specific claims.
     pub(crate) details: Map<String, Value>,
-    /// The only stream that gets it; `None`: all.
+    /// The only stream that receives the event, or `None` for all streams.
     pub(crate) only: Option<StreamId>,
     /// Numbers the events of one command. The number is the same on every node and each time, even
     /// if the subject's data has changed meanwhile.
     pub(crate) part: u64,
 }
 
-/// The types of events that streams can request.
+/// Returns the event types that streams can request.
 pub(crate) fn supported() -> Vec<String> {
     let own = [SESSION_REVOKED, DISABLED, ENABLED].map(str::to_owned);
     own.into_iter().chain(signal::types()).collect()
@@ -84,8 +83,8 @@ pub(crate) fn full_names(asked: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
     asked.iter().map(one).collect()
 }
 
-/// Checks that all these types can be sent. Receivers may request others, and are shown which they
-/// get.
+/// Checks that all these event types are supported. Receivers may request unsupported types, and
+/// see in the response which are delivered.
 pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
     let known = supported();
     let unknown = events.iter().find(|event| known.iter().all(|known| **known != ***event));
@@ -93,7 +92,7 @@ pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
 }
 
 impl SecurityEvent {
-    /// Returns whether the event is about the use of an account.
+    /// Returns whether the event disables or enables an account.
     pub(crate) fn is_account_state(&self) -> bool {
         [DISABLED, ENABLED].contains(&&*self.event)
     }
@@ -103,8 +102,9 @@ impl SecurityEvent {
         Self { event: event.into(), subject, details, only: None, part: 0 }
     }
 
-    /// Notifies a receiver that it was away for longer than the feed is kept: it has to end all
-    /// older sessions. One that wants no such event learns only that it has missed some.
+    /// Creates the event for a receiver that was offline longer than the feed's retention, and must
+    /// end all older sessions. A receiver without `session-revoked` only gets a `stream-updated`
+    /// notice.
     pub(crate) fn missed(id: &StreamId, tenant: &TenantId, stream: &Stream, now: UnixMs) -> Self {
         let reason = "This receiver was away for longer than events are kept, and missed some.";
         let wants = |event: &str| {
@@ -122,8 +122,8 @@ impl SecurityEvent {
         Self { only: Some(id.clone()), ..said }
     }
 
-    /// The event's fields. Okta, Apple and others of older drafts look for the subject there (SSF
-    /// §3.1.1), for events of CAEP always with the member `user`.
+    /// Returns the event's fields, including the subject. Okta, Apple and other receivers of older
+    /// drafts expect it there (SSF §3.1.1), for CAEP events always with the member `user`.
     pub(crate) fn fields(&self) -> Map<String, Value> {
         let mut fields = self.details.clone();
         if !self.event.contains("/ssf/") && !self.subject.is_null() {
@@ -143,8 +143,8 @@ fn opaque(id: &str) -> Value {
     json!({ "format": "opaque", "id": id })
 }
 
-/// Returns a subject in which each user and token is only `opaque`. The issuer is that of the
-/// message.
+/// Converts each user and token in a subject to the `opaque` format. The message implies the
+/// issuer.
 pub(crate) fn as_opaque(subject: &Value) -> Value {
     let Value::Object(members) = subject else { return subject.clone() };
     if let Some(id) = members.get("sub").or(members.get("jti")).and_then(Value::as_str) {
@@ -153,7 +153,7 @@ pub(crate) fn as_opaque(subject: &Value) -> Value {
     members.iter().map(|(name, member)| (name.clone(), as_opaque(member))).collect()
 }
 
-/// The number of an event. If one change caused several events, `of` distinguishes them.
+/// Derives a stable number for an event. `discriminator` separates the events of one change.
 fn part(change: &Change, of: &str) -> u64 {
     let mut digest = Sha256::new();
     // This can't fail, since the keys of our types are text.
@@ -172,7 +172,7 @@ pub(crate) struct EventConverter<'a> {
 }
 
 impl EventConverter<'_> {
-    /// The events of an entry, in its order.
+    /// Returns the events of a feed entry, in order.
     pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut all = Vec::new();
         // A cutoff with exceptions is replaced by an event for each session and family that it
@@ -288,15 +288,15 @@ impl EventConverter<'_> {
         said
     }
 
-    /// A user; `None` if it was erased meanwhile.
+    /// Returns a user's subject identifier, or `None` if the user has been erased.
     fn user(&self, subject: &SubjectId) -> Option<Value> {
         let is_known = *subject != personal_data::nobody();
         let user = || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
         is_known.then(user)
     }
 
-    /// One subject with all these members. A user alone stands for itself; without any member it is
-    /// the tenant.
+    /// Builds a complex subject. A lone user stays a simple subject, and no members means the whole
+    /// tenant.
     fn complex<const N: usize>(&self, named: [(&str, Option<Value>); N]) -> Value {
         let named = named.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
         let mut named: Map<String, Value> = named.collect();
@@ -334,9 +334,9 @@ impl EventConverter<'_> {
         })
     }
 
-    /// The logouts of an entry for one client (OpenID Connect Back-Channel Logout 1.0): the ended
-    /// sessions in which a user had signed in to that client. With `pairwise` subjects, it doesn't
-    /// know those of the store.
+    /// Returns an entry's logouts for one client (OpenID Connect Back-Channel Logout 1.0): the
+    /// ended sessions in which a user had signed in to that client. With `pairwise`, omits `sub`,
+    /// since the client knows users by other ids.
     pub(crate) fn logouts(
         &self,
         entry: &FeedEntry,
@@ -379,7 +379,7 @@ impl EventConverter<'_> {
     }
 }
 
-/// Why a family was revoked, for people.
+/// Returns a human-readable reason for a family's revocation.
 fn reason(cause: RevocationCause) -> &'static str {
     match cause {
         RevocationCause::Reuse => "A used refresh token was presented again.",
@@ -390,7 +390,7 @@ fn reason(cause: RevocationCause) -> &'static str {
     }
 }
 
-/// The changes of an entry, without those about things that had already ended.
+/// Returns an entry's changes, except those about logins that had already ended.
 fn news(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
     let mut is_known = false;
     entry.changes.iter().filter(move |change| {
@@ -403,7 +403,7 @@ fn news(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
     })
 }
 
-/// The value; `None` if its rows no longer exist.
+/// Maps a refused read, whose rows no longer exist, to `None`.
 fn known<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
     match found {
         Ok(view) => Ok(Some(view)),
@@ -411,7 +411,7 @@ fn known<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
     }
 }
 
-/// The command that sends an event to one receiver, about its own stream.
+/// Builds the command that sends a receiver an event about its own stream.
 pub(crate) fn for_stream(
     tenant: &TenantId,
     stream: &StreamId,

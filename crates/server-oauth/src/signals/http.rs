@@ -23,7 +23,7 @@ use self::receiver::{HttpResult, Receiver};
 use self::streams::{change, create, delete, read, read_status, set_status, verify};
 use crate::signals::Transmitter;
 
-/// The paths of Shared Signals, keys and status lists.
+/// Returns the router for Shared Signals, keys and status lists.
 pub fn routes(transmitter: Arc<Transmitter>) -> Router {
     let stream = receivers(MethodFilter::GET, read)
         .merge(receivers(MethodFilter::POST, create))
@@ -44,8 +44,7 @@ pub fn routes(transmitter: Arc<Transmitter>) -> Router {
         .with_state(transmitter)
 }
 
-/// A route for receivers. The caller's permission is checked and its request read before `answer`
-/// runs.
+/// Builds a route that authorizes the receiver and reads its request before `handler` runs.
 fn receivers<A>(method: MethodFilter, answer: fn(Receiver) -> A) -> MethodRouter<Arc<Transmitter>>
 where
     A: Future<Output = HttpResult> + Send + 'static,

@@ -25,22 +25,23 @@ use super::events::{EventConverter, SecurityEvent, UPDATED, VERIFICATION, as_opa
 use crate::jwt::sign::{self, SigningError};
 use crate::signals::retry_schedule::Name;
 
-/// Feed entries that one look reads. Applying commands waits meanwhile.
+/// Maximum feed entries per scan. A scan blocks the applying of commands.
 const ENTRIES_A_LOOK: usize = 32;
-/// A look ends after so many events, even if it has read fewer entries.
+/// A scan ends early once it has found this many events.
 const ITEMS_A_LOOK: usize = 64;
 /// Lifetime of a logout token (Back-Channel Logout §2.4).
 const LOGOUT_TOKEN_S: u64 = 120;
-/// The progress of a stream without events is stored again after this time, before it is forgotten.
+/// Interval at which an idle stream's progress is stored again, to stay within the feed's
+/// retention.
 const RENEWED_AFTER: DurationMs = DurationMs::from_secs(60 * 60);
-/// It is also stored after so many entries without an event. Otherwise the next look would read
-/// them again.
+/// Progress is also stored after this many entries without an event, so that the next scan skips
+/// them.
 const PASSED_MAX: usize = 512;
 /// A receiver that has missed events has this time to receive the rest before it is notified of
 /// missed events again.
 const REST_WITHIN: DurationMs = DurationMs::from_secs(60 * 60);
-/// For so long a refused event is sent again, at least once an hour. If the feed forgot it first,
-/// its receiver would count as away, and get an event that ends all older sessions.
+/// How long a refused event is retried, at least hourly. If it left the feed first, the receiver
+/// would count as offline, and get an event that ends all older sessions.
 const REFUSED_FOR: DurationMs = DurationMs(FEED_KEPT.0 - 2 * 60 * 60 * 1_000);
 
 /// An event that a stream has yet to receive.
@@ -52,12 +53,12 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// The type of the event, without its namespace.
+    /// Returns the event type without its namespace.
     pub(crate) fn event(&self) -> &str {
         self.said.event.rsplit('/').next().unwrap_or_default()
     }
 
-    /// The user that it is about, or else its whole subject.
+    /// Returns the event's user, or its whole subject if it has no user.
     pub(crate) fn about(&self) -> String {
         let user = self.said.subject.get("user").unwrap_or(&self.said.subject);
         user.get("sub").unwrap_or(user).to_string()
@@ -70,7 +71,7 @@ type ReadProgress = (EventPosition, UnixMs);
 /// The events of a command, and its time.
 type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
 
-/// What a look has found. The next one reads only these commands again, and what is new.
+/// The result of a scan. The next scan reads only the pending commands and newer entries.
 #[derive(Default)]
 pub(crate) struct OutboxRead {
     /// Commands with events that the receiver has yet to accept.
@@ -83,7 +84,7 @@ pub(crate) struct OutboxRead {
 pub(crate) struct ReadLimit {
     /// Events for the stream, besides those that its receiver has refused.
     pub(crate) items: usize,
-    /// Those that the receiver has refused, and gets again later.
+    /// Refused events that await a retry.
     pub(crate) refused: usize,
     /// Entries of the feed.
     pub(crate) entries: usize,
@@ -94,8 +95,8 @@ impl ReadLimit {
         Self { items, refused: 0, entries: usize::MAX }
     }
 
-    /// The most events to find if `room` more can be acknowledged out of order. Refused ones need
-    /// no room: otherwise they would hold back all others as soon as they fill it.
+    /// Returns how many events to read if `capacity` more can be acknowledged out of order. Refused
+    /// events don't count against it, or they could block all other events.
     fn most(self, room: usize) -> usize {
         match room {
             // The first event alone gets its last attempt: see [`Outbox::is_full`].
@@ -119,7 +120,7 @@ pub(crate) struct Outbox {
     /// Reading ends when this many are pending.
     next_max: usize,
     seen: ReadProgress,
-    /// Entries that were read, and how many of them came before the first event.
+    /// The number of entries read. `skipped_entries` of them came before the first event.
     read: usize,
     passed: usize,
     /// The feed no longer contains the oldest entries that the stream has yet to receive.
@@ -127,7 +128,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Reads the next events for a stream. `before` is what an earlier look has found. Returns
+    /// Reads the next events for a stream. `before` is the result of an earlier scan. Returns
     /// `None` if there is no such stream, or if the tenant has no issuer. A stream whose owner may
     /// not receive events counts as paused.
     pub(crate) async fn read(
@@ -215,7 +216,7 @@ impl Outbox {
         Ok(self.next.len() < self.next_max)
     }
 
-    /// The events of an entry.
+    /// Returns the events of an entry.
     fn events(
         &self,
         rows: &dyn ReadTables,
@@ -246,7 +247,7 @@ impl Outbox {
         true
     }
 
-    /// Reads a few more entries. Returns whether there may be others.
+    /// Scans the next batch of feed entries. Returns whether more may follow.
     fn look_on(&mut self, node: &Node) -> Result<bool, TablesError> {
         let (found, end) = node.view(|rows, meta| {
             let behind = self.seen.0.before_it();
@@ -290,14 +291,14 @@ impl Outbox {
         self.seen = (event, at);
     }
 
-    /// The events that may be sent now. If the stream is not enabled, that is only the notice about
-    /// it.
+    /// Returns the events that may be sent now. A stream that is not enabled gets only
+    /// `stream-updated`.
     pub(crate) fn due(&self) -> impl Iterator<Item = &Item> {
         let is_on = self.kept.stream.status == Status::Enabled;
         self.next.iter().filter(move |item| is_on || &*item.said.event == UPDATED)
     }
 
-    /// Earlier events that this one makes void: it has the newer state of the same account.
+    /// Returns the earlier account-state events that `newer` supersedes.
     pub(crate) fn made_void_by(&self, newer: &Item) -> impl Iterator<Item = EventPosition> {
         let is_void = |older: &&Item| {
             older.position < newer.position
@@ -308,7 +309,7 @@ impl Outbox {
         self.next.iter().filter(is_void).map(|older| older.position)
     }
 
-    /// The progress of the stream after it has received the events in `received`.
+    /// Returns the progress of the stream after it has received the events in `received`.
     pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
         let first = self.next.iter().position(|item| !received.contains(&item.position));
         let (passed, rest) = self.next.split_at(first.unwrap_or(self.next.len()));
@@ -334,17 +335,17 @@ impl Outbox {
         Acknowledged { through, at, ahead: ahead.collect() }
     }
 
-    /// Whether its progress should be stored, although it has received nothing.
+    /// Returns whether the progress should be stored although no event was delivered.
     pub(crate) fn is_to_be_renewed(&self) -> bool {
         let is_old =
             self.next.is_empty() && self.seen.1.since(self.acknowledged.at) > RENEWED_AFTER;
-        // A stream that is paused for too long misses events. This must not hide that.
+        // A stream that is paused for too long misses events. A renewal must not hide the gap.
         let is_on = self.kept.stream.status == Status::Enabled;
         let has_all = is_on || feed::reaches_back_to(self.acknowledged.at, self.seen.1);
         (is_old || self.passed > PASSED_MAX) && has_all && !self.has_missed
     }
 
-    /// How many more events can be acknowledged out of order.
+    /// Returns how many more events can be acknowledged out of order.
     pub(crate) fn room(&self) -> usize {
         ACKNOWLEDGED_AHEAD_MAX.saturating_sub(self.acknowledged.ahead.len())
     }
@@ -354,33 +355,33 @@ impl Outbox {
         self.room() == 0
     }
 
-    /// Whether an event is not sent again if it is refused now: there is no room for later ones, or
-    /// it is old, and the receiver has accepted a later one meanwhile.
+    /// Returns whether a refusal now drops the event for good: either the outbox is full, or the
+    /// event is old and the receiver has accepted a later event.
     pub(crate) fn gives_up(&self, item: &Item, now: UnixMs) -> bool {
         let accepts_others =
             self.acknowledged.ahead.last().is_some_and(|last| *last > item.position);
         self.is_full() || (accepts_others && now.since(item.at) > REFUSED_FOR)
     }
 
-    /// The time of the first event that it has yet to receive.
+    /// Returns the time of the oldest undelivered event.
     pub(crate) fn behind_since(&self) -> Option<UnixMs> {
         let first = self.next.first()?;
         Some(if self.has_missed { self.acknowledged.at } else { first.at })
     }
 
-    /// What this look has found, for the next one.
+    /// Returns the cursor from which the next scan resumes.
     pub(crate) fn known(&self) -> OutboxRead {
         let mut open: Vec<_> = self.next.iter().map(|item| item.position.position).collect();
         open.dedup();
         OutboxRead { open, seen: self.seen }
     }
 
-    /// The receiver, in the version of its stream.
+    /// Returns the key of this version of the stream.
     pub(crate) fn name(&self) -> Name {
         (self.tenant.clone(), self.id.clone(), self.kept.version)
     }
 
-    /// An event that it has yet to receive.
+    /// Returns the pending event at this position.
     pub(crate) fn find(&self, event: EventPosition) -> Option<&Item> {
         self.next.iter().find(|item| item.position == event)
     }
@@ -407,13 +408,13 @@ impl Outbox {
         permit.execute_operation(node, note, until).await.map(drop)
     }
 
-    /// The `jti` of an event for this receiver: always the same, whichever node sends it and
-    /// however often. They sort in the order of the events.
+    /// Returns an event's `jti` for this receiver. It is stable across nodes and retries, and sorts
+    /// in event order.
     pub(crate) fn jti(&self, EventPosition { position, part }: EventPosition) -> String {
         format!("{:016x}.{part:016x}.{}", position.0, issuer::escaped(self.id.as_str()))
     }
 
-    /// The event with this `jti`.
+    /// Returns the position of the event with this `jti`.
     pub(crate) fn named(&self, jti: &str) -> Option<EventPosition> {
         let mut numbers = jti.split('.').map(|hex| u64::from_str_radix(hex, 16).ok());
         let position = numbers.next()??;
@@ -422,7 +423,7 @@ impl Outbox {
         (self.jti(event) == jti).then_some(event)
     }
 
-    /// The signed message for the receiver: a security event token (RFC 8417), or a logout token.
+    /// Signs the event as a security event token (RFC 8417) or a logout token.
     pub(crate) fn token(&self, item: &Item, now: UnixMs) -> Result<String, SigningError> {
         let Item { said, at, position } = item;
         let issued_s = now.0 / 1_000;
@@ -469,7 +470,7 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    /// A receiver that has received everything up to the fifth command, and its next events.
+    /// Builds an outbox that is acknowledged through position 5 and has these pending events.
     fn outbox(has_missed: bool, next: &[(EventPosition, u64)]) -> Outbox {
         let id = StreamId::new("rp").expect("a good id");
         let tenant = TenantId::new("acme").expect("a good id");

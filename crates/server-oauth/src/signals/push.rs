@@ -1,15 +1,15 @@
-//! The leader sends events to the receivers that want to be called. Each receiver gets one event at
-//! a time, in order; many receivers are called at once. An event that is refused, or that takes
-//! long, holds back no other: see [`crate::signals::retry_schedule`].
+//! Push delivery, which runs on the leader. Each receiver gets one event at a time, in order, and
+//! receivers are served concurrently. A refused or slow event doesn't block later events: see
+//! [`crate::signals::retry_schedule`].
 //!
 //! | the leader crashes | what the new leader does |
 //! |---|---|
-//! | before the receiver has answered | sends the event again, with the same `jti` |
-//! | after the answer, before the progress is stored | sends the last few events again |
+//! | before the receiver has responded | sends the event again, with the same `jti` |
+//! | after the response, before the progress is stored | sends the last few events again |
 //! | after that | continues with the next event |
 //!
-//! Before it looks for events, the node waits for a read barrier. So a former leader that was cut
-//! off sends nothing that the new leader has already sent.
+//! The node waits for a read barrier before each scan, so a partitioned former leader sends nothing
+//! that the new leader has already sent.
 
 use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
@@ -36,63 +36,63 @@ use super::outbox::{Item, Outbox, OutboxRead, ReadLimit};
 use super::report_refusal::{RefusalCause, refuse};
 use crate::signals::retry_schedule::Name;
 
-/// How often the node checks whether it leads, and which receivers want to be called.
+/// Interval at which the node checks its leadership and the set of push streams.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Calls at the same time, to all receivers that are not failing.
+/// Maximum concurrent calls to healthy receivers.
 const CALLS_MAX: usize = 64;
-/// The same to failing receivers, which did not accept their last event: they may keep a call
-/// waiting.
+/// Maximum concurrent calls to failing receivers, which did not accept their last event and may
+/// stall a call.
 const FAILING_MAX: usize = 16;
-/// Calls at the same time to one host, for receivers that are not failing.
+/// Maximum concurrent calls per host to healthy receivers.
 const AT_HOST_MAX: usize = 8;
-/// The same for failing receivers. Calls to the others don't wait for these.
+/// Maximum concurrent calls per host to failing receivers. Healthy receivers never wait for these
+/// calls.
 const FAILING_AT_HOST_MAX: usize = 4;
 /// Events after which a receiver's progress is stored. For logouts it is stored after each event: a
 /// receiver may treat a repeated one as an attack.
 const NOTED_EVERY: usize = 16;
-/// Events that one look finds for a receiver, besides those that it has refused. They stay in
-/// memory while the receiver waits for its turn.
+/// Events per scan for one receiver, excluding refused events. They stay in memory while the worker
+/// waits for a permit.
 const ITEMS: usize = NOTED_EVERY;
-/// The pause after the first failed call. Each further failure doubles it.
+/// The backoff after the first failed call. Each further failure doubles it.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause after a failed call.
+/// The longest backoff after a failed call.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The longest pause that a receiver can demand.
+/// Upper limit for a receiver's `Retry-After`.
 const WANTED_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
-/// A call that takes longer holds back no other event.
+/// A call that takes longer continues in the background, and stops blocking other events.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
-/// The same while another call to the receiver takes long.
+/// The slow-call threshold while another call to the receiver is already slow.
 const SLOW_SOON: Duration = Duration::from_millis(50);
-/// Calls that take longer, to all receivers and to one. Beyond them, the next event waits.
+/// Maximum background calls, in total and per receiver. At the limit, the next event waits.
 const SLOW_MAX: usize = 64;
 const SLOW_OF_ONE: usize = 8;
-/// A receiver that accepts no event of so many users in a row is taken to accept none at all. It
-/// gets the next one only after a pause.
+/// A receiver counts as down after consecutive failures for this many users. Its next event then
+/// waits for a backoff.
 const USERS_OF_ALL: usize = 3;
-/// The same for so many events, whomever they are about.
+/// A receiver also counts as down after this many consecutive failed events.
 const EVENTS_OF_ALL: usize = 16;
 /// How often the leader checks a receiver without new events, to renew its progress.
 const IDLE: Duration = Duration::from_secs(600);
-/// The same for a paused or disabled receiver. The only event that it may get is the notice about
-/// that.
+/// Poll interval for a paused or disabled stream, which can only receive `stream-updated`.
 const QUIET: Duration = Duration::from_secs(10);
-/// How long the cluster may take to confirm a read or to store progress.
+/// Timeout for a read barrier, and for storing progress.
 const NOTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// The leader's workers, one for each receiver that wants to be called.
+/// Runs one worker per push receiver on the leader.
 pub struct PushDelivery {
     transmitter: Arc<Transmitter>,
     turns: Turns,
 }
 
-/// Limits how many calls run at the same time, in all and to each host.
+/// Limits concurrent calls, in total and per host.
 struct Turns {
     everywhere: CallPermits,
     slow: Arc<Semaphore>,
     hosts: Mutex<HashMap<String, Weak<CallPermits>>>,
 }
 
-/// Permits for calls: those to failing receivers don't take any from the others.
+/// Separate permit pools, so that failing receivers can't starve healthy ones.
 struct CallPermits {
     others: Semaphore,
     failing: Semaphore,
@@ -129,38 +129,38 @@ impl Turns {
     }
 }
 
-/// How a receiver has answered recently.
+/// A worker's state, based on the receiver's recent responses.
 #[derive(Default)]
 struct ReceiverHealth {
-    /// What the last look has found.
+    /// Where the next outbox scan resumes.
     known: Option<OutboxRead>,
-    /// Accepted events, until the cluster has stored that.
+    /// Accepted events whose acknowledgement is not stored yet.
     accepted: HashSet<EventPosition>,
-    /// How many it has accepted.
+    /// The total number of accepted events.
     count: u64,
     /// The event that failed last. It gets a second attempt before the others.
     failed: Option<EventPosition>,
-    /// How many events it has postponed since it accepted one, and the users that they are about.
+    /// The number of events postponed since the last success. `failed_users` holds their users.
     in_a_row: usize,
     users: HashSet<String>,
-    /// Attempts since then to find an event that it accepts.
+    /// Probes sent since the last success.
     probes: usize,
-    /// Calls that take long, with the events' users and `count` at their begin.
+    /// Background calls, each with its event's user and the `accepted_count` at its start.
     slow: HashMap<EventPosition, (String, u64)>,
     calls: JoinSet<LateResponse>,
     late: Vec<LateResponse>,
 }
 
-/// The answer to a call that took long.
+/// The response to a slow call.
 struct LateResponse {
     event: EventPosition,
     answered: Result<HttpResponse, String>,
 }
 
-/// All events of a receiver wait.
+/// A failure that delays all events of a receiver.
 struct Pause {
     why: String,
-    /// For at least so long, as the receiver wants it.
+    /// The minimum delay that the receiver requested.
     after: Option<Duration>,
 }
 
@@ -173,7 +173,7 @@ impl From<String> for Pause {
 /// The result of one round of calls to a receiver.
 #[derive(Default)]
 struct Run {
-    /// Number of events that it has received.
+    /// The number of events that were settled.
     received: usize,
     /// Why the round ended early.
     failed: Option<Pause>,
@@ -195,7 +195,7 @@ impl ReceiverHealth {
         self.failed.is_some() || self.in_a_row > 0
     }
 
-    /// Whether it seems to accept no event at all.
+    /// Returns whether the receiver appears to accept no events at all.
     fn accepts_none(&self) -> bool {
         self.users.len() >= USERS_OF_ALL || self.in_a_row >= EVENTS_OF_ALL
     }
@@ -203,12 +203,14 @@ impl ReceiverHealth {
     fn accept(&mut self, event: EventPosition) {
         self.accepted.insert(event);
         self.count += 1;
-        (self.failed, self.in_a_row, self.probes) = (None, 0, 0);
+        self.failed = None;
+        self.in_a_row = 0;
+        self.probes = 0;
         self.users.clear();
     }
 
-    /// Chooses the event that shows whether the receiver accepts events again: the oldest one, and
-    /// in turn each other, since it may refuse only some.
+    /// Picks an event to probe whether the receiver has recovered. Alternates between the oldest
+    /// event and each of the others, since the receiver may refuse only some.
     fn probe<'o>(&mut self, ready: &[&'o Item]) -> Vec<&'o Item> {
         self.probes += 1;
         let nth = if self.probes % 2 == 1 { 0 } else { self.probes / 2 % ready.len().max(1) };
@@ -216,7 +218,7 @@ impl ReceiverHealth {
         ready.get(nth).filter(|_| is_free).copied().into_iter().collect()
     }
 
-    /// Waits until then, or until there is something new to do if it `is_awake`.
+    /// Waits until `deadline`. With `wake_early`, also returns when there is new work.
     async fn rest(&mut self, until: Instant, wakes: &mut watch::Receiver<u64>, is_awake: bool) {
         loop {
             tokio::select! {
@@ -235,7 +237,7 @@ impl ReceiverHealth {
 }
 
 impl PushDelivery {
-    /// Calls receivers whenever this node leads, until it is dropped.
+    /// Delivers events whenever this node is the leader, until the future is dropped.
     pub fn run(transmitter: Arc<Transmitter>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(Self::manage_workers(transmitter))
     }
@@ -263,7 +265,7 @@ impl PushDelivery {
         }
     }
 
-    /// All streams whose receivers want to be called.
+    /// Returns all streams that use push delivery.
     fn wanted(&self) -> Result<Vec<Name>, TablesError> {
         let node = &self.transmitter.services.node;
         let mut wanted = Vec::new();
@@ -350,7 +352,8 @@ impl PushDelivery {
         for LateResponse { event, answered } in std::mem::take(&mut health.late) {
             let begun = health.slow.remove(&event);
             let Some(item) = outbox.find(event) else { continue };
-            // It accepted others meanwhile, so it fails only for this one.
+            // The receiver accepted other events meanwhile, so the failure is specific to this
+            // event.
             let fails_alone = begun.is_some_and(|(_, count)| count < health.count);
             match self.settle(&outbox, item, now(), answered, fails_alone, health) {
                 Ok(is_done) => run.received += usize::from(is_done),
@@ -373,14 +376,14 @@ impl PushDelivery {
         let mut noted = 0;
         for item in queue {
             if run.failed.is_some() || health.accepted.len() >= outbox.room().max(1) {
-                // The others would not fit: the next look comes at once.
+                // Further acknowledgements would not fit. The next scan starts immediately.
                 break;
             }
             if !self.is_ready(&outbox, item, health) {
                 continue;
             }
             if health.slow.len() >= SLOW_OF_ONE {
-                // One of its calls must end first: the next look comes then.
+                // The next scan starts when a background call completes.
                 break;
             }
             let answered = self.call(&outbox, item, now(), health).await?;
@@ -410,8 +413,8 @@ impl PushDelivery {
         noted.map_err(|failure| failure.message.into_owned())
     }
 
-    /// Whether an event may be sent now. While a call takes long, other events of the same user
-    /// wait for it: an old state of an account must not overtake a newer one.
+    /// Returns whether an event may be sent now. It waits for a slow call about the same user, so
+    /// that an old account state can't overtake a newer one.
     fn is_ready(&self, outbox: &Outbox, item: &Item, health: &ReceiverHealth) -> bool {
         let retries = &self.transmitter.retries;
         let waits = retries.of(&outbox.name(), |refused| refused.waits(item.position));
@@ -422,7 +425,7 @@ impl PushDelivery {
     }
 
     /// Whether the stream and its owner's permission are unchanged. A round of calls, and the wait
-    /// for a turn, may take many seconds.
+    /// for a permit, may take many seconds.
     fn is_current(&self, outbox: &Outbox) -> Result<bool, TablesError> {
         let Outbox { tenant, id, kept, .. } = outbox;
         self.transmitter.services.node.view(|rows, _| {
@@ -431,8 +434,8 @@ impl PushDelivery {
         })
     }
 
-    /// Calls the receiver with one event. `None`: the call takes long, and continues beside others,
-    /// or the event must no longer be sent.
+    /// Sends one event. Returns `None` if the call continues in the background, or if the event
+    /// must no longer be sent.
     async fn call(
         &self,
         outbox: &Outbox,
@@ -483,8 +486,8 @@ impl PushDelivery {
         Ok(None)
     }
 
-    /// Draws the consequences of an answer. Returns whether the event is done; otherwise it is sent
-    /// again later. `fails_alone`: the receiver has accepted others since the call began.
+    /// Handles a response. Returns `true` if the event is settled, and `false` if it will be
+    /// retried. `fails_alone` means that the receiver accepted other events during the call.
     fn settle(
         &self,
         outbox: &Outbox,
@@ -555,16 +558,19 @@ impl PushDelivery {
 /// Whether a receiver or its proxy was not available. Other errors may concern the event alone (RFC
 /// 8935 §4).
 fn is_unavailable(status: StatusCode) -> bool {
-    use StatusCode as Is;
-    let temporary =
-        [Is::REQUEST_TIMEOUT, Is::BAD_GATEWAY, Is::SERVICE_UNAVAILABLE, Is::GATEWAY_TIMEOUT];
+    let temporary = [
+        StatusCode::REQUEST_TIMEOUT,
+        StatusCode::BAD_GATEWAY,
+        StatusCode::SERVICE_UNAVAILABLE,
+        StatusCode::GATEWAY_TIMEOUT,
+    ];
     is_about_caller(status) || temporary.contains(&status)
 }
 
-/// Whether it refuses the caller, whatever the event.
+/// Returns whether the status refuses the sender, regardless of the event.
 fn is_about_caller(status: StatusCode) -> bool {
-    use StatusCode as Is;
-    [Is::UNAUTHORIZED, Is::TOO_EARLY, Is::TOO_MANY_REQUESTS].contains(&status)
+    [StatusCode::UNAUTHORIZED, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS]
+        .contains(&status)
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Who a receiver of events is, and whether it is admitted.
+//! Authenticates and admits receivers.
 //!
-//! It is an identity of the cluster, or shows an OAuth access token (CAEP Interoperability Profile
-//! §2.7): a signed one of the tenant's authorization server, with the scope `ssf.read` or
-//! `ssf.manage`. That opens the paths of Shared Signals, and nothing else.
+//! A receiver is an identity of the cluster, or presents an OAuth access token (CAEP
+//! Interoperability Profile §2.7). The token must be signed by the tenant's authorization server,
+//! with the scope `ssf.read` or `ssf.manage`. It grants access only to the Shared Signals
+//! endpoints.
 
 use std::sync::Arc;
 
@@ -27,12 +28,12 @@ use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verified;
 use crate::signals::Transmitter;
 
-/// The row in the table of permissions for receivers.
+/// The permission table's entry for receivers.
 const METHOD: &str = "/ssf";
-/// The same for the owner of a stream that only reads it.
+/// The permission table's entry for an owner that only reads its stream.
 const OF_OWNER: &str = "/ssf of a stream's owner";
 
-/// What a request shows of its sender, and whether it wants to change streams.
+/// A request's credentials, and whether the request changes streams.
 pub(super) struct Credentials {
     pub(super) caller: Arc<Caller>,
     pub(super) headers: HeaderMap,
@@ -42,13 +43,13 @@ pub(super) struct Credentials {
 /// The sender of a request, after its credentials were read.
 pub(super) struct KnownReceiver {
     pub(super) caller: Arc<Caller>,
-    /// Its id, if it is an OAuth client.
+    /// The client id, if the receiver is an OAuth client.
     client: Option<String>,
 }
 
 impl KnownReceiver {
-    /// The name under which it owns streams. It is empty if access control is off: then all
-    /// callers own all streams.
+    /// Returns the owner name of the receiver's streams. It is empty without access control, when
+    /// every caller owns every stream.
     pub(super) fn owner(&self, services: &Services) -> Result<Arc<str>, Failure> {
         Ok(match &self.client {
             Some(client) => format!("{}{client}", Stream::OF_CLIENT).into(),
@@ -72,8 +73,8 @@ impl Credentials {
         Ok(client.unwrap_or(KnownReceiver { caller, client: None }))
     }
 
-    /// Admits the request. The owner of a stream needs no role to read it, but one to change it,
-    /// which could choose other events.
+    /// Admits the request. An owner needs no role to read its stream. Changes need a role, since
+    /// they could select other events.
     pub(super) async fn admit(
         &self,
         services: &Services,
@@ -110,7 +111,7 @@ impl Credentials {
     }
 }
 
-/// The OAuth client whose access token these credentials contain. `None`: they contain none.
+/// Authenticates an OAuth client by its access token. Returns `None` if there is no such token.
 async fn client(
     transmitter: &Transmitter,
     tenant: &TenantId,
@@ -138,7 +139,7 @@ async fn client(
     })?;
     let client = claims.id("client_id").ok().flatten();
     let Some(client) = client.filter(|_| claims.are_of_access_token(kind.as_deref())) else {
-        return Err(unknown("this is no access token with a client_id"));
+        return Err(unknown("this is not an access token with a client_id"));
     };
     let is_current = claims.is_current_at(clock) && claims.was_issued_by(clock);
     if !is_current || !matches!(claims.seconds("exp"), Ok(Some(_))) {

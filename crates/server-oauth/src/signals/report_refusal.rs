@@ -24,13 +24,13 @@ const CODES: [&str; 6] = [
 pub(crate) struct RefusalCause {
     /// An HTTP status, or one of [`CODES`].
     pub(crate) code: String,
-    /// What the receiver answered.
+    /// The receiver's error message.
     pub(crate) words: String,
     pub(crate) is_refused: bool,
 }
 
 impl RefusalCause {
-    /// The error that a receiver has reported: `{"err":"invalid_key","description":"…"}`.
+    /// Parses an error that a receiver has reported: `{"err":"invalid_key","description":"…"}`.
     pub(crate) fn reported(error: &Value) -> Self {
         let field = |name| error.get(name).and_then(Value::as_str).unwrap_or_default();
         let code = CODES.into_iter().find(|code| *code == field("err")).unwrap_or("other");
@@ -51,7 +51,7 @@ pub(crate) fn refuse(
 ) -> bool {
     let name = outbox.name();
     let position = item.position;
-    // While it is not available, no event is given up only for lack of room.
+    // A full outbox drops no event while the receiver is merely unavailable.
     let is_last = outbox.gives_up(item, now) && (why.is_refused || !outbox.is_full());
     // A receiver that polls and refuses everything would gather all events of a day here.
     let is_polled = outbox.kept.stream.delivery.url().is_none();

@@ -16,34 +16,34 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 
-/// The pause before a refused event is sent again; each next one is four times as long. Other
+/// The backoff before the first retry of a refused event. It quadruples with each retry. Other
 /// events are sent meanwhile.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The longest such pause.
+/// Maximum backoff for a refused event.
 const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
-/// The longest pause if the receiver was not available for this event.
+/// Maximum backoff if the receiver was not available for this event.
 const UNAVAILABLE_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A problem that lasts longer is reported as one of the cluster.
+/// A delivery problem that lasts longer is reported in the cluster's health.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
 /// Receivers whose problems a node reports to the others.
 const REPORTED_MAX: usize = 32;
 /// Longest reason that is kept, in bytes.
 const REASON_BYTES_MAX: usize = 256;
-/// A receiver in one version: a change of its stream makes it another one, which gets all refused
-/// events again at once.
+/// Identifies one version of a stream. A change gives the stream a new key, so all its refused
+/// events are retried immediately.
 pub(crate) type Name = (TenantId, StreamId, u64);
 
 /// The events that each receiver did not accept, and when they are sent again.
 #[derive(Default)]
 pub(crate) struct Retries(Mutex<HashMap<Name, RefusedEvents>>);
 
-/// What one receiver did not accept.
+/// The retry state of one receiver.
 #[derive(Default)]
 pub(crate) struct RefusedEvents {
     events: HashMap<EventPosition, PostponedEvent>,
-    /// All its events wait: it can't be reached, or accepts none.
+    /// Whether all events wait, because the receiver is unreachable or accepts none.
     pub(crate) all_wait: bool,
-    /// It polls, so its answers may reach other nodes, too.
+    /// Whether the receiver polls, so that its acknowledgements may reach other nodes.
     pub(crate) is_polled: bool,
     /// The last failure, and when the first one was.
     last: Option<(DeliveryProblem, Instant)>,
@@ -53,7 +53,7 @@ pub(crate) struct RefusedEvents {
 struct PostponedEvent {
     times: u32,
     again: Instant,
-    /// The receiver refused it. Otherwise it was not available.
+    /// `true` if the receiver refused the event, `false` if the receiver was unavailable.
     is_refused: bool,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct ReceiverProblem {
     problem: Option<DeliveryProblem>,
 }
 
-/// What nodes append to their [`jeton_wire::pb::admin_v1::MemberReport`]. Callers of `GetStatus`
+/// Data appended to a node's [`jeton_wire::pb::admin_v1::MemberReport`]. Callers of `GetStatus`
 /// don't get it: it names tenants' streams.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Report {
@@ -85,12 +85,12 @@ impl RefusedEvents {
         self.events.contains_key(&position)
     }
 
-    /// Whether an event has to wait longer.
+    /// Returns whether an event's backoff is still running.
     pub(crate) fn waits(&self, position: EventPosition) -> bool {
         self.events.get(&position).is_some_and(|event| event.again > Instant::now())
     }
 
-    /// When the next event is sent again.
+    /// Returns the time of the earliest retry.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.events.values().map(|event| event.again).min()
     }
@@ -104,23 +104,24 @@ impl RefusedEvents {
         self.events.retain(|position, _| keep(*position));
     }
 
-    /// The receiver accepts events again, after it had accepted none: it gets all others at once.
+    /// Makes all events due immediately, after the receiver has recovered.
     pub(crate) fn hurry(&mut self) {
         self.events.retain(|_, event| event.is_refused);
         self.events.values_mut().for_each(|event| event.again = Instant::now());
     }
 
-    /// Sends an event again later.
+    /// Schedules a retry with exponential backoff.
     pub(crate) fn postpone(&mut self, position: EventPosition, is_refused: bool) {
         let max = if is_refused { PAUSE_MAX } else { UNAVAILABLE_PAUSE_MAX };
         let new = PostponedEvent { times: 0, again: Instant::now(), is_refused };
         let event = self.events.entry(position).or_insert(new);
         let pause = PAUSE.saturating_mul(4_u32.saturating_pow(event.times)).min(max);
         event.times += 1;
-        (event.again, event.is_refused) = (Instant::now() + pause, is_refused);
+        event.again = Instant::now() + pause;
+        event.is_refused = is_refused;
     }
 
-    /// Notes the last failure.
+    /// Records the last failure.
     pub(crate) fn fail(&mut self, jti: String, event: &str, words: &str, now: UnixMs) {
         let since = self.last.take().map_or_else(Instant::now, |(_, since)| since);
         let reason = words[..words.floor_char_boundary(REASON_BYTES_MAX)].trim().to_owned();
@@ -129,7 +130,7 @@ impl RefusedEvents {
         self.last = Some((last, since));
     }
 
-    /// Its problem, and since when it has one.
+    /// Returns the receiver's current problem and its start time.
     fn problem(&self) -> Option<(DeliveryProblem, Instant)> {
         let (last, since) = self.last.clone()?;
         let refused = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
@@ -142,7 +143,7 @@ impl RefusedEvents {
 }
 
 impl Retries {
-    /// Works with what a receiver did not accept.
+    /// Runs `work` on a receiver's retry state.
     pub(crate) fn of<T>(&self, name: &Name, work: impl FnOnce(&mut RefusedEvents) -> T) -> T {
         let mut all = self.0.lock();
         let mut refused = all.remove(name).unwrap_or_default();
@@ -172,7 +173,7 @@ impl Retries {
         }
     }
 
-    /// The problems that this node reports to the others.
+    /// Returns the problems that this node reports to the others.
     pub(crate) fn report(&self) -> Report {
         let all = self.0.lock();
         let receivers = all.iter().filter_map(|((tenant, stream, _), refused)| {
@@ -184,7 +185,7 @@ impl Retries {
         Report { receivers: receivers.take(REPORTED_MAX).collect() }
     }
 
-    /// The trouble of this node with receivers, if one lasts.
+    /// Returns a health problem if delivery to a receiver keeps failing.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let all = self.0.lock();
         let lasting = all.iter().filter_map(|(name, refused)| {
@@ -212,7 +213,7 @@ impl Retries {
     }
 }
 
-/// The problem of a stream's receiver, as the members of the cluster report it.
+/// Returns the problem of a stream's receiver, as the members of the cluster report it.
 pub(crate) fn problem_of(
     status: &Status,
     tenant: &TenantId,

@@ -1,5 +1,5 @@
-//! Token Status Lists (draft-ietf-oauth-status-list-20): one bit for each access token with a place
-//! in a list, 1 if `CheckAccess` denies the token.
+//! Token Status Lists (draft-ietf-oauth-status-list-20): one bit for each access token with an
+//! index in a list, set if `CheckAccess` denies the token.
 //!
 //! A list is made on request, at most ten times a second, and after a read barrier. So it is never
 //! older than its `iat`.
@@ -30,23 +30,22 @@ use tokio::time::Instant;
 
 use crate::jwt::sign;
 
-/// A list is made at most once within this time.
+/// Minimum interval between two builds of a list.
 const MADE_EVERY: Duration = Duration::from_millis(100);
-/// Tokens that one look checks. Applying commands waits meanwhile.
+/// Tokens checked per scan. A scan blocks the applying of commands.
 const TOKENS_A_LOOK: usize = 64;
-/// Lists that are kept in memory. Beyond them, the one that was not requested for the longest time
-/// is removed.
+/// Maximum cached lists. The least recently requested list is evicted first.
 const LISTS_MAX: usize = 256;
-/// A list is removed after so many times its TTL without a request.
+/// A list is evicted after this many TTLs without a request.
 const FORGOTTEN_AFTER: u32 = 10;
-/// A list expires after so many times its TTL.
+/// A signed list expires after this many TTLs.
 const LIVES: u64 = 5;
 
-/// The lists that were requested at this node.
+/// This node's cache of status lists.
 pub(crate) struct StatusLists {
     /// Each list with the time of its last request.
     lists: Mutex<HashMap<(TenantId, u64), (Slot, Instant)>>,
-    /// Lists whose tokens are all unknown are made one at a time, and not kept.
+    /// Lists whose tokens are all unknown are built one at a time, and are not cached.
     lost: Semaphore,
     /// How long a client may keep a list, in seconds.
     ttl_s: u64,
@@ -61,12 +60,12 @@ struct Ready {
     signed: Signed,
 }
 
-/// A signed list, and what it was made of.
+/// A signed list with the inputs that it was built from.
 #[derive(Clone)]
 struct Signed {
     token: Bytes,
     gzipped: Bytes,
-    /// Its `iat`.
+    /// The `iat` claim.
     at: UnixMs,
     changes: u64,
     issuer: Issuer,
@@ -75,9 +74,9 @@ struct Signed {
 /// A list and its caching time.
 pub(crate) struct Served {
     pub(crate) token: Bytes,
-    /// The same, compressed for the way (§8.1).
+    /// The token, compressed for transport (§8.1).
     pub(crate) gzipped: Bytes,
-    /// How long it may still be cached.
+    /// How long HTTP caches may keep the list.
     pub(crate) keep_s: u64,
 }
 
@@ -86,7 +85,7 @@ impl StatusLists {
         Self { lists: Mutex::default(), lost: Semaphore::new(1), ttl_s: ttl.as_secs().max(1) }
     }
 
-    /// A list, at most [`MADE_EVERY`] old. `None` if there is none.
+    /// Returns a list that is at most [`REBUILD_INTERVAL`] old, or `None` if it doesn't exist.
     pub(crate) async fn get(
         &self,
         services: &Arc<Services>,
@@ -109,8 +108,8 @@ impl StatusLists {
         let ttl_s = self.ttl_s;
         let services = Arc::clone(services);
         let tenant = tenant.clone();
-        // In a task of its own, which continues if the caller goes away: other callers may wait for
-        // the same list, and its checks are reused.
+        // Build in a separate task that survives cancellation: other callers may wait for the same
+        // list, and its checks are reused.
         let making = tokio::spawn(async move {
             // Callers that arrive meanwhile wait here, and get the same list.
             let mut ready = slot.lock().await;
@@ -153,8 +152,7 @@ impl StatusLists {
     }
 }
 
-/// The part of a list's TTL that caches may use. The rest is for the clients that fetch it from
-/// them.
+/// Returns the share of a list's TTL that HTTP caches may use. The remainder is for their clients.
 fn cached_s(ttl_s: u64) -> u64 {
     ttl_s / 3
 }
@@ -202,7 +200,7 @@ fn make(
     Ok(Some((list, Signed { token, gzipped, at: now, changes, issuer })))
 }
 
-/// The bits in the form that is sent (§4.1).
+/// Compresses and encodes the bits for the `lst` claim (§4.1).
 fn packed(bits: &[u8]) -> String {
     let mut packed = ZlibEncoder::new(Vec::new(), Compression::best());
     // Writing to memory can't fail.

@@ -10,9 +10,9 @@ use jeton_core::ids::TenantId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Bytes of the messages that a subscriber has not read.
+/// Maximum bytes of unread messages per subscriber.
 const SUBSCRIBER_BYTES_MAX: usize = 16 << 20;
-/// An empty mailbox keeps room for this many messages.
+/// An empty mailbox keeps capacity for this many messages.
 const USUAL_MESSAGES: usize = 16;
 
 /// Counts the bytes of waiting messages.
@@ -55,7 +55,7 @@ impl QueuedMessage {
         is_event: bool,
         node: &Backlog,
     ) -> Self {
-        // At the leader, they would keep the whole buffer of their request in memory.
+        // Copy the slices, which on the leader would pin the whole request buffer.
         for part in [&mut content.channel, &mut content.text] {
             *part = Bytes::copy_from_slice(part);
         }
@@ -68,7 +68,7 @@ impl QueuedMessage {
     }
 }
 
-/// A message for one subscriber, and the pattern by which it gets it.
+/// A message for one subscriber, with the pattern that matched.
 pub(crate) struct Delivery {
     pub(crate) message: Arc<QueuedMessage>,
     pub(crate) pattern: Option<Bytes>,
@@ -79,7 +79,7 @@ pub(crate) struct Delivery {
 pub(crate) struct Mailbox {
     pub(crate) tenant: TenantId,
     pub(super) number: u64,
-    /// An error says why its connection must be closed.
+    /// The queued messages, or the reason why the connection must be closed.
     waiting: Mutex<Result<VecDeque<Delivery>, &'static str>>,
     backlog: Backlog,
     has_changed: Notify,
@@ -87,7 +87,8 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     pub(super) fn new(tenant: TenantId, number: u64) -> Self {
-        let (backlog, has_changed) = Default::default();
+        let backlog = Backlog::default();
+        let has_changed = Notify::new();
         Self { tenant, number, waiting: Mutex::new(Ok(VecDeque::new())), backlog, has_changed }
     }
 
@@ -118,7 +119,7 @@ impl Mailbox {
         self.has_changed.notify_one();
     }
 
-    /// The number of waiting messages, or why the connection must be closed.
+    /// Returns the number of waiting messages, or why the connection must be closed.
     pub(crate) fn count(&self) -> Result<usize, &'static str> {
         self.waiting.lock().as_ref().map(VecDeque::len).map_err(|why| *why)
     }
@@ -132,14 +133,14 @@ impl Mailbox {
         waiting.pop_front()
     }
 
-    /// Waits until it has messages, or is closed.
+    /// Waits until the mailbox has messages or is closed.
     pub(crate) async fn news(&self) {
         while self.count() == Ok(0) {
             self.has_changed.notified().await;
         }
     }
 
-    /// Waits until it is closed, and returns why.
+    /// Waits until the mailbox is closed, and returns the reason.
     pub(crate) async fn closed(&self) -> &'static str {
         loop {
             match self.count() {

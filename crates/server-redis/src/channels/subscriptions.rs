@@ -1,4 +1,4 @@
-//! Which of a tenant's subscribers get a message.
+//! Matches messages against a tenant's subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use super::mailbox::{Backlog, Mailbox, QueuedMessage};
 /// Different patterns of one tenant on one node. Each message is compared with all of them.
 const PATTERNS_MAX: usize = 1_000;
 const PATTERN_BYTES_MAX: usize = 1_024;
-/// What each pattern may spend on a message, whatever the others have spent.
+/// The minimum budget of each pattern for one message.
 const PATTERN_WORK: Work = Work::pattern(3 * PATTERN_BYTES_MAX);
-/// What `PUBLISH` spends on patterns to count its receivers. The delivery has more.
+/// The pattern budget with which `PUBLISH` counts receivers. Delivery has a larger budget.
 const COUNTING_WORK: Work = Work::ORDINARY;
 
-/// What a subscription names.
+/// The kind of topic that a subscription refers to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TopicKind {
     Channel,
@@ -34,20 +34,20 @@ impl TopicKind {
         if message.is_sharded { Self::Shard } else { Self::Channel }
     }
 
-    /// What stands before `subscribe`, `unsubscribe` and `message`.
+    /// Returns this kind's prefix for `subscribe`, `unsubscribe` and `message`.
     pub(crate) fn prefix(self) -> &'static str {
         ["", "p", "s"][self as usize]
     }
 }
 
-/// Mailboxes by their numbers, each with the number of the last message before it subscribed.
+/// Mailboxes by connection id, each with the number of the last message before its subscription.
 type Listeners = BTreeMap<u64, (Arc<Mailbox>, u64)>;
 
 /// The subscriptions of one tenant, by their kind and name.
 #[derive(Default)]
 pub(crate) struct Subscriptions([BTreeMap<Bytes, Listeners>; 3]);
 
-/// Most patterns are a text and a `*`, which needs no search.
+/// Matches a glob pattern, with a fast path for the common `prefix*`.
 fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
     let is_plain = |(own, other): &(&u8, &u8)| own == other && !b"*?[\\".contains(own);
     let common = pattern.iter().zip(channel).take_while(is_plain).count();
@@ -127,7 +127,8 @@ impl Subscriptions {
             } else if budget.is_spent() {
                 listeners.values().for_each(|it| it.0.close("its pattern takes too much work"));
             }
-            (left, spent) = (left - 1, spent + budget.spent());
+            left -= 1;
+            spent += budget.spent();
         }
         work + spent
     }

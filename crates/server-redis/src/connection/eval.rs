@@ -1,4 +1,4 @@
-//! `EVAL` and `EVALSHA`: finds the text of a script, and has it run.
+//! `EVAL` and `EVALSHA`: resolves a script's source and submits it for execution.
 
 use bytes::Bytes;
 use jeton_core::command::{RedisError, RedisKeyGuard};
@@ -17,7 +17,7 @@ use crate::scripts::{Item, Job, shebang};
 
 /// The commands that run a script.
 pub(super) const EVAL: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
-/// The scripts of a pipeline that may share an entry.
+/// Maximum pipelined scripts in one log entry.
 const TOGETHER_MAX: usize = 64;
 
 /// Whether a request runs a script.
@@ -29,22 +29,22 @@ fn is_eval(words: &[Bytes]) -> bool {
     EVAL.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// The digest by which a command names its script, unless it contains the text.
+/// Returns the digest argument of `EVALSHA`, or `None` for `EVAL`.
 fn digest_in(name: &str, args: &[Bytes]) -> Option<String> {
     args.first().filter(|_| name.starts_with("evalsha")).map(|digest| lower(digest))
 }
 
 impl Session {
-    /// Whether one more script may run together with these commands. That only pays where each
-    /// entry takes a long round trip.
+    /// Returns whether another script may join this batch. Batching only pays off when each entry
+    /// takes a long round trip.
     pub(super) fn may_run_together(&self, commands: &[Vec<Bytes>]) -> bool {
         let is_plain = self.queue.is_none() && self.watched.absent(self.db).is_empty();
         let is_far = self.server.services.get().is_some_and(|services| services.node.is_far());
         is_far && is_plain && is_eval(&commands[0]) && commands.len() < TOGETHER_MAX
     }
 
-    /// Runs the first scripts of a pipeline as one entry, and returns their answers. `None`: the
-    /// first one must run alone, which also reports what is wrong with it.
+    /// Runs the first scripts of a pipeline as one entry, and returns their replies. Returns `None`
+    /// if the first script must run alone, which also reports its error.
     pub(super) async fn scripts_together(
         &mut self,
         commands: &[Vec<Bytes>],
@@ -127,7 +127,7 @@ impl Session {
         Ok(answers.into_iter().next().unwrap_or(RedisAnswer::Nil))
     }
 
-    /// `named` is the text that the digest of an `EVALSHA` names.
+    /// Parses the arguments of `EVAL` or `EVALSHA`. `source` is the resolved text for `EVALSHA`.
     fn parse_script(
         &self,
         tenant: &TenantId,

@@ -1,4 +1,4 @@
-//! What clients ask when they connect, and about the server.
+//! Handshake commands, and commands that describe the server.
 
 use bytes::Bytes;
 use jeton_core::command::{RedisCommandSpec, RedisError};
@@ -12,7 +12,7 @@ use crate::command_table::{self, OWN, REDIS_VERSION, lower};
 use crate::proposal::PATIENCE;
 use crate::time::{time_answer, unique_micros};
 
-/// Bytes of what a client calls itself.
+/// Maximum length of a client name, in bytes.
 const CLIENT_NAME_BYTES_MAX: usize = 1_024;
 
 pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
@@ -24,15 +24,15 @@ pub(crate) fn map(fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>)
 }
 
 impl Session {
-    /// Answers commands that need no login, and those that begin or end a transaction. `None`: it
-    /// is another one.
+    /// Handles commands that need no login, or that begin or end a transaction. Returns `None` for
+    /// any other command.
     pub(crate) async fn connecting(&mut self, name: &str, args: &[Bytes]) -> Option<CommandResult> {
         if let Some(queue) = &mut self.queue {
             match (name, args) {
                 ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
                 | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => {}
                 ("ping", []) => return Some(Ok(queue.answer(RedisAnswer::Word("PONG".into())))),
-                // Its keys are compared before anything is run.
+                // A no-op here: `EXEC` checks the watched keys before it runs anything.
                 ("unwatch", _) => return Some(Ok(queue.answer(RedisAnswer::Ok))),
                 ("ping" | "echo", [it]) => {
                     return Some(Ok(queue.answer(RedisAnswer::Text(Bytes::copy_from_slice(it)))));
@@ -61,15 +61,15 @@ impl Session {
             ("multi", _) if self.queue.is_some() => {
                 Err(RedisError::new("ERR MULTI calls can not be nested"))
             }
-            // Only for clients that have logged in: what they queue takes memory.
+            // Requires a login, because queued commands take memory.
             ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
                     self.queue = Some(Queue::new(self.server.pinned.claim(Some(&tenant))));
                     Ok(RedisAnswer::Ok)
                 }
                 Err(error) => {
-                    // Commands that the client has sent with it must not run one by one. Without a
-                    // login, none does.
+                    // Close the connection, so that pipelined commands don't run outside the
+                    // transaction. Without a login they can't run anyway.
                     self.ends = !error.to_string().starts_with("NOAUTH");
                     Err(error)
                 }
@@ -78,7 +78,8 @@ impl Session {
                 Err(RedisError::new("ERR DISCARD without MULTI"))
             }
             ("discard", _) => {
-                (self.queue, self.watched) = (None, Watched::default());
+                self.queue = None;
+                self.watched = Watched::default();
                 Ok(RedisAnswer::Ok)
             }
             ("unwatch", _) => {
@@ -144,7 +145,7 @@ impl Session {
         Ok(time_answer(unique_micros(now)))
     }
 
-    /// Answers everything else that is not about keys.
+    /// Handles the remaining non-key commands.
     pub(crate) fn about_node(&mut self, name: &str, args: &[Bytes]) -> CommandResult {
         match (name, args) {
             ("select", [db]) => {
@@ -166,7 +167,7 @@ impl Session {
                 RedisAnswer::List(vec![]),
             ])),
             ("lastsave", []) => {
-                // Everything that was answered is on disk.
+                // Every acknowledged write is on disk.
                 let at = self.server.serving()?.node.view(|_, meta| Ok(meta.clock));
                 let at = at.map_err(|error| RedisError::new(&format!("ERR {error}")))?.0;
                 Ok(RedisAnswer::Int((at / 1_000) as i64))

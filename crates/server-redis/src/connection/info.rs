@@ -1,4 +1,4 @@
-//! `INFO` and `CONFIG`: what libraries and exporters ask about the server.
+//! `INFO` and `CONFIG`, for client libraries and metrics exporters.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::channels::TopicKind;
 use crate::command_table::{REDIS_VERSION, lower};
 
 const EVENTS: &str = "notify-keyspace-events";
-/// Settings that clients ask for.
+/// The settings that `CONFIG GET` reports.
 const SETTINGS: [(&str, &str); 7] = [
     ("appendonly", "yes"),
     ("databases", "16"),
@@ -36,15 +36,16 @@ const SECTIONS: [&str; 8] =
 /// The work for counting the keys of a database: about 1,000 small ones. More are estimated.
 const SAMPLE_WORK: Work = Work::rows(1_500);
 const SAMPLE_ROWS: usize = 16;
-/// A plain `INFO` repeats a costly count for this long: all connections of an app may ask at once.
+/// How long a plain `INFO` caches a costly key count. All connections of an app may request it at
+/// once.
 const COUNT_LASTS: Duration = Duration::from_secs(5);
 
-/// `CONFIG`.
+/// Handles `CONFIG`.
 pub(super) fn config(what: &str, args: &[Bytes]) -> CommandResult {
     match (what, args) {
         ("get", patterns) => {
             let patterns: Vec<_> = patterns.iter().map(|it| lower(it).into_bytes()).collect();
-            // Anybody may ask, and nothing paces this.
+            // Bound the work: any client may send this command, and it is not rate limited.
             let budget = Budget::new(Work::pattern(100_000));
             let fits = |name: &str| {
                 patterns.iter().any(|it| pattern::matches(it, name.as_bytes(), &budget))
@@ -126,7 +127,8 @@ impl Session {
         }
     }
 
-    /// Keys are stored in the order of their digests, so the first ones are a fair sample.
+    /// Estimates each database's key count. Keys are ordered by digest, so the first keys are a
+    /// fair sample.
     async fn keyspace(&self, tenant: &TenantId) -> Result<String, RedisError> {
         let reader = self.local_reader(tenant, "redis info")?;
         let mut fields = String::new();
@@ -138,8 +140,9 @@ impl Session {
                 let mut cursor = 0;
                 loop {
                     let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, false)?;
-                    (keys, ending, cursor) =
-                        (keys + page.keys.len(), ending + page.ending, page.next);
+                    keys += page.keys.len();
+                    ending += page.ending;
+                    cursor = page.next;
                     let spent = rows.budget().map_or(Work::NONE, Budget::spent);
                     if cursor == 0 || spent > SAMPLE_WORK {
                         work += spent;

@@ -23,15 +23,15 @@ use crate::proposal::{
     GuardedResult, METHOD, PATIENCE, check_in_time, check_level, propose, random,
 };
 
-/// Commands that run together.
+/// Maximum commands per group.
 const STEPS_MAX: usize = 1_000;
-/// Bytes of their words. One more command of the largest size fits into an entry.
+/// Maximum argument bytes per group. One more command of the largest size still fits into an entry.
 const BYTES_MAX: usize = 32 * 1024;
 
-/// Neighbouring requests of a pipeline.
+/// Consecutive pipelined requests that run together.
 #[derive(Default)]
 pub(crate) struct CommandGroup {
-    /// One for each request, in order. `None`: the answer of the next step.
+    /// One slot per request, in order. `None` is filled by the reply of the next step.
     answers: Vec<Option<RedisAnswer>>,
     steps: Vec<RedisCommand>,
     specs: Vec<&'static RedisCommandSpec>,
@@ -41,16 +41,16 @@ pub(crate) struct CommandGroup {
     tenant: Option<Result<TenantId, RedisError>>,
     /// One for each step. They count as in flight until the group is dropped.
     permits: Vec<Permit>,
-    /// When the refusals of limits may be sent.
+    /// The earliest time at which rate-limit refusals may be sent.
     held_until: Option<Instant>,
     /// The keys under `names=unique` that its steps may log out.
     sessions: BTreeSet<Bytes>,
 }
 
 impl CommandGroup {
-    /// Adds a request whose answer is known.
-    pub(crate) fn answer(&mut self, answer: impl Into<RedisAnswer>) {
-        self.answers.push(Some(answer.into()));
+    /// Adds a request whose reply is known.
+    pub(crate) fn answer(&mut self, reply: impl Into<RedisAnswer>) {
+        self.answers.push(Some(reply.into()));
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -115,13 +115,13 @@ impl Session {
         if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
     }
 
-    /// A command that is too new must fail alone, not with its whole pipeline.
+    /// Checks the command against the cluster's level, so that it fails alone and not with its
+    /// pipeline.
     fn within_level(&self, step: RedisCommand) -> Result<RedisCommand, RedisError> {
         check_level(&self.server.services()?.node, &step).map(|()| step)
     }
 
-    /// Admits a command of an authorized client. A refusal may name a time before which it is not
-    /// sent.
+    /// Admits a command of an authorized client. A refusal may carry the earliest time to send it.
     pub(super) fn admit(
         &self,
         tenant: &TenantId,
@@ -138,7 +138,7 @@ impl Session {
         })
     }
 
-    /// The same for a script, a transaction or a scan, each of which counts as one operation.
+    /// Admits a script, transaction or scan, each of which counts as one operation.
     pub(crate) async fn admit_alone(
         &self,
         tenant: &TenantId,
@@ -162,7 +162,7 @@ impl Session {
         }
     }
 
-    /// Runs a group, and writes all its answers.
+    /// Runs a group, and writes all its replies.
     pub(crate) async fn run_group(
         &mut self,
         group: &mut CommandGroup,
@@ -181,11 +181,11 @@ impl Session {
             let mut ran = self.run_steps(permit, tenant, &steps, writes).await;
             let first = specs[specs.len() - steps.len()];
             if writes && !first.writes && ran.as_ref().is_ok_and(Vec::is_empty) {
-                // A read has more room for its answer than an entry.
+                // A read allows a larger reply than an entry.
                 ran = self.run_steps(permit, tenant, &steps[..1], false).await;
             }
             let ran = match ran {
-                // Not even the first answer fits.
+                // Not even the first reply fits.
                 Ok(ran) if ran.is_empty() => vec![RedisError::TooMuch.into()],
                 Ok(ran) => ran,
                 Err(error) => vec![RedisAnswer::Error(error); steps.len()],
@@ -199,7 +199,7 @@ impl Session {
                 self.reply(out, answer).await?;
             }
             if !steps.is_empty() {
-                // The rest may have to wait for its tenant's pace.
+                // Flush now: the remaining steps may be throttled.
                 out.send().await?;
             }
         }
@@ -211,9 +211,9 @@ impl Session {
         Ok(())
     }
 
-    /// Writes an answer, and counts the refusals for size or cost in it.
+    /// Writes a reply, and counts any size or cost refusals in it.
     pub(crate) async fn reply(&self, out: &mut Output, answer: RedisAnswer) -> io::Result<()> {
-        // The answer of a transaction is a list of answers.
+        // A transaction returns a list of replies.
         let answers = match &answer {
             RedisAnswer::List(answers) => &answers[..],
             one => std::slice::from_ref(one),
@@ -228,7 +228,7 @@ impl Session {
         out.put(self.version, answer).await
     }
 
-    /// Runs the first commands, as many as there is room for their answers.
+    /// Runs the leading commands, as far as their replies fit the size limit.
     pub(super) async fn run_steps(
         &mut self,
         permit: &Permit,
@@ -270,8 +270,8 @@ impl Session {
             }
             return as_entry(run).await;
         }
-        // If this node lags, the state machine answers with newer rows than this node has. Answers
-        // that are too large for an entry must wait for this node.
+        // If this node lags, read through the log to get newer rows. Replies that are too large for
+        // an entry must wait until this node has caught up.
         if services.node.lags() && check_in_time(&services.node, self.received).is_ok() {
             let ran = as_entry(run.clone()).await?;
             let needed = if run.whole { run.steps.len() } else { 1 };
@@ -302,7 +302,7 @@ impl Session {
         Ok(KeyReader { reads, now })
     }
 
-    /// The same for statistics, which don't wait: they may miss the latest changes.
+    /// Returns a reader without a read barrier, for statistics. It may miss the latest changes.
     pub(super) fn local_reader<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -324,7 +324,7 @@ pub(crate) struct KeyReader<'a> {
 }
 
 impl KeyReader<'_> {
-    /// Looks at the rows when its turn has come. `question` also gets the time by which keys end.
+    /// Runs `query` once the read pacer allows it, passing the rows and the time for expiry checks.
     pub(crate) async fn read_rows<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,

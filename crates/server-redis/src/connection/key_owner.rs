@@ -1,4 +1,4 @@
-//! `JETON.OWNER key`: whose a key is, or why it is nobody's.
+//! `JETON.OWNER key`: reports a key's owner, or why it has none.
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
@@ -9,7 +9,7 @@ use jeton_core::reply::RedisAnswer;
 use super::Session;
 
 impl Session {
-    /// Answers a map with `state`, `subject` and `reason`.
+    /// Returns a map with `state`, `subject` and `reason`.
     pub(crate) async fn key_owner(
         &self,
         tenant: &TenantId,
@@ -78,7 +78,7 @@ fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
         }
         OwnerFinding::Read(PlaceContent::Malformed) => "Its value is incomplete or damaged.",
         OwnerFinding::Read(PlaceContent::OtherFormat) => {
-            "Its value is no object in JSON, pickle, msgpack or PHP's formats. It may be \
+            "Its value is not an object in JSON, pickle, msgpack or PHP's formats. It may be \
              compressed or encrypted."
         }
     };

@@ -1,5 +1,6 @@
-//! `DEL`, `MGET` and their like with more keys than one entry or read takes. Stores of web sessions
-//! list and clear all of them by one such command. It runs in parts, and only each part is atomic.
+//! Splits `DEL`, `MGET` and similar commands with too many keys for one entry or read. Session
+//! stores use them to list or clear all sessions. Each part is atomic, but the whole command is
+//! not.
 
 use std::io;
 

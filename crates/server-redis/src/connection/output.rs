@@ -1,4 +1,4 @@
-//! Encodes and sends the answers of one connection.
+//! Encodes and sends the replies of one connection.
 
 use std::io;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use jeton_wire::resp::Version;
 use tokio::io::AsyncWriteExt as _;
 use tracing::info;
 
-/// Bytes of answers that are sent at once.
+/// The buffer is flushed once it reaches this size.
 const SEND_BYTES: usize = 64 * 1024;
 
-/// Answers on their way to the client.
+/// Buffers replies to the client.
 pub(crate) struct Output {
     pub(super) connection: Connection,
     pub(super) slot: Arc<ConnectionSlot>,
@@ -22,7 +22,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Sends what is ready. The bytes count towards what clients have not read.
+    /// Flushes the buffer. Meanwhile its bytes count towards the limit on unread output.
     pub(super) async fn send(&mut self) -> io::Result<()> {
         let _held = self.slot.unread.hold(self.bytes.len());
         let mut rest = &self.bytes[..];
@@ -46,8 +46,7 @@ impl Output {
         Ok(())
     }
 
-    /// Writes an answer, and sends what is ready if it is much. Only its encoded form stays in
-    /// memory until then.
+    /// Encodes a reply, and flushes if the buffer is full. Only the encoded form stays in memory.
     pub(super) async fn put(&mut self, version: Version, answer: RedisAnswer) -> io::Result<()> {
         if self.slot.unread.takes(answer.bytes()) {
             version.write(&answer, &mut self.bytes);
@@ -61,7 +60,7 @@ impl Output {
         if self.bytes.len() >= SEND_BYTES { self.send().await } else { Ok(()) }
     }
 
-    /// The same for a message to a subscriber.
+    /// Encodes a push message for a subscriber, and flushes if the buffer is full.
     pub(super) async fn push(&mut self, version: Version, parts: &[RedisAnswer]) -> io::Result<()> {
         version.push(parts, &mut self.bytes);
         if self.bytes.len() >= SEND_BYTES { self.send().await } else { Ok(()) }

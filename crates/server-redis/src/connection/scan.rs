@@ -23,11 +23,11 @@ const ROWS_MAX: usize = 64;
 /// Keys that one `SCAN` visits at most.
 const COUNT_MAX: usize = 1_000;
 
-/// Steps of a pattern for each byte of a name, of which at least 1,024 count. Beyond them, all
-/// pages of a command share one budget.
+/// Free pattern-matching steps per byte of a key name, which counts as at least 1,024 bytes.
+/// Further steps come from one budget for the whole command.
 const USUAL_STEPS: usize = 3;
 
-/// Which keys are wanted.
+/// The filters of a scan.
 #[derive(Default)]
 struct ScanOptions<'a> {
     pattern: Option<&'a Bytes>,
@@ -35,16 +35,16 @@ struct ScanOptions<'a> {
     includes_suspended: bool,
 }
 
-/// The keys of a database at a moment.
+/// Reads the keys of one database page by page.
 struct Keys<'a> {
     reader: KeyReader<'a>,
     db: u8,
-    /// What its pattern has cost beyond the usual.
+    /// The budget for pattern matching beyond the free steps.
     unusual: Budget,
 }
 
 impl Keys<'_> {
-    /// Returns the wanted names among the next rows, and where to continue; 0: nowhere.
+    /// Returns the matching names in the next page, and the next cursor, which is 0 at the end.
     async fn page(
         &mut self,
         cursor: u64,
@@ -117,14 +117,15 @@ impl Session {
                 let mut cursor = 0;
                 loop {
                     let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
-                    (count, cursor) = (count + page.len(), next);
+                    count += page.len();
+                    cursor = next;
                     if cursor == 0 {
                         return Ok(RedisAnswer::count(count));
                     }
                 }
             }
             ("randomkey", []) => {
-                // The first key behind a random place, or the first of all.
+                // Take the first key after a random cursor, wrapping around if there is none.
                 for begin in [random() >> 16, 0] {
                     let mut cursor = begin;
                     loop {
@@ -174,7 +175,8 @@ async fn scan(keys: &mut Keys<'_>, cursor: &[u8], options: &[Bytes]) -> CommandR
     while left > 0 {
         let rows = left.min(ROWS_MAX);
         let (page, next) = keys.page(cursor, rows, &wanted).await?;
-        (cursor, left) = (next, left - rows);
+        cursor = next;
+        left -= rows;
         names.extend(page);
         if cursor == 0 {
             break;

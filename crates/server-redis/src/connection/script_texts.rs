@@ -18,9 +18,10 @@ use crate::lua::{Script, sha1};
 use crate::proposal::level;
 use crate::scripts::{Item, shebang};
 
-/// The name of that hash.
+/// The key of the hash that stores loaded scripts.
 const LOADED: Bytes = Bytes::from_static(b"scripts");
-/// A program that generates scripts must not fill the disks. Its further ones are only cached.
+/// Maximum stored scripts, so that generated scripts can't fill the disks. Further scripts are only
+/// cached.
 const LOADED_MAX: i64 = 1_000;
 
 fn get(digest: &str) -> RedisCommand {
@@ -36,7 +37,7 @@ fn text_in(mut answers: Vec<RedisAnswer>) -> Option<Bytes> {
 }
 
 impl Session {
-    /// The text with this digest, if this node knows it without asking another one.
+    /// Looks up a script's source in this node's cache and state.
     pub(super) fn known_text(&self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
         let cached = self.server.scripts.cache.lock().get(tenant, digest);
         cached.or_else(|| {
@@ -47,7 +48,7 @@ impl Session {
         })
     }
 
-    /// The text with this digest, even if another node has only just loaded it.
+    /// Looks up a script's source, even if another node has only just loaded it.
     pub(super) async fn find_text(
         &self,
         tenant: &TenantId,
@@ -60,7 +61,7 @@ impl Session {
         self.on_loaded(&permit, tenant, vec![get(digest)], false).await.map(text_in)
     }
 
-    /// Runs commands on the loaded scripts. There are no answers while the level is too low.
+    /// Runs commands on the loaded scripts. There are no replies while the level is too low.
     async fn on_loaded(
         &self,
         permit: &Permit,
@@ -75,7 +76,7 @@ impl Session {
         Ok(self.run_keys(permit, tenant, run, writes).await?.unwrap_or_default())
     }
 
-    /// `SCRIPT`.
+    /// Handles `SCRIPT`.
     pub(super) async fn script_texts(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
         let [what, args @ ..] = args else { return Err(RedisError::arity("script")) };
         let permit = self.admit_alone(tenant, false).await?;
@@ -95,7 +96,7 @@ impl Session {
                 let delete = AnyCommand::Delete { names: vec![LOADED] }.into();
                 self.on_loaded(&permit, tenant, vec![delete], true).await?;
                 cache.lock().flush(tenant);
-                // This node may have passed the answer on before it has applied the entry.
+                // This node may have received the reply before applying the entry.
                 self.on_loaded(&permit, tenant, Vec::new(), false).await.map(|_| RedisAnswer::Ok)
             }
             ("kill", _) => Err(RedisError::new("NOTBUSY No scripts in execution right now.")),
@@ -127,7 +128,8 @@ impl Session {
         Ok(RedisAnswer::Text(digest.into()))
     }
 
-    /// Compiling needs a script's thread and budget. So the script runs, but returns at once.
+    /// Checks the syntax by running the script with an immediate return, since compiling needs a
+    /// script thread and budget.
     async fn check_syntax(
         &self,
         permit: &Permit,

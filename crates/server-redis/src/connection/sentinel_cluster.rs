@@ -1,4 +1,4 @@
-//! `SENTINEL` and `CLUSTER`: clients with such settings find all nodes by them.
+//! Emulates `SENTINEL` and `CLUSTER`, so that clients in those modes discover all nodes.
 //!
 //! Every node can do everything, so each one names itself as the master of all keys, and the others
 //! as further sentinels or as replicas. If it is lost, its clients continue at another one, which
@@ -62,7 +62,7 @@ impl Place {
 }
 
 impl Session {
-    /// This node, and the others that can take its place.
+    /// Returns the addresses of this node and of the other members.
     fn places(&self) -> Result<(Place, Vec<Place>), RedisError> {
         let status = self.server.serving()?.node.status();
         if !status.ready() {
@@ -79,7 +79,7 @@ impl Session {
         Ok((own.ok_or_else(|| RedisError::new(words))?, others))
     }
 
-    /// How many other nodes have every acknowledged write on disk.
+    /// Returns how many other nodes have every acknowledged write on disk.
     pub(crate) fn copies(&self) -> Result<usize, RedisError> {
         let status = self.server.serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)

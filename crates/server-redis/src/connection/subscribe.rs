@@ -1,4 +1,4 @@
-//! `SUBSCRIBE` and its like, `PUBSUB`, and the messages that a subscribed connection gets.
+//! Subscription commands, `PUBSUB`, and the delivery of messages to a subscribed connection.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::proposal::PATIENCE;
 /// How often a subscriber without messages is checked. Its key may be revoked, or its node cut off.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// The kind of topics that a command changes, and whether it subscribes.
+/// Returns the kind of topics that a command changes, and whether it subscribes.
 pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
     let start = name.strip_suffix("subscribe")?;
     let prefix = start.strip_suffix("un").unwrap_or(start);
@@ -34,7 +34,8 @@ pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
 }
 
 impl Session {
-    /// In RESP 2, a subscriber can't tell answers from messages. So it gets other answers.
+    /// Returns the special reply for a RESP 2 subscriber, which can't distinguish replies from
+    /// messages.
     pub(super) fn answer_as_subscriber(&self, name: &str, args: &[Bytes]) -> Option<RedisAnswer> {
         self.subscriber.as_ref().filter(|_| self.version == Version::Two)?;
         if name == "ping" && args.len() < 2 {
@@ -59,9 +60,10 @@ impl Session {
     ) -> io::Result<()> {
         let begun = Instant::now();
         let mut topics = topics.to_vec();
-        let prepared = match subscribes {
-            true if topics.is_empty() => Err(RedisError::arity(name)),
-            _ => self.prepare_change().await,
+        let prepared = if subscribes && topics.is_empty() {
+            Err(RedisError::arity(name))
+        } else {
+            self.prepare_change().await
         };
         if let Err(error) = prepared {
             return self.reply(out, error.into()).await;
@@ -87,7 +89,7 @@ impl Session {
         Ok(())
     }
 
-    /// Afterwards, all earlier messages are in the mailbox, and none of them comes later.
+    /// Admits a subscription change, and waits until all earlier messages are in the mailbox.
     async fn prepare_change(&mut self) -> Result<(), RedisError> {
         let admitted = async {
             let tenant = self.authorize().await?;
@@ -118,7 +120,8 @@ impl Session {
         let Some(mailbox) = self.subscriber.as_ref().map(|it| Arc::clone(&it.mailbox)) else {
             return Ok(());
         };
-        // Later ones may have been published after its key was revoked.
+        // Count before the check: later messages may have been published after the API key was
+        // revoked.
         let count = mailbox.count().unwrap_or(0);
         let why = match self.check_subscriber(&mailbox.tenant).await {
             Err(why) => why,
@@ -173,7 +176,7 @@ impl Session {
             };
             (answer, budget.spent())
         };
-        // It reads no rows, but keeps its tenant's pace.
+        // The command reads no rows, but its work counts towards the tenant's read pacing.
         let reader = self.local_reader(tenant, "redis channels")?;
         let paid = reader.read_rows(|rows, _| {
             rows.spend(work);

@@ -18,15 +18,14 @@ use crate::pinned_memory::{Claim, bytes_of, copies};
 use crate::proposal::{GuardedResult, random};
 use crate::scripts::Item;
 
-/// Commands of a transaction.
+/// Maximum commands per transaction.
 const MULTI_COMMANDS_MAX: usize = 10_000;
-/// Bytes of their words. They must fit into an entry.
+/// Maximum argument bytes per transaction, which must fit into one entry.
 const MULTI_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
-/// Keys that a connection watches.
+/// Maximum watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 1_000;
 
-/// A transaction that has begun. It keeps copies of words: a word as it has arrived would keep its
-/// whole buffer in memory.
+/// An open transaction. It copies arguments, because a slice would pin its whole read buffer.
 pub(crate) struct Queue {
     items: Vec<Item>,
     bytes: usize,
@@ -42,7 +41,7 @@ impl Queue {
         Self { items: Vec::new(), bytes: 0, digests: HashSet::new(), memory, is_spoiled: false }
     }
 
-    /// Adds a command on keys. Errors in its arguments become its answer, as in Redis.
+    /// Adds a command on keys. Errors in its arguments become its reply, as in Redis.
     pub(crate) fn push(
         &mut self,
         spoken: &'static RedisCommandSpec,
@@ -58,11 +57,11 @@ impl Queue {
         self.add(item, words, 0)
     }
 
-    /// Adds a command whose answer is known already.
-    pub(crate) fn answer(&mut self, answer: RedisAnswer) -> RedisAnswer {
-        let bytes = answer.bytes();
+    /// Adds a command whose reply is known already.
+    pub(crate) fn answer(&mut self, reply: RedisAnswer) -> RedisAnswer {
+        let bytes = reply.bytes();
         self.bytes += bytes;
-        self.add(Item::Answer(answer), &[], bytes)
+        self.add(Item::Answer(reply), &[], bytes)
     }
 
     pub(crate) fn script(&mut self, script: Script, args: &[Bytes]) -> RedisAnswer {
@@ -71,7 +70,7 @@ impl Queue {
         self.add(Item::Script(script), args, text_bytes)
     }
 
-    /// `more_bytes`: what the item keeps in memory besides its words.
+    /// Queues an item. `more_bytes` is the item's memory use besides its arguments.
     fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> RedisAnswer {
         self.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
         let is_full = self.items.len() >= MULTI_COMMANDS_MAX;
@@ -101,16 +100,16 @@ impl Queue {
 /// The keys that a connection watches.
 #[derive(Default)]
 pub(crate) struct Watched {
-    /// With their databases.
+    /// Each key's database and guard.
     keys: Vec<(u8, RedisKeyGuard)>,
     memory: Option<Claim>,
-    /// Whether a command has found one changed, or a `WATCH` has failed, so that `EXEC` fails.
+    /// Whether `EXEC` must fail, because a watched key has changed or a `WATCH` has failed.
     pub(crate) is_changed: bool,
 }
 
 impl Watched {
-    /// What commands before `MULTI` check: a key that was absent could be created, read, and be
-    /// absent again at `EXEC`.
+    /// Returns the guards of absent keys, which commands before `MULTI` must check. Such a key
+    /// could be created, read, and deleted again before `EXEC`.
     pub(crate) fn absent(&self, db: u8) -> Vec<RedisKeyGuard> {
         let keys = self.keys.iter().filter(|(of, guard)| *of == db && guard.changed.is_none());
         keys.filter(|_| !self.is_changed).map(|(_, guard)| guard.clone()).collect()

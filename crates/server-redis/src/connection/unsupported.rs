@@ -1,4 +1,4 @@
-//! Answers a command that Jeton doesn't have, counts it, and logs it with the client's library.
+//! Refuses an unsupported command, counts it, and logs it with the client's library.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tracing::warn;
 use super::Session;
 use crate::command_table::reason;
 
-/// How clients call their libraries. Metrics name only these.
+/// The library names that may appear as metric labels.
 const LIBRARIES: [&str; 11] = [
     "redis-py",
     "ioredis",
@@ -33,11 +33,11 @@ const LOG_EVERY: Duration = Duration::from_secs(60 * 60);
 /// When each refused command was last logged.
 static LAST_LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
-/// Most names that it contains.
+/// Maximum entries in [`LAST_LOGGED`].
 const LOGGED_MAX: usize = 1_000;
 
 impl Session {
-    /// The error for a command that Jeton doesn't have.
+    /// Records an unsupported command, and returns its error.
     pub(crate) fn refuse(&self, name: &str, args: &[Bytes]) -> RedisError {
         let (known, words) = match reason(name) {
             Some((known, why)) => (known, format!("ERR unknown command '{name}': {why}")),
@@ -55,7 +55,8 @@ impl Session {
         RedisError::new(&words)
     }
 
-    /// `name` is for the log: metrics would keep all names that clients invent.
+    /// Counts and logs a refusal. `name` goes only to the log, to keep the metric's cardinality
+    /// bounded.
     fn note_refusal(&self, command: &'static str, name: &str) {
         let own = |library: &&&str| self.library.starts_with(**library);
         let library = LIBRARIES.iter().find(own).copied().unwrap_or("other");

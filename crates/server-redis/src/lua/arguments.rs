@@ -8,7 +8,7 @@ use super::budget::ScriptBudget;
 use super::errors::{at_caller, bad_argument};
 use super::values::VALUE_STEPS;
 
-/// Values that a function may return. Lua's stack has room for 8,000.
+/// Maximum return values of a function. Lua's stack holds 8,000.
 const RESULTS_MAX: usize = 7_000;
 
 /// The arguments that were not read yet.
@@ -33,7 +33,7 @@ impl<'a> Arguments<'a> {
         self.budget.spend(VALUE_STEPS).map(|()| self.rest.pop_front().unwrap_or_default())
     }
 
-    /// The error for the last argument.
+    /// Returns an error about the argument that was read last.
     pub(super) fn wrong(&self, why: &str) -> mlua::Error {
         bad_argument(self.lua, self.read.max(1), why)
     }
@@ -44,7 +44,7 @@ impl<'a> Arguments<'a> {
         self.lua.coerce_number(value)?.ok_or_else(|| self.wrong("number expected"))
     }
 
-    /// A number of at least `least`, which is also its default.
+    /// Reads an optional count of at least `min`, which is also the default.
     pub(super) fn count(&mut self, least: usize) -> mlua::Result<usize> {
         if self.rest.front().is_none_or(Value::is_nil) {
             return self.value().map(|_| least);
@@ -57,7 +57,7 @@ impl<'a> Arguments<'a> {
         self.lua.coerce_string(self.value()?)?.ok_or_else(|| self.wrong("string expected"))
     }
 
-    /// Adds a value to those that the function returns.
+    /// Appends a return value. Fails at [`RESULTS_MAX`].
     pub(super) fn add_result(&self, results: &mut MultiValue, value: Value) -> mlua::Result<()> {
         if results.len() + self.rest.len() >= RESULTS_MAX {
             return Err(at_caller(self.lua, "too many results"));
@@ -66,7 +66,7 @@ impl<'a> Arguments<'a> {
         Ok(())
     }
 
-    /// A text of Lua with these bytes.
+    /// Creates a Lua string, and charges for the copy.
     pub(super) fn new_text(&self, bytes: &[u8]) -> mlua::Result<Value> {
         self.budget.copy(bytes.len())?;
         self.lua.create_string(bytes).map(Value::String)
@@ -76,7 +76,7 @@ impl<'a> Arguments<'a> {
 /// A function of a library.
 pub(super) type LibraryFunction = fn(&mut Arguments<'_>) -> mlua::Result<MultiValue>;
 
-/// A table with these functions.
+/// Builds a library table from `functions`.
 pub(super) fn library_of(
     lua: &Lua,
     budget: &Rc<ScriptBudget>,

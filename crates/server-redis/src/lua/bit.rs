@@ -1,4 +1,4 @@
-//! `bit`, the library with which scripts work on the 32 bits of numbers.
+//! The Lua `bit` library: bitwise operations on 32-bit integers.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use mlua::{Lua, MultiValue, Table};
 use super::arguments::Arguments;
 use super::budget::ScriptBudget;
 
-/// How a function gets its result.
+/// A bitwise operation, by its signature.
 enum BitFunction {
     OfOne(fn(i32) -> i32),
     OfAll(fn(i32, i32) -> i32),

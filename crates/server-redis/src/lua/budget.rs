@@ -1,4 +1,4 @@
-//! What one script may cost, or all scripts of one transaction together.
+//! Resource limits for one script, or for all scripts of a transaction together.
 //!
 //! Steps and bytes are counted. Some work of Lua can't be counted from outside, such as comparing
 //! two long strings, so the thread's processor time is limited, too. Scripts never run in the state
@@ -16,23 +16,23 @@ use jeton_storage::background;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
-/// Instructions of Lua, and other work of about that size.
+/// Maximum steps: Lua instructions, and other work of similar cost.
 pub(super) const SCRIPT_STEPS_MAX: usize = 25_000_000;
-/// Processor time.
+/// Maximum CPU time.
 const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Bytes of Lua's memory, including garbage.
 pub(super) const SCRIPT_MEMORY_BYTES_MAX: usize = 16 << 20;
 /// Bytes that are copied into Lua and out of it.
 const SCRIPT_COPIED_BYTES_MAX: usize = 32 << 20;
-/// Bytes of the answers, as they lie in memory.
+/// Maximum in-memory size of the replies.
 const SCRIPT_ANSWER_BYTES_MAX: usize = 16 << 20;
 /// After this much processor time a script is slow: it lets other threads go first, and it ends if
 /// its client has left. Locks and rate limiters need less than a millisecond.
 pub(crate) const SLOW: Duration = Duration::from_millis(25);
-/// How often the processor time is read. Unlike the monotonic clock, that takes a system call.
+/// Interval between reads of the CPU time, which unlike the monotonic clock need a system call.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// Whether a client has closed its connection. One that has only stopped sending looks the same.
+/// Signals that a client has disconnected. A half-closed connection counts as disconnected.
 #[derive(Clone, Default)]
 pub(crate) struct Departure {
     has_left: Arc<AtomicBool>,
@@ -44,13 +44,14 @@ impl Departure {
         self.has_left.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a script was stopped because of it. Later commands of the client must not run then.
+    /// Returns whether the disconnect stopped a script. If so, the client's later commands must not
+    /// run.
     pub(crate) fn has_stopped_script(&self) -> bool {
         self.has_stopped_script.load(Ordering::Relaxed)
     }
 }
 
-/// The processor time that this thread has used.
+/// Returns this thread's CPU time.
 pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
@@ -82,7 +83,7 @@ impl ScriptBudget {
         }
     }
 
-    /// A budget with other limits for steps and time.
+    /// Creates a budget with custom limits for steps and time.
     #[cfg(test)]
     pub(crate) fn of(steps: usize, time_max: Duration) -> Self {
         Self { steps_left: Cell::new(steps), time_max, ..Self::new(Departure::default()) }
@@ -128,7 +129,7 @@ impl ScriptBudget {
         Ok(())
     }
 
-    /// The processor time so far.
+    /// Returns the CPU time used so far.
     pub(crate) fn time(&self) -> Duration {
         thread_time().saturating_sub(self.begun)
     }
@@ -145,7 +146,7 @@ impl ScriptBudget {
         Err(self.exceed("SCRIPT_COPIED_BYTES_MAX", &what))
     }
 
-    /// Adds bytes to a text that is on its way into Lua.
+    /// Appends to a string that is being built for Lua, and charges for the bytes.
     pub(super) fn append(&self, text: &mut Vec<u8>, more: &[u8]) -> mlua::Result<()> {
         if text.len() + more.len() > SCRIPT_MEMORY_BYTES_MAX {
             return Err(self.exceed_memory());
@@ -155,7 +156,7 @@ impl ScriptBudget {
         Ok(())
     }
 
-    /// Charges a part of an answer before it is made.
+    /// Charges for part of a reply before it is built.
     pub(crate) fn answer(&self, bytes: usize) -> mlua::Result<()> {
         if take(&self.answer_bytes_left, bytes) {
             return Ok(());
@@ -164,7 +165,7 @@ impl ScriptBudget {
         Err(self.exceed("SCRIPT_ANSWER_BYTES_MAX", &what))
     }
 
-    /// Bytes of the answers so far.
+    /// Returns the reply bytes charged so far.
     pub(crate) fn answer_bytes(&self) -> usize {
         SCRIPT_ANSWER_BYTES_MAX - self.answer_bytes_left.get()
     }
@@ -174,7 +175,7 @@ impl ScriptBudget {
         self.exceed("SCRIPT_MEMORY_BYTES_MAX", &what)
     }
 
-    /// Ends the budget at a limit. `what` continues "the script".
+    /// Exhausts the budget because of `limit`. `detail` completes the sentence "the script …".
     pub(crate) fn exceed(&self, limit: &'static str, what: &str) -> mlua::Error {
         let words = format!(
             "ERR the script {what} ({limit}; all scripts of a transaction count together). \
@@ -183,13 +184,13 @@ impl ScriptBudget {
         self.refuse(RedisError::over_limit(limit, &words))
     }
 
-    /// Ends the budget, unless it has ended before. Returns the error that stops Lua.
+    /// Exhausts the budget, keeping any earlier refusal. Returns the error that stops Lua.
     pub(crate) fn refuse(&self, refusal: RedisError) -> mlua::Error {
         self.refusal.get_or_init(|| refusal);
         stop()
     }
 
-    /// Why the budget has ended, if it has.
+    /// Returns the refusal that exhausted the budget, if any.
     pub(crate) fn refusal(&self) -> Option<&RedisError> {
         self.refusal.get()
     }
@@ -199,7 +200,7 @@ fn take(left: &Cell<usize>, amount: usize) -> bool {
     left.get().checked_sub(amount).map(|rest| left.set(rest)).is_some()
 }
 
-/// Neither scripts nor clients see this error.
+/// Returns the internal error that unwinds Lua. Neither scripts nor clients see it.
 fn stop() -> mlua::Error {
     mlua::Error::runtime("the budget of the script is spent")
 }

@@ -7,14 +7,15 @@ use mlua::{Lua, LuaString, Table, Value};
 use super::budget::ScriptBudget;
 use super::values::VALUE_STEPS;
 
-/// Nested arrays and objects.
+/// Maximum nesting of arrays and objects.
 const DEPTH_MAX: usize = 128;
 /// An array with more elements must not be mostly empty.
 const SPARSE_FROM: usize = 10;
 
 pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
-    let [writing, reading] = [(); 2].map(|()| Rc::clone(budget));
+    let writing = Rc::clone(budget);
+    let reading = Rc::clone(budget);
     let encode = move |lua: &Lua, value: Value| {
         let mut writer = Writer { json: Vec::new(), budget: &writing };
         writer.value(&value, 0)?;
@@ -33,8 +34,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
     Ok(cjson)
 }
 
-/// Makes values of Lua while JSON is parsed, so that they count as its memory from the start.
-/// Texts may contain any bytes, as in Redis. So this can't be left to `serde_json`.
+/// Parses JSON directly into Lua values, so that they count towards Lua's memory limit. Strings may
+/// contain any bytes, as in Redis, which rules out `serde_json`.
 struct Reader<'a> {
     lua: &'a Lua,
     budget: &'a ScriptBudget,
@@ -122,7 +123,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The character for which an escape stands, and the length of the escape.
+/// Decodes an escape sequence. Returns the character and the sequence's length.
 fn unescape(text: &[u8]) -> Option<(char, usize)> {
     if let Some(nth) = memchr::memchr(*text.get(1)?, b"\"\\/bfnrt") {
         return Some((b"\"\\/\x08\x0c\n\r\t"[nth].into(), 2));
@@ -134,7 +135,7 @@ fn unescape(text: &[u8]) -> Option<(char, usize)> {
     char::decode_utf16(units).next()?.ok().map(|letter| (letter, 6 * letter.len_utf16()))
 }
 
-/// Charges as it writes: a table can contain another one many times.
+/// Encodes JSON. Charges as it writes, since a table can reference another table many times.
 struct Writer<'a> {
     json: Vec<u8>,
     budget: &'a ScriptBudget,
@@ -196,7 +197,8 @@ impl Writer<'_> {
         self.put(b"\"")
     }
 
-    /// A table with only positive numbers as keys is an array; an empty one is an object.
+    /// Returns the array length if all keys are positive integers. An empty table counts as an
+    /// object.
     fn length(&self, table: &Table) -> mlua::Result<Option<usize>> {
         let mut length = 0;
         let mut count = 0;
@@ -207,7 +209,8 @@ impl Writer<'_> {
                 Value::Number(at) if at.fract() == 0.0 && at >= 1.0 => at as usize,
                 _ => return Ok(None),
             };
-            (length, count) = (length.max(index), count + 1);
+            length = length.max(index);
+            count += 1;
         }
         if length > SPARSE_FROM && length > count * 2 {
             return Err(mlua::Error::runtime("Cannot serialise table: excessively sparse array"));

@@ -28,7 +28,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     call.new_text(&packer.bytes)?.into_lua_multi(call.lua)
 }
 
-/// Charges as it writes: a table can contain another one many times.
+/// Encodes MessagePack. Charges as it writes, since a table can reference another table many times.
 struct Packer<'a> {
     bytes: Vec<u8>,
     budget: &'a ScriptBudget,
@@ -41,7 +41,8 @@ impl Packer<'_> {
         self.budget.append(&mut self.bytes, &number.to_be_bytes()[8 - bytes..])
     }
 
-    /// Writes a length: within the `short` marker if it is below `below`, or else behind `long`.
+    /// Writes a length inside the `short` marker if it is below `short_limit`, or else after
+    /// `long`.
     fn length(&mut self, len: usize, (short, below): (u8, usize), long: u8) -> mlua::Result<()> {
         match len {
             _ if len < below => self.put(short | len as u8, 0, 0),
@@ -83,14 +84,15 @@ impl Packer<'_> {
         self.put(marker + bytes.ilog2() as u8, whole.cast_unsigned(), bytes as usize)
     }
 
-    /// A table is an array if its keys are the numbers from 1 on.
+    /// Writes a table: as an array if its keys are `1..=n`, or else as a map.
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         let mut count = 0;
         let mut highest = 0;
         for pair in table.pairs::<Value, Value>() {
             self.budget.spend(VALUE_STEPS)?;
             let index = pair?.0.as_usize().filter(|index| *index > 0);
-            (count, highest) = (count + 1, highest.max(index.unwrap_or(usize::MAX)));
+            count += 1;
+            highest = highest.max(index.unwrap_or(usize::MAX));
         }
         if count == highest {
             self.length(count, (0x90, 16), 0xdc)?;
@@ -103,7 +105,7 @@ impl Packer<'_> {
     }
 }
 
-/// `part` reads how many values are wanted, and from which offset. Twice 0 means all of them.
+/// Decodes values. `read_range` reads the count and offset arguments; `(0, 0)` means all values.
 fn unpack(
     call: &mut Arguments<'_>,
     part: fn(&mut Arguments<'_>) -> mlua::Result<(usize, usize)>,

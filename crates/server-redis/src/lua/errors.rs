@@ -1,29 +1,29 @@
-//! Errors between the node's functions and scripts.
+//! Passes errors between Rust functions and scripts.
 //!
-//! Every error that Lua catches passes [`readable`], so no script gets past a spent budget or a
-//! lack of memory, and none keeps an error of the node with its traceback.
+//! Every error that Lua catches goes through [`to_script_error`]. So no script survives a spent
+//! budget or an out-of-memory error, or retains a Rust error with its traceback.
 
 use jeton_core::command::RedisError;
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 
 use super::budget::ScriptBudget;
 
-/// What `globals.lua` is called in errors.
+/// The chunk name of `globals.lua` in error messages.
 pub(super) const LIBRARY: &str = "library";
-/// What Lua raises when it gets no more memory.
+/// Lua's out-of-memory message.
 const NO_MEMORY: &str = "not enough memory";
 /// Steps that it takes to raise and catch an error.
 const ERROR_STEPS: usize = 200;
-/// Where the value of a [`Rethrown`] lies in Lua's registry.
+/// The registry key that holds the value of a [`Rethrown`].
 const RETHROWN: &str = "rethrown";
 
-/// An error of a script on its way through a function of the node. It may be any value of Lua.
+/// Marks a script's error, which may be any Lua value, while it passes through a Rust function.
 #[derive(Debug, thiserror::Error)]
 #[error("an error of the script")]
 struct Rethrown;
 
-/// What a script gets of an error that it catches. Those of the node's functions are no values of
-/// Lua by themselves.
+/// Converts a caught error to the value that the script sees. Rust errors are not Lua values by
+/// themselves.
 pub(super) fn readable(lua: &Lua, budget: &ScriptBudget, raised: Value) -> mlua::Result<Value> {
     budget.spend(ERROR_STEPS)?;
     let error = match &raised {
@@ -34,7 +34,8 @@ pub(super) fn readable(lua: &Lua, budget: &ScriptBudget, raised: Value) -> mlua:
     if is_lack_of_memory(error) {
         return Err(budget.exceed_memory());
     }
-    // It lies outside of Lua's memory until it is collected, and contains names from the script.
+    // Charge for the error: it stays outside Lua's memory until collected, and contains names from
+    // the script.
     let text = error.to_string();
     budget.copy(text.len())?;
     if error.downcast_ref::<Rethrown>().is_some() {
@@ -68,13 +69,13 @@ pub(super) fn catch(
     Ok(if is_done { Ok(value) } else { Err(readable(lua, budget, value)?) })
 }
 
-/// Raises again what [`catch`] has caught.
+/// Raises again a value that [`catch`] has caught.
 pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
     let kept = lua.set_named_registry_value(RETHROWN, raised);
     kept.err().unwrap_or_else(|| mlua::Error::external(Rethrown))
 }
 
-/// An error that names the line of the script which called the running function, as Lua's do.
+/// Creates an error that names the calling line of the script, as Lua's own errors do.
 pub(super) fn at_caller(lua: &Lua, words: &str) -> mlua::Error {
     let place_of = |caller: &mlua::debug::Debug<'_>| {
         let source = caller.source().short_src.filter(|source| source != LIBRARY)?;
@@ -84,7 +85,7 @@ pub(super) fn at_caller(lua: &Lua, words: &str) -> mlua::Error {
     mlua::Error::runtime(place.unwrap_or_default() + words)
 }
 
-/// Lua's error for the argument with this number of the running function.
+/// Creates Lua's "bad argument" error for the running function.
 pub(super) fn bad_argument(lua: &Lua, number: usize, why: &str) -> mlua::Error {
     let called = lua.inspect_stack(0, |function| {
         let names = function.names();
@@ -99,7 +100,7 @@ pub(super) fn bad_argument(lua: &Lua, number: usize, why: &str) -> mlua::Error {
     at_caller(lua, &words)
 }
 
-/// An error of Redis, as scripts see it.
+/// Builds the table that represents a Redis error in scripts.
 pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let rules = lua.create_table()?;

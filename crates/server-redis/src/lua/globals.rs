@@ -30,7 +30,7 @@ use super::errors::{LIBRARY, readable};
 use super::patterns::Patterns;
 use super::{bit, cjson, cmsgpack, structs};
 
-/// Functions that reach beyond the script.
+/// Globals that could escape the sandbox.
 const REMOVED: [&str; 10] = [
     "dofile",
     "loadfile",
@@ -38,18 +38,18 @@ const REMOVED: [&str; 10] = [
     "load",
     "print",
     "collectgarbage",
-    // They would change what the others rely on.
+    // These would change the environment that other functions rely on.
     "getfenv",
     "setfenv",
-    // No hook reaches other threads of Lua, and what runs when a value is freed.
+    // The budget hook covers neither coroutines nor finalizers.
     "coroutine",
     "newproxy",
 ];
 /// Bytes of a text that are read as a number in one step.
 const DIGITS_PER_STEP: usize = 4;
 
-/// Prepares Lua's globals for scripts, and returns their view of them. What is added to `globals`
-/// later appears in it.
+/// Sandboxes Lua's globals, and returns the read-only view that scripts use. Later additions to
+/// `globals` appear in the view.
 pub(super) fn of_scripts(
     lua: &Lua,
     globals: &Table,
@@ -77,7 +77,7 @@ pub(super) fn of_scripts(
     Ok(shown)
 }
 
-/// Makes a library when a script first names it. Most scripts need none.
+/// Creates a library on first use. Most scripts need none.
 fn library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Table> {
     match name {
         "bit" => bit::library(lua, budget),
@@ -90,7 +90,7 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Tab
     }
 }
 
-/// A view of a table that scripts can't change.
+/// Returns a read-only view of a table.
 pub(super) fn read_only(lua: &Lua, table: &Table) -> mlua::Result<Table> {
     let refuse = |_: &Lua, (): ()| -> mlua::Result<()> {
         Err(mlua::Error::runtime("Attempt to modify a readonly table"))
@@ -110,14 +110,16 @@ fn wrap(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Functio
     let compiled = match COMPILED.get() {
         Some(compiled) => compiled,
         None => {
-            // Lua's parser uses its name, but does not keep it from being freed.
+            // Keep the chunk name alive: Lua's parser doesn't protect it from garbage collection.
             let name = lua.create_string(format!("@{LIBRARY}"))?;
             let text = lua.load(include_str!("globals.lua")).set_name(name.to_string_lossy());
             let compiled = text.into_function()?.dump(false);
             COMPILED.get_or_init(|| compiled)
         }
     };
-    let [spending, weighing, reading] = [(); 3].map(|()| Rc::clone(budget));
+    let spending = Rc::clone(budget);
+    let weighing = Rc::clone(budget);
+    let reading = Rc::clone(budget);
     let spend = move |_: &Lua, steps: f64| spending.spend(steps as usize);
     let weigh = move |_: &Lua, values: MultiValue| {
         let texts = values.iter().filter_map(Value::as_string);

@@ -1,65 +1,66 @@
 //! Matches the patterns of Lua 5.1, and counts its steps.
 //!
-//! It tries the same things in the same order as Lua does, so it finds the same matches, and the
-//! same faults of a pattern at the same moment. But it remembers where a repeated item has failed.
-//! So a trim, or a search for `(.-),`, takes linear time on every text.
+//! The matcher backtracks in the same order as Lua, so it finds the same matches, and reports the
+//! same pattern errors at the same point. It also memoizes where a repeated item has failed, so a
+//! trim, or a search for `(.-),`, takes linear time on any text.
 
 use std::ops::Range;
 
 use super::budget::ScriptBudget;
 
-/// Captures of a pattern, as in Lua.
+/// Maximum captures per pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
-/// Captures and repeated items that a match passes. Each takes room on the stack.
+/// Maximum recursion depth. Each capture and repeated item takes stack space.
 const DEPTH_MAX: usize = 1_000;
 /// Steps that are charged at once.
 const CHARGE_EVERY: usize = 4_096;
 /// Bytes that are compared or searched in one step.
 pub(super) const BYTES_PER_STEP: usize = 16;
 
-/// Why a match has no result.
+/// An error that aborts matching.
 pub(super) enum MatchError {
-    /// A fault of the pattern, in Lua's words.
+    /// A malformed pattern, with Lua's message.
     Pattern(&'static str),
     /// The script's budget is spent.
     Budget(Box<mlua::Error>),
 }
 
-/// What a pair of parentheses has found.
+/// The state of a capture group.
 #[derive(Clone, Copy)]
 pub(super) enum Capture {
     Open(usize),
     Text(usize, usize),
-    /// Counted from 0.
+    /// A zero-based position capture.
     Position(usize),
 }
 
-/// Where a match ends, if there is one.
+/// The end offset of a match, or `None` if there is no match.
 type Matched = Result<Option<usize>, MatchError>;
 
-/// A place in the pattern, and how many repeated items lie before it.
+/// An offset in the pattern, with the number of repeated items before it.
 #[derive(Clone, Copy)]
 struct Place {
     at: usize,
     repeats: usize,
 }
 
-/// One pattern on one text.
+/// Matches one pattern against one text.
 pub(super) struct Matcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
     budget: &'a ScriptBudget,
     captures: Vec<Capture>,
-    /// For each repeated item: from none of these places in the text do it and the rest match.
+    /// For each repeated item, the text offsets from which matching is known to fail.
     failures: Vec<Range<usize>>,
-    /// With a back reference, whether the rest matches also depends on the captures.
+    /// Off for patterns with a back reference, whose result also depends on the captures.
     remembers: bool,
     depth: usize,
     uncharged: usize,
 }
 
 impl<'a> Matcher<'a> {
-    /// The pattern has no anchor any more. It ends at its first zero byte, as in Lua 5.1.
+    /// Creates a matcher for a pattern without its `^` anchor. A zero byte ends the pattern, as in
+    /// Lua 5.1.
     pub(super) fn new(text: &'a [u8], pattern: &'a [u8], budget: &'a ScriptBudget) -> Self {
         let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
         let remembers = !pattern.windows(2).any(|two| matches!(two, [b'%', b'0'..=b'9']));
@@ -69,7 +70,7 @@ impl<'a> Matcher<'a> {
         Self { text, pattern, budget, captures, failures, remembers, depth: 0, uncharged }
     }
 
-    /// The first match that begins at `from`, or later unless the pattern is anchored.
+    /// Returns the first match that begins at `from`, or later unless the pattern is anchored.
     pub(super) fn find(
         &mut self,
         from: usize,
@@ -103,7 +104,7 @@ impl<'a> Matcher<'a> {
         self.budget.spend(steps).map_err(|error| MatchError::Budget(Box::new(error)))
     }
 
-    /// Matches the rest of the pattern, and comes back if that fails.
+    /// Matches the rest of the pattern recursively, so that the caller can backtrack.
     fn rest(&mut self, at: usize, place: Place) -> Matched {
         if self.depth == DEPTH_MAX {
             return Err(MatchError::Pattern("pattern too complex"));
@@ -155,17 +156,18 @@ impl<'a> Matcher<'a> {
                 }
             };
             let Some(end) = end else { return Ok(None) };
-            (at, place) = (end, after(bytes));
+            at = end;
+            place = after(bytes);
         }
     }
 
-    /// Whether the text has a byte of this class here.
+    /// Returns whether the byte at `offset` belongs to `class`.
     fn fits(&mut self, at: usize, class: &[u8]) -> Result<bool, MatchError> {
         self.count(1 + class.len() / 4)?;
         Ok(at < self.text.len() && is_in(self.text[at], class))
     }
 
-    /// Repeats a class as often as possible, and then less often.
+    /// Matches a greedy repetition (`*` or `+`).
     fn longest(&mut self, from: usize, class: &[u8], next: Place) -> Matched {
         let failed = self.failed(next);
         let mut end = from;
@@ -188,7 +190,7 @@ impl<'a> Matcher<'a> {
         self.fail(next, from..known_end.max(end + 1))
     }
 
-    /// Repeats a class as seldom as possible, and then more often.
+    /// Matches a lazy repetition (`-`).
     fn shortest(&mut self, from: usize, class: &[u8], next: Place) -> Matched {
         let failed = self.failed(next);
         let mut at = from;
@@ -243,7 +245,7 @@ impl<'a> Matcher<'a> {
         Err(MatchError::Pattern("invalid pattern capture"))
     }
 
-    /// `%bxy`.
+    /// Matches a balanced pair, `%bxy`.
     fn balanced(&mut self, from: usize, open: u8, close: u8) -> Matched {
         if self.text.get(from) != Some(&open) {
             return Ok(None);
@@ -263,7 +265,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f[set]`. Before and after the text lies a zero byte.
+    /// Matches a frontier, `%f[set]`. The text is treated as surrounded by zero bytes.
     fn frontier(&mut self, at: usize, set: &[u8]) -> Matched {
         self.count(set.len() / 2)?;
         let before = at.checked_sub(1).map_or(0, |before| self.text[before]);
@@ -271,7 +273,7 @@ impl<'a> Matcher<'a> {
         Ok((!is_in(before, set) && is_in(here, set)).then_some(at))
     }
 
-    /// `%1` to `%9`.
+    /// Matches a back reference, `%1` to `%9`.
     fn reference(&mut self, at: usize, digit: u8) -> Matched {
         let index = digit.checked_sub(b'1').map(usize::from);
         match index.and_then(|index| self.captures.get(index).copied()) {
@@ -286,7 +288,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// The class with which a pattern begins: a byte, `%x`, or a set with its brackets.
+/// Returns the class with which a pattern begins: a byte, `%x`, or a set with its brackets.
 fn class_at(pattern: &[u8]) -> Result<&[u8], MatchError> {
     match pattern {
         [b'%'] => Err(MatchError::Pattern("malformed pattern (ends with '%')")),
@@ -316,7 +318,7 @@ fn is_in(byte: u8, class: &[u8]) -> bool {
     }
 }
 
-/// `set` ends with its bracket.
+/// Returns whether `byte` is in `set`, which includes its closing bracket.
 fn is_in_set(byte: u8, mut set: &[u8]) -> bool {
     loop {
         let (is_in, bytes) = match set {
@@ -332,7 +334,7 @@ fn is_in_set(byte: u8, mut set: &[u8]) -> bool {
     }
 }
 
-/// `%a` and the like, in the locale "C".
+/// Returns whether `byte` is in a named class such as `%a`, in the C locale.
 fn is_of_kind(byte: u8, letter: u8) -> bool {
     let is = match letter.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -1,5 +1,5 @@
-//! `string.find`, `match`, `gmatch` and `gsub` of Lua 5.1, over a [`Matcher`]. Lua's own ones can't
-//! be stopped, and a long pattern would overflow their stack.
+//! Implements Lua 5.1's `string.find`, `match`, `gmatch` and `gsub` with a [`Matcher`]. The
+//! built-in versions can't be interrupted, and a long pattern would overflow their stack.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -11,17 +11,17 @@ use super::budget::ScriptBudget;
 use super::errors::{at_caller, bad_argument, catch, rethrow};
 use super::matcher::{BYTES_PER_STEP, Capture, MatchError, Matcher};
 
-/// Without any of these, `find` looks for the pattern itself.
+/// `find` does a plain search if the pattern has none of these characters.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 
-/// What the functions need.
+/// State shared by the pattern functions.
 pub(super) struct Patterns {
     pub(super) budget: Rc<ScriptBudget>,
     /// Lua's own `pcall`.
     pub(super) pcall: Function,
     /// `function(table, key) return table[key] end`.
     pub(super) index: Function,
-    /// Makes a function that calls a function with two values.
+    /// Binds two arguments to a function, and returns the closure.
     pub(super) bind: Function,
 }
 
@@ -124,14 +124,15 @@ impl Patterns {
             };
             self.budget.append(&mut result, &text[copied..found.whole.start])?;
             self.replace(&found, &with, &mut result)?;
-            (count, copied) = (count + 1, found.whole.end);
+            count += 1;
+            copied = found.whole.end;
             from = copied + usize::from(found.whole.is_empty());
         }
         self.budget.append(&mut result, &text[copied..])?;
         (lua.create_string(result)?, count).into_lua_multi(lua)
     }
 
-    /// Appends what replaces a match.
+    /// Appends the replacement for a match.
     fn replace(&self, found: &Match<'_>, with: &Value, result: &mut Vec<u8>) -> mlua::Result<()> {
         let lua = found.lua;
         let budget = &*self.budget;
@@ -202,7 +203,7 @@ impl<'a> Match<'a> {
         Ok(whole.map(|whole| Self { lua, text, whole, captures }))
     }
 
-    /// Without captures, the whole match counts as the first.
+    /// Returns a capture. Without captures, the whole match counts as the first.
     fn capture(&self, index: usize) -> mlua::Result<Captured<'a>> {
         match self.captures.get(index) {
             Some(Capture::Text(start, end)) => Ok(Captured::Text(&self.text[*start..*end])),
@@ -213,7 +214,7 @@ impl<'a> Match<'a> {
         }
     }
 
-    /// The first `count` captures.
+    /// Returns the first `count` captures.
     fn values(&self, budget: &ScriptBudget, count: usize) -> mlua::Result<MultiValue> {
         let value = |index| match self.capture(index)? {
             Captured::Text(text) => {

@@ -11,7 +11,7 @@ pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] =
     &[("pack", pack), ("unpack", unpack), ("size", size)];
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// The rest of a format, and the settings that it has made so far.
+/// A format string parser, with the current byte order and alignment.
 struct Layout<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
@@ -21,9 +21,9 @@ struct Layout<'a> {
 /// One value in a format.
 struct LayoutItem {
     letter: u8,
-    /// 0: it depends on the value.
+    /// The item's size, or 0 if it depends on the value.
     bytes: usize,
-    /// Unused bytes before it.
+    /// Alignment bytes before the item.
     padding: usize,
 }
 
@@ -39,7 +39,7 @@ impl<'a> Layout<'a> {
         if count == 0 { Some(default) } else { digits.parse::<i32>().ok().map(|it| it as usize) }
     }
 
-    /// The next item, if `offset` bytes are before it.
+    /// Parses the next item, aligned for the data offset `offset`.
     fn next(&mut self, offset: usize, call: &Arguments<'_>) -> mlua::Result<Option<LayoutItem>> {
         while let Some(&letter) = self.rest.split_off_first() {
             let words = || format!("invalid format option '{}'", letter.escape_ascii());
@@ -72,7 +72,7 @@ impl<'a> Layout<'a> {
         Ok(None)
     }
 
-    /// Converts between this layout's order of bytes, and that with the lowest byte first.
+    /// Converts between this layout's byte order and little-endian.
     fn ordered(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if self.is_big_endian {
             bytes.reverse();

@@ -1,10 +1,10 @@
-//! Scripts in an interpreter whose only command returns its last word.
+//! Tests scripts against a stub command that echoes its last argument.
 
 use std::time::Duration;
 
 use super::*;
 
-/// So long that only what is counted ends a script, however slow the machine is.
+/// Long enough that only counted work stops a script, even on a slow machine.
 const NO_HURRY: Duration = Duration::from_secs(600);
 
 fn interpreter(budget: &Rc<ScriptBudget>) -> Interpreter {
@@ -26,7 +26,7 @@ fn shown(answer: RedisAnswer) -> String {
     }
 }
 
-/// The answer of a script, or the name of the limit that it has reached.
+/// Returns a script's reply, or the name of the limit that it exceeded.
 fn run_within(steps: usize, time: Duration, text: &str) -> String {
     let budget = Rc::new(ScriptBudget::of(steps, time));
     let answer = interpreter(&budget).run(&script(text));
@@ -60,7 +60,7 @@ fn scripts_change_no_global_and_the_wrapped_functions_work_as_in_lua() {
         ("return select(2, xpcall(function() return nothing end, tostring))", "'nothing'"),
         ("return select(2, pcall(string.gsub, 'a', 'a', function() error({7}) end))[1]", "7"),
         ("error({err = 'LIMITED slow down'})", "LIMITED slow down"),
-        ("error()", "ERR the script raised an error that is no text"),
+        ("error()", "ERR the script raised a non-string error"),
         ("return (", "unexpected symbol"),
         ("return _G.tostring(_G.other == nil)", "Script attempted to access"),
         ("return loadstring('return 1')", "nonexistent global variable 'loadstring'"),
@@ -113,7 +113,7 @@ fn json_is_read_and_written_as_scripts_expect() {
 /// A text of 4 MiB, and a table that contains it a hundred times.
 const LARGE: &str = "local s, t = ('0'):rep(1024):rep(4096), {} for i = 1, 100 do t[i] = s end ";
 
-/// A table of 30 elements whose size is half a billion.
+/// Returns Lua code for a table with 30 elements and a length of half a billion.
 fn sparse() -> String {
     let places: Vec<_> = (0..30).map(|power| format!("[{}] = 1", 1_u32 << power)).collect();
     format!("local t = {{{}}} ", places.join(", "))

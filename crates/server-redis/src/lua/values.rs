@@ -1,5 +1,5 @@
-//! Converts between values of Lua, and the words and answers of commands. Everything is charged
-//! before it is copied: a table or a call can contain the same text many times.
+//! Converts between Lua values and the arguments and replies of commands. Every copy is charged
+//! first, since a table or call can contain the same string many times.
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
@@ -11,12 +11,12 @@ use super::errors::error_table;
 
 /// Steps for one value that enters or leaves Lua.
 pub(super) const VALUE_STEPS: usize = 16;
-/// Bytes of the words of one command that a script calls.
+/// Maximum argument bytes of one command that a script calls.
 const SCRIPT_COMMAND_BYTES_MAX: usize = 2 << 20;
-/// Nested tables in an answer.
+/// Maximum nesting of tables in a reply.
 const DEPTH_MAX: usize = 16;
 
-/// The words of a command that a script calls. `None`: a value is no text or number.
+/// Converts Lua values to command arguments. Returns `None` if a value is not a string or number.
 pub(super) fn words_of(
     budget: &ScriptBudget,
     values: &MultiValue,
@@ -38,7 +38,7 @@ pub(super) fn words_of(
     Ok(values.iter().map(word).collect())
 }
 
-/// `KEYS` or `ARGV`.
+/// Builds the `KEYS` or `ARGV` table.
 pub(super) fn table_of(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlua::Result<Table> {
     let table = lua.create_table_with_capacity(texts.len(), 0)?;
     for text in texts {
@@ -49,7 +49,7 @@ pub(super) fn table_of(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlu
     Ok(table)
 }
 
-/// An answer as a script sees it.
+/// Converts a command's reply to a Lua value.
 pub(super) fn value_of(
     lua: &Lua,
     budget: &ScriptBudget,
@@ -83,14 +83,14 @@ pub(super) fn value_of(
     }
 }
 
-/// A status or an error of a script, as a part of its answer.
+/// Converts a script's status or error text for its reply.
 pub(super) fn line_of(budget: &ScriptBudget, text: &LuaString) -> mlua::Result<String> {
-    // A byte that is no UTF-8 becomes three.
+    // Each invalid UTF-8 byte becomes a three-byte replacement character.
     budget.answer(3 * text.as_bytes().len())?;
     Ok(text.to_string_lossy())
 }
 
-/// What a script returns, as an answer.
+/// Converts a script's return value to a reply.
 pub(super) fn answer_of(
     budget: &ScriptBudget,
     value: &Value,
@@ -132,7 +132,7 @@ pub(super) fn answer_of(
     })
 }
 
-/// The answer for a table that names a type of RESP 3: `{double = …}`, `{map = …}` or `{set = …}`.
+/// Converts a table that names a RESP 3 type: `{double = …}`, `{map = …}` or `{set = …}`.
 fn typed_answer(
     budget: &ScriptBudget,
     table: &Table,

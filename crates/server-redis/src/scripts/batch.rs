@@ -32,17 +32,17 @@ use crate::time::{time_answer, unique_micros};
 
 /// Bytes of the commands by which scripts change keys. A command of the largest size fits.
 const SCRIPT_WRITTEN_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
-/// Bytes of the steps and guards of a small batch, and of its steps' answers.
+/// Size limit of a small batch: for its steps with its guards, and for its steps' replies.
 const SMALL_BYTES: usize = 64 * 1024;
-/// With this many bytes of answers, a batch takes no more jobs.
+/// With this many bytes of replies, a batch takes no more jobs.
 const ANSWER_BYTES: usize = 1 << 20;
-/// Processor time of a job that is not charged to its tenant, as that of any other request isn't.
+/// CPU time per job that is not charged to the tenant, as for any other request.
 const FREE_TIME: Duration = Duration::from_millis(1);
 
-/// What a batch has done.
+/// The outcome of running a batch.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// For the first jobs, at least one. The others are left for the next batch.
+    /// The results of the first jobs, at least one. The remaining jobs go into the next batch.
     pub(super) answers: Vec<GuardedResult>,
     pub(super) answer_bytes: usize,
     pub(super) guards: Vec<RedisKeyGuard>,
@@ -55,21 +55,21 @@ pub(super) struct Batch {
     pub(super) is_torn: bool,
 }
 
-/// Where scripts read and write.
+/// The draft and counters that the scripts of a batch share.
 struct State {
     draft: Draft<'static>,
     steps: Vec<RedisCommand>,
-    /// Bytes of these steps, and of their answers.
+    /// The encoded size of `steps`. `reply_bytes` is the size of their replies.
     written: usize,
     answered: usize,
     /// Whether a limit of the draft or of the entry was reached.
     is_full: bool,
     only_reads: bool,
-    /// What the current script has received as its time, in microseconds.
+    /// The `TIME` that the current script has received, in microseconds.
     time: Option<u64>,
-    /// The last refusal for size that it has received from a command.
+    /// The last size refusal that the current script has received.
     refusal: Option<RedisError>,
-    /// Those that the scripts of the current job have not passed on.
+    /// Size refusals that the current job's scripts caught and did not return.
     swallowed: Vec<RedisError>,
 }
 
@@ -119,7 +119,7 @@ impl Batch {
     }
 }
 
-/// `None`: a guard failed.
+/// Runs one job, and returns its replies, or `None` if a guard failed.
 fn run_job(
     state: &Rc<RefCell<State>>,
     job: &Job,
@@ -145,7 +145,7 @@ fn run_job(
             Item::Script(script) => {
                 state.borrow_mut().begin(script.only_reads);
                 let answer = interpreter.run(script);
-                // Passed on by a script, a refusal has lost the name of its limit.
+                // Restore the limit's name, which a refusal loses when a script returns it.
                 let mut state = state.borrow_mut();
                 match (answer, state.refusal.take()) {
                     (RedisAnswer::Error(RedisError::Said(words)), Some(refusal))
@@ -186,7 +186,9 @@ impl State {
     }
 
     fn begin(&mut self, only_reads: bool) {
-        (self.only_reads, self.time, self.refusal) = (only_reads, None, None);
+        self.only_reads = only_reads;
+        self.time = None;
+        self.refusal = None;
     }
 
     /// Whether an entry with all steps so far is far from every limit.
@@ -198,12 +200,12 @@ impl State {
 
     fn holds(&mut self, guards: &[RedisKeyGuard], budget: &ScriptBudget) -> mlua::Result<bool> {
         let holds = self.draft.holds(guards).map_err(|error| failed(budget, &error))?;
-        // Then the draft has not looked at all of them.
+        // With a spent budget, the draft has not checked all guards.
         self.is_full = self.draft.budget().is_spent();
         if self.is_full { Err(budget.refuse(RedisError::TooCostly)) } else { Ok(holds) }
     }
 
-    /// Runs a command on keys. What it changes is remembered as a step.
+    /// Runs a key command, and records it as a step if it writes.
     fn run(
         &mut self,
         command: &RedisCommand,
@@ -245,7 +247,7 @@ impl State {
         Ok(())
     }
 
-    /// A command that a script calls.
+    /// Runs a command that a script calls.
     fn call(&mut self, words: &[Bytes], budget: &ScriptBudget) -> mlua::Result<RedisAnswer> {
         let name = command_table::lower(&words[0][..words[0].len().min(128)]);
         let Some(spoken) = RedisCommandSpec::find(&name) else {
@@ -275,7 +277,7 @@ impl State {
             return Ok(RedisError::new(words).into());
         }
         match spoken.parse(&words[1..], random()) {
-            // The audit log names who does this.
+            // A flush must be audited with its caller, so scripts can't run one.
             Ok(command) if command.flushes() => Ok(command_table::in_script(&name).into()),
             Ok(command) => self.run(&command, spoken.writes, budget),
             Err(error) => {
@@ -326,7 +328,8 @@ mod tests {
             let digest = sha1(text.as_bytes()).into();
             let text = text.to_string().into();
             let items = vec![Item::Script(Script { digest, text, ..Script::default() })];
-            let (guards, departure) = Default::default();
+            let guards = Vec::new();
+            let departure = Default::default();
             Arc::new(Job {
                 items,
                 guards,

@@ -1,7 +1,7 @@
-//! The texts of scripts, so that clients can name them by their digest.
+//! An LRU cache of script sources, by tenant and digest.
 //!
-//! Each tenant has its own. When all together take too much memory, the tenant that has the most
-//! loses the script that it has not called for the longest time. Clients then send it again.
+//! When the cache is full, it evicts the least recently used script of the largest tenant. Clients
+//! then send that script again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::ids::TenantId;
 
-/// Scripts of one tenant.
+/// Maximum cached scripts per tenant.
 const TENANT_SCRIPTS_MAX: usize = 1_000;
-/// Bytes of these.
+/// Maximum cached bytes per tenant.
 const TENANT_BYTES_MAX: usize = 16 << 20;
 /// Bytes of the scripts of all tenants.
 const BYTES_MAX: usize = 64 << 20;
@@ -22,7 +22,7 @@ const ENTRY_BYTES: usize = 256;
 #[derive(Default)]
 pub(crate) struct ScriptCache {
     tenants: HashMap<TenantId, Texts>,
-    /// The tenants by the bytes that they have.
+    /// Tenants ordered by cached bytes.
     by_bytes: BTreeSet<(usize, TenantId)>,
     bytes: usize,
     uses: u64,
@@ -31,7 +31,7 @@ pub(crate) struct ScriptCache {
 /// The scripts of one tenant.
 #[derive(Default)]
 struct Texts {
-    /// With the number of the last use.
+    /// Each script's source, with the sequence number of its last use.
     by_digest: HashMap<Arc<str>, (u64, Bytes)>,
     by_use: BTreeMap<u64, Arc<str>>,
     bytes: usize,
@@ -54,7 +54,7 @@ impl ScriptCache {
         Some(text.clone())
     }
 
-    /// Returns the copy that it keeps.
+    /// Caches a script, and returns the cached copy.
     pub(crate) fn put(&mut self, tenant: &TenantId, digest: &Arc<str>, text: &[u8]) -> Bytes {
         if let Some(known) = self.get(tenant, digest) {
             return known;

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::Turn;
 
-/// After this time, a script on such a key is tried here again, which is faster if it succeeds.
+/// How long a key counts as contended. Afterwards its scripts run locally again, which is faster
+/// without a conflict.
 const CONTENDED_FOR: Duration = Duration::from_secs(30);
 /// Keys that are remembered. Forgetting one costs a round trip.
 const KEYS_MAX: usize = 1_024;

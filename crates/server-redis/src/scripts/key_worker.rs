@@ -25,11 +25,11 @@ use crate::channels::Channels;
 use crate::errors::{by_state, count_refusal, error_of};
 use crate::proposal::{GuardedResult, PATIENCE, level, propose};
 
-/// How long clients wait for a thread that runs. It may get little of a busy processor.
+/// Wall-clock timeout for a script thread, which may get little CPU time on a busy machine.
 const THREAD_TIME_MAX: Duration = Duration::from_secs(10);
-/// Room for functions that call each other through Lua's C code, up to Lua's own limit of 200.
+/// Stack size for nested calls through Lua's C code, up to Lua's own limit of 200.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
-/// Jobs that share an entry.
+/// Maximum jobs per log entry.
 const TOGETHER_MAX: usize = 256;
 /// A node that has not caught up for longer may not know the cluster's time.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
@@ -91,8 +91,8 @@ impl KeyWorker {
         }
     }
 
-    /// The first jobs that wait, and whether they may go to the leader. They stay in their queue
-    /// until they are answered.
+    /// Returns the next queued jobs, and whether they may be relayed. They stay queued until they
+    /// have results.
     fn next_jobs(&self) -> Option<(Arc<[Arc<Job>]>, bool)> {
         let mut all = self.scripts.waiting.lock();
         let waiting = all.get_mut(&self.turn)?;
@@ -111,7 +111,7 @@ impl KeyWorker {
     }
 
     /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
-    /// runs them again. Returns the answers of the first jobs: the others wait for the next batch.
+    /// runs them again. Returns the replies of the first jobs: the others wait for the next batch.
     /// Returns none if a job is outdated, or if the jobs have a better chance at the leader or each
     /// under its own key.
     async fn run_batch(
@@ -142,7 +142,7 @@ impl KeyWorker {
             let now = now.plus(DurationMs(asked.elapsed().as_millis() as u64));
             let Batch { answers, answer_bytes, guards, steps, swallowed, is_torn, .. } =
                 self.on_thread(permit, now, Arc::clone(&jobs)).await?;
-            // Only an entry checks what was read, and not that of a job that has failed.
+            // Reads are only validated by writing an entry, and never for a failed job.
             let is_checked =
                 !steps.is_empty() && answers.iter().all(|it| matches!(it, Ok(Some(_))));
             if !is_confirmed && !is_checked {
@@ -172,7 +172,7 @@ impl KeyWorker {
                     return Ok(Vec::new());
                 }
                 Ok(false) => continue,
-                // Only the job that causes this gets it: those before it are tried without it.
+                // Bisect the batch, so that only the job that causes the error receives it.
                 Err(
                     RedisError::OwnerSuspended
                     | RedisError::OwnerRevoked
@@ -188,7 +188,8 @@ impl KeyWorker {
         }
     }
 
-    /// The cluster's time as this node knows it, if catching up would take a long round trip.
+    /// Returns the local estimate of the cluster's time, if a read barrier would take a long round
+    /// trip.
     async fn time_without_asking(&self) -> Option<UnixMs> {
         let node = Some(&self.services.node).filter(|node| node.is_far())?;
         let as_it_is = Consistency::AtLeast(Position::default());

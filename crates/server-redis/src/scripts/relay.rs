@@ -1,8 +1,9 @@
-//! Runs scripts at the leader, where those of all regions share a draft: both ends.
+//! Relays scripts to the leader, where the scripts of all regions share a draft. Contains both the
+//! sending and the receiving side.
 //!
-//! If each node ran its own, the one nearest to the leader would always change the key first. The
-//! leader's entry has a request id of its own. So if the leader is lost before it answers, the
-//! outcome is unknown. A node that no longer leads runs no such script, and none again.
+//! If each node ran its own scripts, the node nearest to the leader would always change the key
+//! first. The leader's entry has its own request id, so the outcome is unknown if the leader fails
+//! before it responds. A former leader neither starts nor retries a relayed script.
 
 use std::sync::Arc;
 
@@ -25,10 +26,10 @@ use crate::errors::error_of;
 use crate::lua::Departure;
 use crate::proposal::{GuardedResult, METHOD, PATIENCE, check_in_time};
 
-/// The start of such a call, in the form of [`jeton_server_base::calls::relay`]. A leader that
-/// doesn't know it runs nothing. A change to [`Call`] needs another one.
+/// The header of a relayed call, in the format of [`jeton_server_base::calls::relay`]. A leader
+/// that doesn't know the header runs nothing. Any change to [`Call`] needs a new header.
 const HEAD: &[u8] = b"\0\x0a/scripts/1";
-/// Larger calls stay where they are.
+/// Larger calls are not relayed.
 const CALL_BYTES_MAX: usize = 1 << 20;
 
 /// The jobs of one connection, which have the same first key.
@@ -41,7 +42,8 @@ struct Call {
     jobs: Vec<(Vec<Item>, Vec<RedisKeyGuard>)>,
 }
 
-/// Returns the results of the first jobs, at least one. `None`: the leader has run none of them.
+/// Sends jobs to the leader. Returns the results of the first jobs (at least one), or `None` if the
+/// leader ran none.
 pub(super) async fn ask(
     scripts: &Scripts,
     services: &Services,
@@ -66,7 +68,7 @@ pub(super) async fn ask(
     Some(results.unwrap_or_else(failed))
 }
 
-/// Whether another node's call is one for [`answer`].
+/// Returns whether a relayed call is meant for [`handle_call`].
 pub(crate) fn is_call(call: &[u8]) -> bool {
     call.starts_with(HEAD)
 }

@@ -1,14 +1,14 @@
-//! The line with which a script may begin, such as `#!lua flags=no-writes`.
+//! Parses a script's optional shebang, such as `#!lua flags=no-writes`.
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
 
 /// Flags that change nothing here: they are about memory, replicas and slots.
 const FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
-/// Bytes of the line. It is read at each call of the script.
+/// Maximum length of the shebang, which is parsed on every call.
 const LINE_BYTES_MAX: usize = 1_024;
 
-/// Returns the script without this line, and whether that says that it only reads.
+/// Returns the script without its shebang, and whether the script is declared read-only.
 pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
     let Some(line) = script.strip_prefix(b"#!") else { return Ok((script.clone(), false)) };
     let refuse = |words: &str, what: &str| RedisError::new(&format!("ERR {words}: {what}"));

@@ -1,8 +1,7 @@
 //! Shares the threads that run scripts among tenants.
 //!
-//! A tenant has at most half of them, however many connections and keys it uses, and tenants get
-//! free threads in the order in which they have asked. A tenant whose scripts are slow again and
-//! again must pause between them.
+//! A tenant holds at most half of the threads, however many connections and keys it uses. Free
+//! threads go to tenants in FIFO order. A tenant whose scripts are repeatedly slow is throttled.
 //!
 //! A thread belongs to its tenant until it has really ended. So even a script that nothing can
 //! interrupt takes no thread from others.
@@ -18,11 +17,11 @@ use tokio::time::{Instant, sleep_until};
 
 /// Threads that run scripts.
 const THREADS: usize = 4;
-/// Those of one tenant.
+/// Maximum threads per tenant.
 const TENANT_THREADS: usize = 2;
-/// Slow scripts of a tenant get one in so many parts of a core.
+/// A tenant's slow scripts get one core divided by this number.
 const PARTS_OF_CORE: u32 = 3;
-/// How far a tenant may be ahead of that: its first second of slow scripts causes no pause.
+/// The burst allowance: a tenant's first second of slow scripts is not throttled.
 const CREDIT: Duration = Duration::from_secs(3);
 
 /// The threads that run scripts, and each tenant's share of them.
@@ -31,10 +30,10 @@ pub(super) struct ScriptThreads {
     shares: Mutex<HashMap<TenantId, Arc<Share>>>,
 }
 
-/// What a tenant uses.
+/// One tenant's thread permits and CPU debt.
 struct Share {
     free: Arc<Semaphore>,
-    /// When it has earned the processor time that it has used.
+    /// The time at which the tenant's CPU debt is repaid.
     earned: Mutex<Instant>,
 }
 
@@ -51,7 +50,7 @@ impl Default for ScriptThreads {
 }
 
 impl ScriptThreads {
-    /// Waits for the tenant's turn.
+    /// Waits until the tenant may start a thread.
     pub(super) async fn acquire(&self, tenant: &TenantId) -> ThreadPermit {
         let share = self.share(tenant);
         let own = Arc::clone(&share.free).acquire_owned().await.expect("it is never closed");

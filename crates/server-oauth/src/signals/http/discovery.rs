@@ -1,5 +1,4 @@
-//! What anyone may read: the discovery document of Shared Signals, the keys of an issuer, and Token
-//! Status Lists.
+//! Public endpoints: the Shared Signals discovery document, issuers' keys, and Token Status Lists.
 
 use std::sync::Arc;
 
@@ -69,7 +68,7 @@ pub(super) async fn discover(
         "verification_endpoint": at("ssf/verify"),
         "authorization_schemes": [{ "spec_urn": "urn:ietf:rfc:6749" }],
         "default_subjects": "ALL",
-        // Otherwise a receiver that reads `user` alone would end all sessions with one.
+        // Otherwise a receiver that reads only `user` would end all of the user's sessions.
         "critical_subject_members": ["session", "application", "device"],
     });
     Ok(public("application/json", KEYS_KEPT_S, metadata.to_string()))

@@ -1,4 +1,4 @@
-//! Receivers that poll for their events (RFC 8936).
+//! Poll-based event delivery (RFC 8936).
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,11 +19,10 @@ use super::receiver::{HttpResult, Receiver, json_response, not_found, parsed};
 use crate::signals::outbox::{Item, Outbox, ReadLimit};
 use crate::signals::report_refusal::{RefusalCause, refuse};
 
-/// Most events in the answer to one poll.
+/// Maximum events in one poll response.
 const EVENTS_MAX: usize = 100;
 
-/// How often a waiting poll checks without a notification whether its stream has changed, and
-/// whether this node stops.
+/// Interval at which a long poll checks for stream changes and shutdown without being notified.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A poll (RFC 8936 §2.4).
@@ -35,7 +34,7 @@ struct PollRequest {
     return_immediately: Option<bool>,
     ack: Option<Vec<String>>,
     set_errs: Option<Map<String, Value>>,
-    /// Only caep.dev's receiver sends it. It can't read answers with `moreAvailable`.
+    /// Sent only by caep.dev's receiver, which can't parse responses with `moreAvailable`.
     #[serde(rename = "stream_id")]
     named: Option<IgnoredAny>,
 }

@@ -44,13 +44,13 @@ pub(super) struct Receiver {
     /// The cluster's clock.
     pub(super) now: UnixMs,
     pub(super) tenant: TenantId,
-    /// The name under which it owns streams.
+    /// The owner name of the receiver's streams.
     pub(super) name: Arc<str>,
     pub(super) issuer: Issuer,
     pub(super) until: Instant,
-    /// Until when a poll waits for an event.
+    /// The deadline of a long poll.
     pub(super) polls_until: Instant,
-    /// The parameters in its path.
+    /// The path parameters.
     pub(super) path: HashMap<String, String>,
     pub(super) query: Form,
     pub(super) body: Vec<u8>,
@@ -82,8 +82,8 @@ impl Receiver {
             BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
             BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
         })?;
-        // Any web page can have a browser post here without a type, and with the user's
-        // certificate, but not with this type.
+        // Prevents CSRF: any web page can make a browser post with the user's certificate and no
+        // content type, but not with `application/json`.
         let is_of_page = credentials.headers.contains_key(ORIGIN)
             && (parts.method == Method::POST || !body.is_empty());
         let needs_type = credentials.headers.contains_key(CONTENT_TYPE) || is_of_page;
@@ -119,7 +119,7 @@ impl Receiver {
         })
     }
 
-    /// The caller's stream with this id. The streams of others are not found.
+    /// Returns the caller's stream with this id. Other owners' streams count as not found.
     pub(super) fn find(&self, id: Option<&str>) -> Result<(StreamId, KeptStream), Problem> {
         let id = id.ok_or_else(|| Violation::new("stream_id", "is missing"))?;
         let gone = || not_found("you have no such stream here");

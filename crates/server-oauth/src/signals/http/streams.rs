@@ -1,4 +1,4 @@
-//! Receivers manage their streams (OpenID Shared Signals 1.0 §8).
+//! Stream management endpoints for receivers (OpenID Shared Signals 1.0 §8).
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::signals::events::{self, VERIFICATION};
 
 pub(super) const PUSH: &str = "urn:ietf:rfc:8935";
 pub(super) const POLL: &str = "urn:ietf:rfc:8936";
-/// The same in older drafts, which Apple's receivers still name.
+/// The delivery method names of older drafts, which Apple's receivers still use.
 pub(super) const OLDER_PUSH: &str = "https://schemas.openid.net/secevent/risc/delivery-method/push";
 pub(super) const OLDER_POLL: &str = "https://schemas.openid.net/secevent/risc/delivery-method/poll";
 
@@ -52,7 +52,7 @@ struct StreamRequest {
     description: Option<String>,
 }
 
-/// The single audience in a request.
+/// Returns the audience if `aud` holds exactly one.
 fn audience(aud: &Value) -> Option<&str> {
     match aud {
         Value::Array(all) if all.len() == 1 => all[0].as_str(),
@@ -61,8 +61,8 @@ fn audience(aud: &Value) -> Option<&str> {
 }
 
 impl Receiver {
-    /// The `aud` that the caller wants for a new stream. It must not be another receiver's, which
-    /// would accept what this one passes on.
+    /// Validates the `aud` of a new stream. It must not belong to another receiver, which would
+    /// accept events that the caller forwards.
     fn audience(&self, wanted: &Value) -> Result<Arc<str>, Problem> {
         let Some(wanted) = audience(wanted).filter(|wanted| !wanted.is_empty()) else {
             return Err(Violation::new("aud", "must be a string").into());
@@ -80,7 +80,7 @@ impl Receiver {
         Ok(wanted.into())
     }
 
-    /// The delivery that the caller requests. `before` is the present one.
+    /// Validates the requested delivery method. `before` is the current method.
     fn delivery(
         &self,
         wanted: Option<DeliveryRequest>,
@@ -139,7 +139,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// A stream as SSF writes it (§8.1.1).
+    /// Returns the stream's SSF configuration (§8.1.1).
     fn shown(&self, id: &StreamId, stream: &Stream) -> Value {
         let supported = events::supported();
         let asked = &stream.events;
@@ -174,7 +174,7 @@ impl Receiver {
         shown
     }
 
-    /// The same in answer to a request, with the method of delivery as the request names it.
+    /// Returns the stream's configuration, with the delivery method named as in the request.
     fn answered(&self, id: &StreamId, stream: &Stream, method: Option<String>) -> Value {
         let mut shown = self.shown(id, stream);
         if let Some(method) = method {
@@ -188,7 +188,7 @@ fn requested(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
     let events: Vec<_> = events.into_iter().map(Arc::from).collect();
     let events = events::full_names(&events);
     let events = events.map_err(|problem| Violation::new("events_requested", problem))?;
-    // Who wants all gets those of later releases, too.
+    // A receiver that requests all types also gets the types that later releases add.
     let is_all = events::supported().iter().all(|known| events.iter().any(|it| **it == **known));
     Ok(if is_all { Vec::new() } else { events })
 }
@@ -241,7 +241,8 @@ pub(super) async fn change(receiver: Receiver, whole: bool) -> HttpResult {
     let asked: StreamRequest = parsed(&receiver.body)?;
     let (id, kept) = receiver.find(asked.stream_id.as_deref())?;
     let KeptStream { mut stream, version } = kept;
-    let (shown, said) = (receiver.shown(&id, &stream), parsed::<Map<_, _>>(&receiver.body)?);
+    let shown = receiver.shown(&id, &stream);
+    let said = parsed::<Map<_, _>>(&receiver.body)?;
     for name in ["iss", "aud", "events_supported", "events_delivered"] {
         let is_own = |said: &Value| name == "aud" && audience(said) == shown[name].as_str();
         let is_same = |said: &Value| *said == shown[name] || is_own(said);
