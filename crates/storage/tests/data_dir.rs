@@ -132,7 +132,7 @@ fn newer_format_is_distinguished_from_damage() {
     assert!(matches!(open(&disk, ANY), Err(DataDirError::NewerFormat { found: 4, .. })));
 }
 
-/// The last four bytes are the checksum of the others.
+/// Recomputes the checksum in the last four bytes.
 fn sum_up(bytes: &mut [u8]) {
     let body = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..body]).to_le_bytes();
@@ -188,7 +188,7 @@ fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
             let mut done = open(&disk, ANY).and_then(|data| data.stamp(OURS, 3)).is_ok();
             finished = !disk.stopped();
             if seed % 2 == 1 {
-                // Only killed, and started again: what that start says must outlast a power cut.
+                // Kill and restart first: a stamp that the restart sees must survive a power cut.
                 disk.crash(Loss::Nothing);
                 done |= open(&disk, ANY).unwrap().stamped().is_some();
             }

@@ -1,4 +1,4 @@
-//! What the disk in memory loses, and that both disks agree on the rest.
+//! Tests of the in-memory disk's crash model, and that it otherwise behaves like the real disk.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -139,7 +139,7 @@ fn only_the_owner_reads_what_is_stored() {
 
 #[test]
 fn what_nobody_may_write_can_be_read() {
-    // Of all files, only the kernel's own keep root from writing.
+    // Use a sysfs file, which not even root may write.
     let file = Path::new("/sys/kernel/uevent_seqnum");
     if file.exists() {
         assert!(RealDisk.open(file).is_err());

@@ -1,5 +1,5 @@
-//! A directory whose operator gives it a key, another one, and none any more, with power cuts at
-//! each call to the disk. Whatever it contains is found again, and nothing of it in its files.
+//! Enables encryption, rotates the key and disables encryption, with a power cut at every disk
+//! call. No data may be lost, and no plaintext may remain in an encrypted directory.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,12 +18,13 @@ use jeton_storage::log::{LogOptions, RaftLog};
 use jeton_storage::state::{Marker, State, StateOptions};
 
 const DIR: &str = "/data";
-/// What must not be found in any file.
+/// Plaintext that must not appear in any file.
 const SECRET: &[u8] = b"subject alice-4711";
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Keys by name, the current one first; "off" writes in clear, and "required" is that setting.
+/// Builds operator keys from names, current key first. "off" disables encryption, and "required"
+/// sets [`OperatorKeys::required`].
 fn keys(names: &[&str]) -> OperatorKeys {
     let mut keys = OperatorKeys { cost: Cost(1), ..OperatorKeys::default() };
     keys.required = names.contains(&"required");
@@ -38,7 +39,7 @@ fn keys(names: &[&str]) -> OperatorKeys {
     keys
 }
 
-/// What a node opens, and how it uses it.
+/// The storage of a node: its disk, log and state.
 struct Node {
     disk: Arc<dyn Disk>,
     log: RaftLog,
@@ -73,8 +74,8 @@ impl Node {
         Ok(())
     }
 
-    /// What the node does once a second while files are to be replaced. Returns whether that is
-    /// complete.
+    /// Runs one re-encryption step, as a node does every second. Returns whether all files have
+    /// been replaced.
     fn replace_files(&self) -> Result<bool, Failure> {
         let Some(encrypted) = self.disk.encryption() else { return Ok(true) };
         if self.state.wants_base() || self.log.outdated_upto().is_some() {
@@ -175,7 +176,7 @@ fn a_wrong_or_a_missing_key_is_refused_with_what_to_do() {
     Node::start(&copy, &["a"]).unwrap().check(3);
 }
 
-/// A file of the state: written in pieces, read anywhere, and cut off at each length.
+/// Writes a state file in chunks, reads it at various offsets, and truncates it to many lengths.
 #[test]
 fn a_file_is_read_as_it_was_written_and_never_otherwise() {
     let below = MemDisk::new();
@@ -187,7 +188,7 @@ fn a_file_is_read_as_it_was_written_and_never_otherwise() {
         let file = disk.open_or_create(path).unwrap();
         file.set_len(0).unwrap();
         for (nth, bytes) in content.chunks(piece).enumerate() {
-            // Another process continues it.
+            // Reopen the file to append, as another process would.
             let file = if nth == 0 { Arc::clone(&file) } else { disk.open(path).unwrap() };
             file.write_at(bytes, (nth * piece) as u64).unwrap();
         }
@@ -205,7 +206,7 @@ fn a_file_is_read_as_it_was_written_and_never_otherwise() {
     let whole = below.content(path).unwrap();
     for len in (0..whole.len()).step_by(7) {
         below.damage(path, |bytes| bytes.truncate(len));
-        // A reader finds less than there was, an error, or no encrypted file.
+        // The read must fail or return different content.
         let read = disk.open(path).and_then(|file| file.read_all());
         assert!(read.is_err() || read.is_ok_and(|found| found != content), "cut at {len}");
         below.damage(path, |bytes| bytes.clone_from(&whole));
@@ -224,8 +225,8 @@ fn the_stamp_makes_older_releases_refuse_encrypted_files() {
     assert!(!matches!(format(&used(&["a"])), Err(DataDirError::NewerFormat { .. })));
 }
 
-/// Changes the keys of a directory, and cuts the power at each call to the disk. `last` opens it
-/// when the change is complete.
+/// Changes a directory's keys from `before` to `after`, with a power cut at every disk call. Once
+/// the change is complete, the keys in `last` must open the directory.
 fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], leaks_end: bool) {
     let original = used(before);
     for loss in [Loss::Unsynced, Loss::Nothing, Loss::Some(7), Loss::Some(0xbeef)] {
@@ -240,7 +241,7 @@ fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], leaks_
             let stopped = disk.stopped();
             assert!(stopped || changed.is_ok(), "{changed:?}");
             disk.crash(loss);
-            // What a crash leaves opens with the same keys, and the change continues.
+            // After the crash, the same keys open the directory, and the change resumes.
             let node = Node::start(&disk, after)
                 .unwrap_or_else(|error| panic!("{after:?}, {loss:?} at call {calls}: {error}"));
             node.check(3);
@@ -290,7 +291,7 @@ fn a_replaced_key_opens_nothing_any_more_and_old_files_go() {
     Node::start(&disk, &["b"]).unwrap().check(3);
 }
 
-/// A directory that was in clear, and is completely encrypted now.
+/// Returns a disk whose directory began as plaintext and is now fully encrypted.
 fn turned_on() -> MemDisk {
     let disk = used(&["off"]);
     let node = Node::start(&disk, &["a"]).unwrap();
@@ -318,7 +319,7 @@ fn each_file_in_clear_is_refused_once_all_were_encrypted() {
             let disk = encrypted.fork();
             plant(&disk, file, &twin.content(file).unwrap());
             let error = refused(&disk, names);
-            assert!(matches!(&error, EncryptionError::Clear { file: it } if it == file), "{error}");
+            assert!(matches!(&error, EncryptionError::Clear { file: f } if f == file), "{error}");
             let dir = DataDir::open(Arc::new(disk), Path::new(DIR), Expect::default()).unwrap();
             let copies = encryption::open_copies(&dir, &keys(names), &|| Ok([1; 32]));
             assert!(matches!(copies, Err(EncryptionError::Clear { .. })));
@@ -332,7 +333,8 @@ fn each_file_in_clear_is_refused_once_all_were_encrypted() {
 #[test]
 fn a_file_in_clear_that_comes_after_the_start_is_not_read() {
     let twin = used(&["off"]);
-    let (log, segment) = (Path::new("/other"), Path::new(DIR).join("log/log-0000000000000001"));
+    let log = Path::new("/other");
+    let segment = Path::new(DIR).join("log/log-0000000000000001");
     for disk in [used(&["off"]), turned_on()] {
         let node = Node::start(&disk, &["a"]).unwrap();
         while !node.replace_files().unwrap() {}

@@ -1,4 +1,4 @@
-//! States that releases have left open in every later one, with every row.
+//! State directories written by earlier releases must open in every later release, with all rows.
 //!
 //! `kept/state-<commit>.tar.gz` is the `state` directory of a node that was used and stopped: a few
 //! families, one rotated and one revoked, a record with a value above 8 KiB, a base file.
@@ -12,12 +12,12 @@ use jeton_core::tables::ReadTables as _;
 use jeton_storage::disk::RealDisk;
 use jeton_storage::state::{BaseReader, State, StateEngine, StateOptions};
 
-/// What is to be found in a directory.
+/// The expected contents of an archived state directory.
 struct Kept {
     commit: &'static str,
     applied: u64,
     rows: u64,
-    /// How many rows there are of some kinds.
+    /// The expected row counts of selected kinds.
     kinds: &'static [(&'static str, usize)],
 }
 
@@ -32,8 +32,8 @@ fn rows_that_3aa9240_kept_in_sled_are_all_there() {
     assert!(!path.path().join("state/rows-000001").exists(), "they are taken over once");
 }
 
-/// A family on a grant and its child, a code that kept its value, a record that ends when unused, a
-/// session that knows how its user signed in, and the end of the grant.
+/// The fixture has a family on a grant and its child, a code that retained its value, a record with
+/// an idle lifetime, a session with authentication details, and the grant's revocation.
 #[test]
 fn rows_of_029ef9d_with_fields_that_came_later_are_all_there() {
     opens_whole(&Kept {
@@ -44,7 +44,7 @@ fn rows_of_029ef9d_with_fields_that_came_later_are_all_there() {
     });
 }
 
-/// A client of OAuth's endpoints, how far an audit log had come, and a subject that was erased.
+/// The fixture has an OAuth client, an audit log cursor and an erased subject.
 #[test]
 fn rows_of_8f23ef3_about_clients_and_the_erased_are_all_there() {
     opens_whole(&Kept {
@@ -55,9 +55,8 @@ fn rows_of_8f23ef3_about_clients_and_the_erased_are_all_there() {
     });
 }
 
-/// Issuers, streams and how far their receivers have accepted events, access tokens with a place in
-/// two lists, what a cutoff and a sweep ended, and a tenant that has shortened the life of its
-/// access tokens.
+/// The fixture has issuers, streams with delivery cursors, access tokens in two status lists,
+/// revocations by a cutoff and a sweep, and a tenant with a shortened access token lifetime.
 #[test]
 fn rows_of_3c318f5_about_signals_are_all_there() {
     opens_whole(&Kept {
@@ -91,14 +90,14 @@ fn opens_with(kept: &Kept, engines: [StateEngine; 2]) -> tempfile::TempDir {
     let unpacked = Command::new("tar").arg("-xzf").arg(file).arg("-C").arg(dir.path()).status();
     assert!(unpacked.expect("tar runs").success());
     let path = dir.path().join("state");
-    // The second time they are what this release has made of them.
+    // The second round opens the files as this release has converted them.
     for engine in engines {
         let options = StateOptions { engine, ..StateOptions::default() };
         let disk = Arc::new(RealDisk);
         let (state, report) = State::open(disk, &path, options).expect("it opens");
         assert_eq!(state.serving_engine(), engine);
         assert_eq!((report.findings, report.rebuilt), (vec![], false));
-        assert_eq!(report.applied.expect("a place").index, kept.applied);
+        assert_eq!(report.applied.expect("a marker").index, kept.applied);
         let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("rows");
         assert_eq!((all.len() as u64, report.rows), (kept.rows, Some(kept.rows)));
         for (kind, rows) in kept.kinds {

@@ -17,12 +17,12 @@ use jeton_storage::disk::{Disk, MemDisk};
 use jeton_storage::encryption::{EncryptedDisk, Keyring};
 use jeton_storage::log::{Done, LogError, LogOptions, LogReport, RaftLog};
 
-/// Small segments, so that a few entries need several; no threads.
+/// Returns options without threads and with small segments, so that a few entries span several.
 fn small() -> LogOptions {
     LogOptions { segment_bytes: 4096, cache_bytes: 512, inline: true, ..LogOptions::default() }
 }
 
-/// The same with the flusher on its thread.
+/// Returns options with small segments and a flusher thread.
 fn threaded() -> LogOptions {
     LogOptions { inline: false, ..small() }
 }
@@ -35,14 +35,15 @@ thread_local! {
     static KEYRING: RefCell<Option<Arc<Keyring>>> = const { RefCell::new(None) };
 }
 
-/// Runs a test of a log in clear with an encrypted one.
+/// Runs `test` with log encryption enabled.
 fn encrypted(test: fn()) {
     KEYRING.set(Some(Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]))));
     test();
     KEYRING.set(None);
 }
 
-/// That many, or an eighth if the log is encrypted: the first of them have tried the rest.
+/// Returns `count`, or an eighth of it for an encrypted log, since the plaintext run covers the
+/// rest.
 fn few(many: u64) -> u64 {
     if KEYRING.with_borrow(Option::is_some) { many.div_ceil(8) } else { many }
 }
@@ -60,7 +61,7 @@ fn open(disk: &MemDisk) -> (RaftLog, LogReport) {
     open_with(disk, small()).unwrap()
 }
 
-/// Calls `write` with a callback and waits for what the callback is given.
+/// Calls `write` with a completion callback, and waits for the result.
 fn wait(write: impl FnOnce(Done)) -> Result<(), LogError> {
     let (sender, receiver) = mpsc::channel();
     write(Box::new(move |outcome| sender.send(outcome).unwrap()));
@@ -71,7 +72,7 @@ fn append(log: &RaftLog, first: u64, entries: &[Bytes]) -> Result<(), LogError> 
     wait(|done| log.append(first, entries.to_vec(), done))
 }
 
-/// An entry that differs from all others: of this index, written at this time.
+/// Returns an entry whose content is unique to `index` and `time`.
 fn entry(index: u64, time: u64, len: usize) -> Bytes {
     let text = format!("entry {index} of {time} ");
     text.bytes().cycle().take(len.max(text.len())).collect()
@@ -81,7 +82,7 @@ fn entries(first: u64, count: u64) -> Vec<Bytes> {
     (first..first + count).map(|index| entry(index, 0, 100)).collect()
 }
 
-/// All entries, read in small pieces.
+/// Reads all entries in small batches.
 fn all(log: &RaftLog) -> Vec<(u64, Bytes)> {
     let state = log.state();
     let Some((first, last)) = state.first.zip(state.last) else { return Vec::new() };

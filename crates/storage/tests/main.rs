@@ -1,4 +1,4 @@
-//! The tests of the storage, in one program, because each further one would be linked again.
+//! The storage integration tests, in one binary to save link time.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 

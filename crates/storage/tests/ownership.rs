@@ -1,4 +1,4 @@
-//! Log and state are those that the node has kept all along, or the node does not go on.
+//! A node refuses to start unless its log and state belong to its data directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -24,14 +24,14 @@ fn state_dir() -> PathBuf {
     dir().join("state")
 }
 
-/// A node, as far as it is about what belongs to it.
+/// The parts of a node that the ownership checks involve.
 struct Node {
     data: DataDir,
     log: RaftLog,
 }
 
 impl Node {
-    /// What a start does before consensus: stamp, open, check, claim. `holds`: the state has rows.
+    /// Runs the startup steps that precede Raft: stamp, open, check and claim.
     fn start(disk: &MemDisk, fresh: u8, holds: bool) -> Result<Self, OwnershipError> {
         let shared = || -> Arc<dyn Disk> { Arc::new(disk.clone()) };
         let data = DataDir::open(shared(), dir(), Expect::default())?;
@@ -62,7 +62,7 @@ impl Node {
     }
 }
 
-/// A node that has voted in term 1, stopped.
+/// Returns the disk of a stopped node that has voted in term 1.
 fn voted() -> MemDisk {
     let disk = MemDisk::new();
     Node::start(&disk, 1, false).unwrap().vote(1).unwrap();
@@ -130,7 +130,7 @@ fn a_state_that_was_lost_is_made_again_from_the_log() {
     Node::start(&disk, 2, true).unwrap();
 }
 
-/// Of the same stamp, but from another life of it, or of another node.
+/// The other directory has the same cluster and node id, but a different incarnation.
 #[test]
 fn parts_of_another_directory_are_refused() {
     let other = MemDisk::new();
@@ -146,7 +146,7 @@ fn parts_of_another_directory_are_refused() {
         );
         assert!(error.to_string().contains("cluster remove 3"), "{error}");
     }
-    // Rows that nobody has marked.
+    // A state with rows but without an owner file.
     let disk = voted();
     disk.remove(&state_dir().join("OWNER")).unwrap();
     assert!(matches!(refused(&disk, true), OwnershipError::Exchanged { .. }));
@@ -184,8 +184,8 @@ fn every_segment_bears_the_owner() {
     assert_eq!(Node::start(&disk, 3, true).unwrap().term(), Some(1));
 }
 
-/// The power fails at every call to the disk. The node is never bricked as long as its parts are
-/// there, its vote is kept once it was given, and a log that is taken away then is always missed.
+/// Cuts the power at every disk call. The node must always restart, keep an acknowledged vote, and
+/// detect a log that is removed afterwards.
 #[test]
 fn power_cut_at_every_call_bricks_nothing_and_forgets_no_vote() {
     let losses = [Loss::Nothing, Loss::Unsynced];

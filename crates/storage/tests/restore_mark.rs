@@ -1,4 +1,4 @@
-//! A directory that is being made from a backup is nobody's until it is whole.
+//! A directory that is being restored from a backup can't be used until the restore completes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn a_crash_before_its_end_leaves_a_directory_that_is_refused() {
         let refused = open(&disk).unwrap_err();
         assert!(matches!(refused, DataDirError::HalfRestored { .. }), "{refused}");
         assert!(refused.to_string().contains("empty the directory and restore again"));
-        // Emptied, it may be restored into.
+        // Once the directory is emptied, a new restore can begin.
         disk.remove_dir_all(Path::new(DIR)).unwrap();
         open(&disk).unwrap().begin_restore().unwrap();
     }

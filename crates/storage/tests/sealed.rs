@@ -1,5 +1,4 @@
-//! What is encrypted comes back under its passphrase, and no other way; nothing that was done to
-//! the file goes unnoticed.
+//! An encrypted backup decrypts only with its passphrase, and any tampering is detected.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +9,7 @@ use jeton_storage::encrypted_backup::{
     Cost, Passphrase, SealedError, SealedFile, SealedWriter, is_sealed,
 };
 
-/// Cheap: what is tested is not how long it takes.
+/// A low key derivation cost, to keep the tests fast.
 const CHEAP: Cost = Cost(4);
 const FRAME: usize = 64 * 1024;
 const HEADER: usize = 79;
@@ -42,7 +41,7 @@ fn sealed(clear: &[u8], piece: usize) -> Vec<u8> {
     file.read_all().unwrap()
 }
 
-/// All of it, as it was written; or why not.
+/// Decrypts all of `content` with the given passphrase.
 fn read(content: &[u8], words: &str) -> Result<Vec<u8>, SealedError> {
     let opened = SealedFile::open(file(content), &passphrase(words))?;
     opened.read_all().map_err(|error| match error.kind() {
@@ -100,10 +99,10 @@ fn every_flipped_bit_is_noticed() {
         let error = read(&flipped, "right").unwrap_err();
         match at {
             0..8 => assert!(matches!(error, SealedError::NotSealed), "byte {at}: {error}"),
-            8..HEADER => assert!(matches!(error, SealedError::Header), "byte {at}: {error}"),
+            8..HEADER => assert!(matches!(error, SealedError::Header), "{at}: {error}"),
             _ => {
                 let SealedError::Frame { from, to, .. } = error else { panic!("{at}: {error}") };
-                assert!((from..to).contains(&(at as u64)), "byte {at} is not in {from} to {to}");
+                assert!((from..to).contains(&(at as u64)), "{at} is not in {from}..{to}");
             }
         }
     }
@@ -136,7 +135,7 @@ fn frames_can_t_change_places_nor_come_from_another_file() {
     assert!(matches!(read(&swapped, "right"), Err(SealedError::Frame { .. })));
     let dropped = [&content[..HEADER], &content[at(1).start..]].concat();
     assert!(matches!(read(&dropped, "right"), Err(SealedError::Frame { .. })));
-    // The same bytes under the same passphrase, of another salt.
+    // Encrypt the same plaintext with the same passphrase, but a different salt.
     let other = file(&[]);
     let mut writer =
         SealedWriter::begin(Arc::clone(&other), &passphrase("right"), [8; 32], CHEAP).unwrap();
@@ -161,7 +160,7 @@ fn a_hostile_header_gets_neither_memory_nor_time() {
         assert!(matches!(with(10, cost), SealedError::TooCostly { .. }));
     }
     assert!(matches!(with(9, 2), SealedError::Newer { version: 2 }));
-    // Its keys depend on every byte of it.
+    // The derived keys depend on every byte of the header.
     assert!(matches!(with(10, 5), SealedError::Passphrase));
     assert!(matches!(with(11, 0), SealedError::Passphrase));
     let too_much =
@@ -169,8 +168,8 @@ fn a_hostile_header_gets_neither_memory_nor_time() {
     assert_eq!(too_much.kind(), io::ErrorKind::InvalidInput);
 }
 
-/// The bytes of version 1, made of a known passphrase and salt by another program, from the
-/// description in `docs/reference/backup.md`: they must open for ever.
+/// Another program generated the golden bytes of version 1 from the description in
+/// `docs/reference/backup.md`, with a known passphrase and salt. They must stay readable forever.
 #[test]
 fn the_form_is_the_documented_one() {
     let content = sealed(b"hello", 5);

@@ -1,4 +1,4 @@
-//! The state against a model that is a map: with crashes, with damage, with real processes killed.
+//! Tests the state against an in-memory model, with crashes, corruption and killed processes.
 
 mod backups;
 mod crash;

@@ -1,7 +1,7 @@
-//! The transcripts of the core, run over rows on disk: every few lines the process forgets all that
-//! it has in memory, and opens again what checkpoints have left.
+//! Runs core's transcript tests against on-disk storage. Every few lines, the test drops all
+//! in-memory state and reopens it from the checkpoints.
 //!
-//! What must be answered stands in `crates/core/tests/transcripts`, and is read only here.
+//! The expected replies are in `crates/core/tests/transcripts`. This test never rewrites them.
 
 #![allow(clippy::disallowed_methods, reason = "a test reads its script")]
 
@@ -28,17 +28,17 @@ use jeton_storage::state::{Marker, State, StateEngine, StateOptions};
 use story::store::Store;
 use story::{Story, run};
 
-/// Lines between two openings, so that some answers come out of the overlay, and some out of files.
+/// Transcript lines between restarts, so that some replies come from memory and some from files.
 const LINES_A_PROCESS: u32 = 4;
 /// Opening sled takes longer, so it is reopened less often. Checkpoints are as frequent.
 const LINES_A_SLED_PROCESS: u32 = 64;
-/// Far above what a machine's counters take.
+/// Decoding limit for the state machine's counters, far above their actual size.
 const META_BYTES_MAX: usize = 4_096;
 
-/// A node's rows on disk, and its machine in memory.
+/// A node's rows on disk, and its state machine in memory.
 struct OnDisk {
     dir: tempfile::TempDir,
-    /// `None` only between two openings.
+    /// `None` only during a restart.
     state: Option<State>,
     engine: StateEngine,
     machine: Machine,
@@ -59,7 +59,7 @@ impl OnDisk {
         self.state.as_ref().unwrap()
     }
 
-    /// Everything in memory is made anew from what is on disk.
+    /// Rebuilds all in-memory state from the disk.
     fn open(&mut self) {
         let options =
             StateOptions { engine: self.engine, memory_bytes: 1 << 20, ..StateOptions::default() };
@@ -133,7 +133,7 @@ fn check(path: &Path, engine: StateEngine) {
     assert!(story.store().openings > 2, "{name} ran without a restart");
 }
 
-/// The stories, in parts, so that they run side by side.
+/// Runs one quarter of the transcripts, so that four tests can run in parallel.
 fn check_part(part: usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/tests/transcripts");
     let found = std::fs::read_dir(folder).unwrap();

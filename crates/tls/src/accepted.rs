@@ -34,12 +34,12 @@ const HANDSHAKE: u8 = 0x16;
 const HTTP2: &[u8] = b"PRI";
 /// First byte of a Redis client.
 const REDIS: &[u8] = b"*";
-/// Time limit for the answer to a refused caller.
+/// Timeout for sending the error response to a refused caller.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 /// Message to callers without TLS, if TLS is required.
 const TLS_ONLY: &str = "this port speaks TLS only";
 
-/// What is known of a caller from its handshake. Set before its first request is read.
+/// The result of a caller's TLS handshake. It is set before the first request is read.
 #[derive(Debug, Default)]
 pub struct Handshake(OnceLock<Option<Certificate>>);
 
@@ -117,13 +117,13 @@ impl Accepted {
         }
     }
 
-    /// What the handshake shows about the caller. Available once the first bytes were read.
+    /// Returns the handshake result, which is filled in once the first bytes have been read.
     #[must_use]
     pub fn shown(&self) -> Arc<Handshake> {
         Arc::clone(&self.shown)
     }
 
-    /// Puts the connection on probation. If that fails, so do its reads and writes.
+    /// Puts the connection on probation. If the probation fails, all reads and writes fail.
     #[must_use]
     pub fn on_probation(mut self, probation: Arc<Probation>) -> Self {
         self.probation = Some(Arc::clone(&probation));
@@ -134,7 +134,7 @@ impl Accepted {
     /// Waits until the handshake is over, if there is one.
     ///
     /// # Errors
-    /// If it failed, or the connection was closed.
+    /// Fails if the handshake failed or the connection was closed.
     pub async fn opened(&mut self) -> io::Result<()> {
         std::future::poll_fn(|cx| self.poll_open(cx)).await
     }
@@ -189,7 +189,7 @@ impl Accepted {
                         let denied = io::Error::new(io::ErrorKind::PermissionDenied, words);
                         return Poll::Ready(Err(denied));
                     }
-                    // Only this line sets it.
+                    // This can't fail: the cell is set only here.
                     let _ = self.shown.0.set(shown);
                     if let (Callers::Members, Some(probation)) = (self.callers, &self.probation) {
                         // A node's certificate identifies it, and members have no limit.
@@ -208,7 +208,8 @@ impl Accepted {
     }
 
     fn refuse(&mut self, stream: TcpStream, refusal: Vec<u8>) {
-        (self.state, self.fails) = (State::Closed, None);
+        self.state = State::Closed;
+        self.fails = None;
         tokio::spawn(refuse(stream, refusal, self.probation.take()));
     }
 
@@ -232,8 +233,8 @@ impl Accepted {
     }
 }
 
-/// Answers a refused caller. Then reads what it still sends, since closing a connection with
-/// unread data would discard the answer. Until then the socket counts as one on probation.
+/// Sends the error response to a refused caller, then drains the socket, because closing it with
+/// unread data would discard the response. The socket stays on probation meanwhile.
 async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<Probation>>) {
     let answered = async {
         stream.write_all(&refusal).await?;
@@ -252,7 +253,7 @@ async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<P
     probation.release();
 }
 
-/// Encodes [`TLS_ONLY`] for the protocol of a caller that begins like this.
+/// Encodes [`TLS_ONLY`] in the protocol that the caller's first bytes indicate.
 fn refusal(begin: &[u8]) -> Vec<u8> {
     let words = TLS_ONLY.as_bytes();
     if begin.starts_with(REDIS) {
@@ -260,7 +261,7 @@ fn refusal(begin: &[u8]) -> Vec<u8> {
     }
     if begin.starts_with(HTTP2) {
         // A SETTINGS frame, then GOAWAY with the error INADEQUATE_SECURITY (RFC 9113 §6.5, §6.8).
-        let length = u8::try_from(8 + words.len()).expect("few words");
+        let length = u8::try_from(8 + words.len()).expect("the message is short");
         let mut frames = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
         frames.extend([0, 0, length, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12]);
         frames.extend(words);
@@ -280,12 +281,12 @@ impl Drop for Accepted {
     }
 }
 
-/// What the requests of a connection know of it.
+/// Information about a connection that is attached to each of its requests.
 #[derive(Clone)]
 pub struct ConnectionInfo {
-    /// The result of its handshake.
+    /// The result of the TLS handshake.
     pub shown: Arc<Handshake>,
-    /// Its probation, if the port has any.
+    /// The connection's probation, if the port uses probation.
     pub probation: Option<Arc<Probation>>,
 }
 
@@ -348,7 +349,7 @@ impl AsyncWrite for Accepted {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A server of HTTP/1 that waits for an answer only flushes.
+        // An HTTP/1 server only flushes while it waits for a response, so check here, too.
         self.check_probation(cx)?;
         match &mut self.state {
             State::Open(stream) => Pin::new(stream).poll_flush(cx),

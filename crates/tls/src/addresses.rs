@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::waiting::{Wait, aside};
 
-/// Time after which the next address is tried, while earlier attempts continue.
+/// Delay before the next address is tried, while earlier attempts continue (Happy Eyeballs).
 const NEXT_AFTER: Duration = Duration::from_millis(200);
 
 /// Connects to the address of a host that responds first.
@@ -22,8 +22,8 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     connect_any(by_turns(look_up(host, port).await?)).await
 }
 
-/// The addresses of a host, by the system's resolver. The caller sets the deadline. A lookup that
-/// hangs is logged, and delays neither other names nor the end of the process.
+/// Resolves a host name with the system's resolver. The caller sets the deadline. A lookup that
+/// hangs is logged, and blocks neither other lookups nor process exit.
 ///
 /// # Errors
 /// The system's error.
@@ -45,7 +45,7 @@ pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    // Unfinished attempts end with this function.
+    // Dropping the set cancels the unfinished attempts.
     let mut trying = JoinSet::new();
     let mut left = addresses.into_iter();
     loop {
@@ -103,7 +103,7 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], 0))
     }
 
-    /// A port with a full queue: it accepts no more connections.
+    /// Returns a listener whose backlog is full, so that further connection attempts hang.
     async fn silent() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(here()).unwrap();

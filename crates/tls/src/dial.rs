@@ -26,7 +26,7 @@ use crate::network::{Network, Stream};
 use crate::port::Port;
 use crate::waiting::aside;
 
-/// Checks the certificate of a node that accepted a connection to a member.
+/// Verifies the peer's certificate on an outgoing connection to a member.
 pub trait PeerVerifier: Send + Sync + 'static {
     /// Accepts or rejects a node whose certificate has these names. `member` is the id of the
     /// expected member, taken from the path of the called address. `None`: any member is accepted.
@@ -56,7 +56,8 @@ struct CachedConfig {
 }
 
 impl ClientTls {
-    /// A client certificate is optional. If `files` names no authorities, the system's are used.
+    /// Creates the settings. A client certificate is optional. If `files` names no CAs, the
+    /// system's trust store is used.
     #[must_use]
     pub fn new(files: Files, server_name: Option<String>) -> Self {
         Self { files, server_name, ..Self::default() }
@@ -82,10 +83,10 @@ impl ClientTls {
         self.config().map(drop)
     }
 
-    /// Speaks TLS with `host` over a connection, such as a proxy's tunnel.
+    /// Runs the TLS handshake with `host` over a connection, such as a proxy tunnel.
     ///
     /// # Errors
-    /// Those of the files, of the connection and of the handshake.
+    /// Fails if the certificate files are unusable, or the connection or the handshake fails.
     pub async fn secure<S: Stream + 'static>(
         self: &Arc<Self>,
         host: &str,
@@ -219,7 +220,7 @@ async fn shake<S: Stream>(
     TlsConnector::from(config).connect(name, stream).await
 }
 
-/// The certificate of the other side.
+/// Returns the peer's certificate.
 fn shown<S>(stream: &TlsStream<S>) -> Option<Certificate> {
     stream.get_ref().1.peer_certificates().and_then(material::shown)
 }
@@ -233,7 +234,7 @@ fn behind(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Whether the other side does not speak TLS at all.
+/// Returns whether the handshake error shows that the peer does not speak TLS.
 fn speaks_none(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(behind(error), Some(rustls::Error::InvalidMessage(_)))
@@ -254,7 +255,7 @@ fn refusal(error: &io::Error) -> Option<io::Error> {
     Some(io::Error::new(io::ErrorKind::PermissionDenied, words))
 }
 
-/// The same error, with a message that describes what to do.
+/// Rewrites a handshake error with a message that tells the operator what to do.
 fn with_advice(error: &io::Error) -> io::Error {
     if let Some(refusal) = refusal(error) {
         return refusal;

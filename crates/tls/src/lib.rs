@@ -8,10 +8,10 @@
 //!  dial.rs       outgoing connections                   verify.rs    checks without host names
 //!  revoked.rs    revoked certificates           network.rs  replaces TCP in simulations
 //!  probation.rs  connections whose callers have not identified themselves
-//!  waiting.rs    waits for name servers, files and commands that may never answer
+//!  waiting.rs    waits for name servers, files and commands that may never respond
 //! ```
 //!
-//! This crate never decides what a name may do. Private keys are never printed.
+//! This crate authenticates callers, but never authorizes them. Private keys are never printed.
 
 #![forbid(unsafe_code)]
 

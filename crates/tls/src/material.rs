@@ -24,11 +24,11 @@ use crate::names::Names;
 /// Paths of certificate, key and authorities, all in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The certificate, followed by the intermediate ones between it and its authority.
+    /// The certificate, followed by its intermediate certificates.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// The trusted authorities; empty: none.
+    /// The trusted certificate authorities (CAs). An empty path means none.
     pub authorities: PathBuf,
 }
 
@@ -50,7 +50,7 @@ pub enum TlsError {
     Content {
         /// The file.
         path: PathBuf,
-        /// What is wrong, and what to do.
+        /// Describes the problem and how to fix it.
         problem: String,
     },
     /// The system's authorities can't be read.
@@ -64,13 +64,13 @@ pub enum TlsError {
 /// The relevant content of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// The names of its holder.
+    /// The subject alternative names.
     pub names: Names,
-    /// Start of its validity, in seconds since 1970.
+    /// Start of the validity period, in seconds since the Unix epoch.
     pub begins_at: u64,
-    /// End of its validity, in seconds since 1970.
+    /// End of the validity period, in seconds since the Unix epoch.
     pub ends_at: u64,
-    /// Whether a server may use it. Client certificates are accepted from clients only.
+    /// Whether the extended key usage allows server authentication, which members need.
     pub is_servers: bool,
     /// SHA-256 of the whole certificate, in hexadecimal digits.
     pub fingerprint: String,
@@ -88,7 +88,7 @@ pub(crate) struct Material {
 }
 
 impl Material {
-    /// Reads all files that are named.
+    /// Reads all files whose path is not empty.
     pub(crate) fn read(files: &Files) -> Result<Self, TlsError> {
         let mut whole = Sha256::new();
         let mut read = |path: &Path| -> Result<Option<Zeroizing<Vec<u8>>>, TlsError> {
@@ -119,12 +119,12 @@ impl Material {
     }
 }
 
-/// The implementation of the cryptography.
+/// Returns the cryptography provider for rustls.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// Reads a certificate; `None` if the bytes are not one.
+/// Parses a DER certificate. Returns `None` if it is malformed.
 pub(crate) fn certificate(der: &CertificateDer<'_>) -> Option<Certificate> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     let digits = Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -139,7 +139,7 @@ pub(crate) fn certificate(der: &CertificateDer<'_>) -> Option<Certificate> {
     })
 }
 
-/// Reads the certificate chain that the other side presented.
+/// Parses the certificate chain that the peer presented.
 pub(crate) fn shown(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
     let (own, between) = chain.split_first()?;
     let mut shown = certificate(own)?;
@@ -226,7 +226,7 @@ fn own(
     Ok((Arc::new(certified), said))
 }
 
-/// The problem with a certificate's validity period, if there is one.
+/// Returns an error message if the certificate is expired or not yet valid.
 fn untimely(der: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     let begins = parsed.validity().not_before;

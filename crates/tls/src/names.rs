@@ -32,7 +32,7 @@ impl Names {
         names
     }
 
-    /// URIs first, then DNS names. Each of them can identify the holder.
+    /// Returns the names that can identify the holder: URIs first, then DNS names.
     pub fn all(&self) -> impl Iterator<Item = &str> {
         self.uris.iter().chain(&self.dns).map(String::as_str)
     }

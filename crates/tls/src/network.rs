@@ -1,11 +1,11 @@
-//! The seam to the network: simulations replace TCP here.
+//! The network abstraction through which simulations replace TCP.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::BoxFuture;
 
-/// A connection that isn't the system's.
+/// A bidirectional byte stream, such as a TCP, TLS or simulated connection.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}

@@ -39,7 +39,7 @@ struct CurrentConfig {
 }
 
 impl Port {
-    /// Reads the files and opens the port's settings.
+    /// Reads the certificate files and builds the port's TLS configuration.
     ///
     /// # Errors
     /// [`TlsError`] names the unusable file and what to do.
@@ -108,7 +108,7 @@ impl Port {
         Err(TlsError::Content { path: self.files.certificate.clone(), problem })
     }
 
-    /// Whether the port also accepts connections without TLS.
+    /// Returns the port's TLS mode.
     #[must_use]
     pub fn mode(&self) -> Mode {
         self.mode

@@ -1,8 +1,8 @@
 //! Every incoming connection is on probation until its caller has identified itself. The port's
-//! owner decides what counts as that. On probation, a connection is closed
+//! owner defines what identifies a caller. A connection on probation is closed
 //!
-//! - after [`IDENTIFY_WITHIN`], whatever it sends, unless it is [idle](Probation::set_idle);
-//! - when a newer connection needs its room;
+//! - after [`IDENTIFY_TIMEOUT`], whatever it sends, unless it is [idle](Probation::set_idle);
+//! - when a newer connection needs its slot;
 //! - when the connections on probation take too much memory together.
 //!
 //! ```text
@@ -11,9 +11,10 @@
 //!                                    └─▶ closed ───┘
 //! ```
 //!
-//! The oldest connection goes first, so a new caller has time to identify itself until the whole
-//! room has been replaced. This module knows no protocol: [`crate::Accepted`] fails once a
-//! connection is closed, and the port's owner says goodbye when it is asked to leave.
+//! The oldest connection is evicted first, so a new caller has time to identify itself until all
+//! older connections on probation have been replaced. This module is independent of protocols:
+//! [`crate::IncomingConnection`] fails once a connection is closed, and the port's owner starts a
+//! graceful shutdown when a connection is asked to leave.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,17 +26,18 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long a caller may take to identify itself. Pools connect before they have a request.
+/// Timeout for a caller to identify itself. It is long, because connection pools connect before
+/// they have a request.
 pub const IDENTIFY_WITHIN: Duration = Duration::from_secs(45);
-/// How long its open requests may take after that.
+/// Time for in-flight requests to finish after [`IDENTIFY_TIMEOUT`] has expired.
 const LEAVE_WITHIN: Duration = Duration::from_secs(5);
-/// Bytes of each connection that don't count towards the limit for all: an ordinary request.
+/// Bytes per connection that are exempt from the shared memory limit: enough for a typical request.
 const FREE_BYTES: usize = 4 * 1024;
-/// A connection that has sent something is at least this old when it is closed for a newer one.
+/// Minimum age at which an evicted connection is closed, if it has sent data.
 const REQUEST_TIME: Duration = Duration::from_millis(100);
-/// The same with TLS, which needs several round trips.
+/// Minimum age at which an evicted TLS connection is closed. A handshake takes several round trips.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
-/// The time to read what has already arrived, or to write a goodbye.
+/// Delay that lets a connection read data that has already arrived, or write its closing message.
 const MOMENT: Duration = Duration::from_millis(2);
 
 /// The open connections of a port.
@@ -44,7 +46,7 @@ pub struct OpenConnections {
     bytes_max: usize,
     /// A permit for each socket that may be open, including those that are being closed.
     sockets: Arc<Semaphore>,
-    /// Permits for [`HANDSHAKE_TIME`]. They are few, so that most sockets are closed quickly.
+    /// Permits to use [`HANDSHAKE_GRACE`]. There are few, so that most sockets are closed quickly.
     handshakes: Semaphore,
     counts: Mutex<Counts>,
 }
@@ -54,11 +56,11 @@ pub struct OpenConnections {
 struct Counts {
     accepted: u64,
     passed: usize,
-    /// Those on probation, the oldest first.
+    /// The connections on probation, oldest first.
     waiting: BTreeMap<u64, Waiting>,
-    /// How many of them each address has.
+    /// The number of connections on probation per address.
     addresses: BTreeMap<Option<IpAddr>, usize>,
-    /// Their bytes beyond [`FREE_BYTES`].
+    /// The total memory of connections on probation, beyond [`EXEMPT_BYTES`] each.
     bytes: usize,
 }
 
@@ -86,7 +88,7 @@ pub struct Probation {
     /// Whether its stage was ever [`Stage::Passed`]; readable without a lock.
     has_passed: AtomicBool,
     evicted: Notify,
-    /// It was evicted for its memory, and so gets no time to finish a request.
+    /// Whether the connection was evicted for its memory use, and so gets no grace period.
     is_too_large: AtomicBool,
     has_tls: AtomicBool,
     is_idle: AtomicBool,
@@ -121,8 +123,8 @@ impl Counts {
         Some(waiting)
     }
 
-    /// Closes the oldest connection on probation that was accepted before `number`. If one address
-    /// has most of them, it closes one of that address.
+    /// Evicts the oldest connection on probation that was accepted before `number`. If one address
+    /// has more than half of the connections on probation, only its connections are candidates.
     fn evict_before(&mut self, number: u64) {
         let crowded = self.addresses.iter().find(|(_, count)| **count > self.waiting.len() / 2);
         let is_due = |waiting: &Waiting| crowded.is_none_or(|(of, _)| *of == waiting.address);
@@ -134,8 +136,9 @@ impl Counts {
 }
 
 impl OpenConnections {
-    /// `room` connections stay open, and `closing` more sockets while they are being closed. Those
-    /// on probation may hold `bytes_max` together.
+    /// Creates the tracker for a port. It allows `capacity` open connections, plus `closing`
+    /// sockets that are being closed. Connections on probation may use `bytes_max` of memory in
+    /// total.
     #[must_use]
     pub fn new(room: usize, closing: usize, bytes_max: usize) -> Arc<Self> {
         let sockets = Semaphore::new(room + closing);
@@ -144,7 +147,7 @@ impl OpenConnections {
         Arc::new(Self { room, bytes_max, sockets: Arc::new(sockets), handshakes, counts })
     }
 
-    /// Waits until one more socket may be open. It counts until the permit is dropped.
+    /// Waits for a permit to open another socket. The socket counts until the permit is dropped.
     pub async fn socket(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.sockets).acquire_owned().await.ok()
     }
@@ -161,7 +164,7 @@ impl OpenConnections {
         self.counts.lock().open()
     }
 
-    /// Closes a connection on probation, because the process has run out of files.
+    /// Evicts a connection on probation, because the process has run out of file descriptors.
     pub fn make_room(&self) {
         self.counts.lock().evict_before(u64::MAX);
     }
@@ -205,8 +208,8 @@ impl Probation {
         self.has_passed.load(Ordering::Acquire)
     }
 
-    /// Ends the probation, unless the connection is closed already. If more than `open_max`
-    /// connections are open, an older one on probation gives way.
+    /// Ends the probation, unless the connection is already closed. If more than `open_max`
+    /// connections are open, evicts an older connection on probation.
     pub fn pass(&self, open_max: usize) {
         let mut counts = self.port.counts.lock();
         if self.advance(Stage::Passed) {
@@ -232,12 +235,12 @@ impl Probation {
         self.socket.lock().take();
     }
 
-    /// An idle connection is not closed for its age. It still gives way to newer ones.
+    /// Marks the connection as idle, which exempts it from the timeout, but not from eviction.
     pub fn set_idle(&self, is_idle: bool) {
         self.is_idle.store(is_idle, Ordering::Relaxed);
     }
 
-    /// Corrects the caller's address, which a proxy has reported.
+    /// Replaces the caller's address with the address that a proxy has reported.
     pub fn set_address(&self, address: IpAddr) {
         self.change(|waiting| waiting.address = Some(address));
     }
@@ -247,7 +250,7 @@ impl Probation {
         self.change(|waiting| waiting.bytes += bytes);
     }
 
-    /// Stops counting memory that [`Probation::hold`] has counted.
+    /// Stops counting memory that [`Probation::charge_memory`] has counted.
     pub fn give_back(&self, bytes: usize) {
         self.change(|waiting| waiting.bytes = waiting.bytes.saturating_sub(bytes));
     }
@@ -264,22 +267,22 @@ impl Probation {
         self.opened.elapsed()
     }
 
-    /// Returns when the connection should say goodbye to its caller, or has ended.
+    /// Waits until the connection should shut down gracefully, or has ended.
     pub async fn asked_to_leave(&self) {
         self.reach(|stage| !matches!(stage, Stage::Waiting | Stage::Passed)).await;
     }
 
-    /// Returns when the connection must be dropped, or has ended.
+    /// Waits until the connection must be dropped, or has ended.
     pub async fn closed(&self) {
         self.reach(|stage| stage >= Stage::Closed).await;
     }
 
-    /// Returns when the probation is over: `true` if the connection must be dropped.
+    /// Waits until the probation is over. Returns `true` if the connection must be dropped.
     pub(crate) async fn fails(&self) -> bool {
         self.reach(|stage| stage >= Stage::Passed).await == Stage::Closed
     }
 
-    /// Counts bytes of the caller. Any of them may stay in memory, in an unfinished request.
+    /// Records received bytes. They count as memory, since an unfinished request may buffer them.
     pub(crate) fn receive(&self, bytes: usize) {
         self.received.fetch_add(bytes, Ordering::Relaxed);
         self.hold(bytes);
@@ -306,8 +309,8 @@ impl Probation {
         })
     }
 
-    /// Changes what is counted of this connection. While all take too much memory, the oldest ones
-    /// that take any are closed.
+    /// Updates this connection's accounting. While the shared memory limit is exceeded, evicts the
+    /// oldest connections that count towards it.
     fn change(&self, change: impl FnOnce(&mut Waiting)) {
         let mut counts = self.port.counts.lock();
         let Some(mut waiting) = counts.remove(self.number) else { return };
@@ -322,7 +325,7 @@ impl Probation {
         }
     }
 
-    /// Closes the connection when its time is up or it is evicted, unless it passes before.
+    /// Closes the connection on timeout or eviction, unless it passes its probation first.
     async fn supervise(self: Arc<Self>) {
         let late = async {
             sleep_until(self.opened + IDENTIFY_WITHIN).await;
@@ -336,12 +339,14 @@ impl Probation {
             self.evicted.notified().await;
             sleep(MOMENT).await;
             let has_tls = self.has_tls.load(Ordering::Relaxed);
-            // A silent one is closed at once, so that a caller behind thousands doesn't wait.
+            // Close a silent connection at once, so that a flood of them doesn't delay other
+            // callers.
             if has_tls || self.received() > 0 {
                 let handshake = has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
                 let until =
                     self.opened + handshake.as_ref().map_or(REQUEST_TIME, |_| HANDSHAKE_TIME);
-                // It is not counted any more, so it may keep its time only while it stays small.
+                // An evicted connection is no longer counted, so its grace lasts only while it is
+                // small.
                 while Instant::now() < until && self.is_small() {
                     sleep_until(until.min(Instant::now() + REQUEST_TIME)).await;
                 }
@@ -371,7 +376,7 @@ mod tests {
         port.admit(Some([10, 0, 0, host].into()), None)
     }
 
-    /// Which of these are closed once all evictions have taken effect.
+    /// Returns whether each connection is closed, once all evictions have taken effect.
     async fn closed(all: &[&Arc<Probation>]) -> Vec<bool> {
         sleep(2 * HANDSHAKE_TIME).await;
         all.iter().map(|it| *it.stage.borrow() == Stage::Closed).collect()

@@ -1,5 +1,5 @@
-//! Waits for something outside the process that may never answer: a name server, a command, a file
-//! on a lost mount. A [`Wait`] that lasts is logged, and [`aside`] keeps it from blocking others.
+//! Waits for external resources that may never respond: a name server, a command, a file on a lost
+//! mount. A long [`Wait`] is logged, and [`run_detached`] keeps it from blocking other tasks.
 //!
 //! One thread logs all waits, so it works even while the waiting thread is stuck in a system call.
 
@@ -13,9 +13,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
-/// A wait is first logged after so many seconds.
+/// Seconds before a wait is first logged.
 const LOGGED_AFTER_S: u64 = 5;
-/// It is logged again after so many more.
+/// Seconds between further log messages about the same wait.
 const LOGGED_EVERY_S: u64 = 30;
 /// Threads that may be stuck in the same kind of work. A newer attempt may succeed while an older
 /// one hangs.
@@ -26,13 +26,13 @@ static PRINT: OnceLock<fn(&str)> = OnceLock::new();
 /// Permits for the threads of each kind of work that is running.
 static THREADS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 
-/// A wait that is logged regularly until this is dropped.
+/// A guard that logs a wait periodically until it is dropped.
 #[must_use]
 pub struct Wait(u64);
 
 struct Waits {
     begun: u64,
-    /// What each waits for, the advice, and its seconds so far.
+    /// The description, advice and elapsed seconds of each active wait.
     open: BTreeMap<u64, (String, &'static str, u64)>,
     has_thread: bool,
 }
@@ -73,7 +73,8 @@ impl Waits {
         self.begun
     }
 
-    /// Counts a second, and returns the lines that are due. Of equal waits, the oldest is logged.
+    /// Advances all waits by a second, and returns the log lines that are due. Among waits with the
+    /// same description, only the oldest is logged.
     fn tick(&mut self) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let mut lines = Vec::new();
@@ -87,9 +88,10 @@ impl Waits {
     }
 }
 
-/// Passes the lines to `print` while the process has no log, as in most commands.
+/// Sets the function that prints the messages if there is no tracing subscriber, as in most
+/// commands.
 pub fn print_with(print: fn(&str)) {
-    // The first one stays.
+    // The first call wins.
     let _ = PRINT.set(print);
 }
 
@@ -113,9 +115,9 @@ fn log() {
     }
 }
 
-/// Runs work that may block for ever on a thread that neither a runtime nor the end of the process
-/// waits for. If the caller gives up, the thread stays until the work returns. So only a few
-/// threads do work of the same `kind`, and further callers wait for one of them.
+/// Runs work that may block forever on a detached thread, which delays neither runtime shutdown nor
+/// process exit. If the caller cancels, the thread runs until the work returns. So the number of
+/// threads per `kind` is limited, and further callers queue.
 ///
 /// # Errors
 /// If no thread can be started, or the work panicked.

@@ -1,4 +1,4 @@
-//! Ports and callers over real connections, with authorities of the test's own.
+//! Tests of TLS ports and clients over real connections, with test CAs.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on should say where")]
 
@@ -24,7 +24,7 @@ use tonic::codegen::http::Uri;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// An authority, and the files that it has made.
+/// A test CA, and the directory of the files that it has issued.
 struct Office {
     authority: Authority,
     dir: TempDir,
@@ -37,7 +37,7 @@ impl Office {
         Self { authority, dir }
     }
 
-    /// One whose own files are there, too.
+    /// Creates a CA whose certificate and key are also written to its directory.
     fn kept() -> Self {
         let (authority, issued) = Authority::new("test", DAY).unwrap();
         let office = Self { authority, dir: tempfile::tempdir().unwrap() };
@@ -72,7 +72,7 @@ impl Office {
     }
 }
 
-/// Web servers speak HTTP/1.1, say so, and may know no later TLS than 1.2.
+/// Web servers announce HTTP/1.1 by ALPN, and may support only TLS 1.2.
 #[tokio::test]
 async fn a_web_server_is_called_as_it_wants_to_be() {
     let office = Office::new();
@@ -93,7 +93,7 @@ async fn a_web_server_is_called_as_it_wants_to_be() {
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            // Who can't agree with it is refused here.
+            // The handshake fails for clients without a common version or protocol.
             if let Ok(mut stream) = server.accept(stream).await {
                 stream.write_all(b"HTTP/1.1 200").await.unwrap();
                 stream.shutdown().await.unwrap();
@@ -150,7 +150,7 @@ fn port(mode: Mode, callers: Callers, files: Files) -> Arc<Port> {
     Port::open(mode, Oldest::V1_3, callers, files).unwrap()
 }
 
-/// Takes one connection, answers `ping` with `pong`, and says what was shown.
+/// Spawns a server that responds to one `ping` with `pong`, and returns the handshake result.
 async fn answer(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handshake>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -160,7 +160,7 @@ async fn answer(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handsh
             let (stream, _) = listener.accept().await?;
             let mut accepted = port.accept(stream);
             let mut asked = [0; 4];
-            // Another one may follow: who speaks TLS in vain calls again without.
+            // Keep accepting: a client whose handshake fails may reconnect without TLS.
             if accepted.read_exact(&mut asked).await.is_err() && port.mode() != Mode::Require {
                 continue;
             }
@@ -236,7 +236,7 @@ async fn a_certificate_that_was_taken_back_is_refused_at_once() {
     let error = ask(client(stolen.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("the caller's certificate, which was revoked"), "{error}");
     assert!(served.await.unwrap().is_err());
-    // Others, and those who have a new one, are served; a node's is refused by who calls it.
+    // A renewed certificate is accepted. A node's revoked certificate is refused by its clients.
     let renewed = office.files("web", Purpose::Client, &["web.example"]);
     let (uri, _served) = answer(&port).await;
     ask(client(renewed.clone(), None), &uri).await.unwrap();
@@ -387,7 +387,7 @@ async fn a_connection_to_a_member_ends_when_its_certificate_is_revoked() {
     assert!(cut.to_string().contains("was revoked"), "{cut}");
 }
 
-/// The message about files with these contents.
+/// Opens a port with these file contents. Returns the error message, or "fine".
 fn message_about(office: &Office, certificate: &[u8], key: &[u8]) -> String {
     let write = |name: &str, bytes: &[u8]| {
         let path = office.dir.path().join(name);

@@ -39,11 +39,11 @@ pub enum Access {
 pub struct Denied {
     /// The claim that led to the denial.
     pub basis: Basis,
-    /// Which root is revoked.
+    /// The kind of revocation or suspension that applies to the token.
     pub cause: RevocationCause,
     /// Position of the revocation.
     pub position: Position,
-    /// When it was revoked.
+    /// Time of the revocation.
     pub at: UnixMs,
 }
 
@@ -51,29 +51,29 @@ pub struct Denied {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Basis {
-    /// Its `jti`. Exact.
+    /// The token's `jti` was revoked. This check is exact.
     Jti,
-    /// Its subject, client or tenant is suspended. Exact.
+    /// The token's subject, client or tenant is suspended. This check is exact.
     Suspension,
-    /// Its session was ended. Exact.
+    /// The token's session has ended. This check is exact.
     Session,
-    /// Its family is revoked. Exact.
+    /// The token's family is revoked. This check is exact.
     Family,
-    /// Its position is before a cutoff. Exact.
+    /// The token's position is before a cutoff. This check is exact.
     Position,
-    /// It was issued before a cutoff, or up to [`limits::ACCESS_SKEW`] after it. Less exact, as it
-    /// depends on clocks.
+    /// The token was issued before a cutoff, or up to [`limits::ACCESS_SKEW`] after it. This check
+    /// is approximate, because it depends on clocks.
     IssuedAt,
 }
 
 /// A revocation in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
-    /// What revoked or suspended the token's root.
+    /// The kind of revocation or suspension.
     pub cause: RevocationCause,
     /// Position of the revocation.
     pub position: Position,
-    /// When it was revoked.
+    /// Time of the revocation.
     pub at: UnixMs,
 }
 
@@ -96,9 +96,9 @@ impl Mark {
 /// The state of the roots of a token's family or, without a family, of its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lineage {
-    /// Unknown, because their rows are not available here.
+    /// The rows of the roots are not available here.
     Unknown,
-    /// They are active, compared with the family's origin.
+    /// No root has been revoked since the family's origin.
     Alive,
     /// One of the roots is revoked.
     Dead(Basis, Mark),
@@ -213,7 +213,7 @@ pub fn check_claims<F: RevocationFacts>(
     Ok(first.map_or(Access::Active, |mark| mark.denies(Basis::IssuedAt)))
 }
 
-/// Returns the first matching cutoff for which `hits` is true.
+/// Returns the first matching cutoff for which `applies` is true.
 fn first_cutoff<F: RevocationFacts>(
     facts: &F,
     claims: &Claims<'_>,

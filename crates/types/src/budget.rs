@@ -1,14 +1,14 @@
-//! Work: what a command or a read costs. It is counted, never timed, so all replicas agree on it.
+//! The cost of a command or a read. Work is counted, never timed, so all replicas agree on it.
 //!
 //! ```text
 //!  rule ──► Metered ──► rows        every row that is read or written is paid from the budget
 //!    └── is_spent? ──► stop, or refuse before anything has changed
 //! ```
 //!
-//! A budget interrupts nothing by itself. Each loop over rows asks `ReadTables::is_spent`, and
-//! knows what is right then: a sweep leaves the rest to its next step, a listing ends its page, a
-//! creation is refused, and a revocation takes a cheaper way. [`Operation::budget`] lists what
-//! bounds each operation.
+//! A budget interrupts nothing by itself. Each loop over rows checks `ReadTables::is_spent` and
+//! handles exhaustion: a sweep leaves the rest to its next step, a listing ends its page, a
+//! creation is refused, and a revocation takes a cheaper path. [`Operation::budget`] lists the
+//! bound of each operation.
 //!
 //! From [`Level::OF_BUDGETS`] on, the prices decide what apply does. So a price can only change
 //! with a level, and what apply reads must never depend on a cache or on the kind of build: see
@@ -35,49 +35,49 @@ impl Work {
     pub const STEP: Self = Self(limits::STEP_WORK_MAX as u64);
     /// After this much work, a log entry leaves its remaining commands to a later one.
     pub const ENTRY: Self = Self(limits::ENTRY_WORK_MAX as u64);
-    /// A command or read with more work is *costly*: nodes pace such work by tenant.
+    /// A command or read above this threshold is *costly*. Nodes rate-limit costly work per tenant.
     pub const ORDINARY: Self = Self(limits::ORDINARY_WORK_MAX as u64);
-    /// More work than this at once is *heavy*: its pace is slower. Steps stay below it.
+    /// Work above this threshold is *heavy*, and has a stricter rate limit. Steps stay below it.
     pub const HEAVY: Self = Self(2 * Self::STEP.0);
     /// More than any command can do.
     pub const UNLIMITED: Self = Self(u64::MAX);
 
-    /// Finding, writing or removing rows, without their bytes.
+    /// Returns the cost of finding, writing or removing `count` rows, excluding their bytes.
     #[inline]
     #[must_use]
     pub const fn rows(count: usize) -> Self {
         Self(count as u64 * 1_024)
     }
 
-    /// Reading, comparing or copying bytes.
+    /// Returns the cost of reading, comparing or copying `bytes`.
     #[inline]
     #[must_use]
     pub const fn read(bytes: usize) -> Self {
         Self(bytes as u64)
     }
 
-    /// Writing bytes. They also pass through digests, checkpoints and base files.
+    /// Returns the cost of writing `bytes`, which includes digests, checkpoints and base files.
     #[inline]
     #[must_use]
     pub const fn written(bytes: usize) -> Self {
         Self(bytes as u64 * 16)
     }
 
-    /// Looking at elements of a collection.
+    /// Returns the cost of visiting elements of a collection.
     #[inline]
     #[must_use]
     pub const fn visited(elements: usize) -> Self {
         Self(elements as u64 * 16)
     }
 
-    /// Decoding, copying or sorting elements of a collection.
+    /// Returns the cost of decoding, copying or sorting elements of a collection.
     #[inline]
     #[must_use]
     pub const fn built(elements: usize) -> Self {
         Self(elements as u64 * 256)
     }
 
-    /// Steps of matching a pattern.
+    /// Returns the cost of `steps` steps of pattern matching.
     #[inline]
     #[must_use]
     pub const fn pattern(steps: usize) -> Self {
@@ -104,14 +104,14 @@ impl AddAssign for Work {
 impl Sub for Work {
     type Output = Self;
 
-    /// Never less than no work.
+    /// Subtracts, saturating at zero.
     #[inline]
     fn sub(self, less: Self) -> Self {
         Self(self.0.saturating_sub(less.0))
     }
 }
 
-/// How much work may be done, and how much was done.
+/// A limit on work, and the work spent so far.
 #[derive(Debug, Clone)]
 pub struct Budget {
     max: Work,
@@ -119,14 +119,14 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// A budget of which nothing is spent.
+    /// Creates an unspent budget of `max`.
     #[inline]
     #[must_use]
     pub fn new(max: Work) -> Self {
         Self { max, spent: Cell::default() }
     }
 
-    /// Counts work.
+    /// Charges `work` to the budget.
     #[inline]
     pub fn spend(&self, work: Work) {
         self.spent.set(self.spent.get() + work);
@@ -138,14 +138,14 @@ impl Budget {
         self.spent.set(spent);
     }
 
-    /// The work so far.
+    /// Returns the work spent so far.
     #[inline]
     #[must_use]
     pub fn spent(&self) -> Work {
         self.spent.get()
     }
 
-    /// The work that may still be done.
+    /// Returns the remaining budget.
     #[inline]
     #[must_use]
     pub fn left(&self) -> Work {

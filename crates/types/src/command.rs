@@ -2,7 +2,8 @@
 //!
 //! Append new variants, never insert them: bincode numbers them, and golden files pin their bytes.
 
-/// Stores bytes unchanged, but prints only how many there are.
+/// Implements `Serialize` and `Debug` for a secret. Binary formats store the bytes unchanged, while
+/// human-readable output is redacted.
 macro_rules! never_shown {
     ($name:ident) => {
         impl serde::Serialize for $name {
@@ -85,7 +86,7 @@ pub use signals::stream::{AcknowledgeEvents, SetStream};
 pub use transact::ROTATED_TWICE;
 pub use transact::{Comparison, NoPart, Part, Transact};
 
-/// One entry of the Raft log: many commands under one stamp.
+/// One entry of the Raft log: a batch of commands with one timestamp.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     /// Median of the wall clocks that a majority of voters reported to the leader.
@@ -93,13 +94,14 @@ pub struct Entry {
     /// Milliseconds on the leader's monotonic clock since its own previous entry; 0 after a change
     /// of leader. This advances lease time.
     pub lease_advance: DurationMs,
-    /// At most [`BATCH_COMMANDS_MAX`].
-    #[serde(deserialize_with = "few_commands")]
+    /// The commands, at most [`BATCH_COMMANDS_MAX`].
+    #[serde(deserialize_with = "deserialize_commands")]
     pub commands: Vec<Arc<Command>>,
 }
 
-/// Refuses too many commands before they take memory: one may have a single byte in an entry.
-fn few_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Command>>, D::Error> {
+/// Deserializes the commands, checking their count before allocating, because an encoded command
+/// can be as small as one byte.
+fn deserialize_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Command>>, D::Error> {
     struct CommandsVisitor;
     impl<'de> Visitor<'de> for CommandsVisitor {
         type Value = Vec<Arc<Command>>;
@@ -126,9 +128,9 @@ fn few_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Command>>,
 /// One mutation: the tenant, the request's id and age, and the operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// The tenant that it changes; `None` for maintenance.
+    /// The tenant that the command changes; `None` for maintenance.
     pub tenant: Option<TenantId>,
-    /// The same on every retry; `None` for maintenance.
+    /// The request's age and its id, which every retry repeats; `None` for maintenance.
     pub request: Option<RequestName>,
     /// The operation to perform.
     pub operation: Operation,
@@ -180,7 +182,7 @@ pub enum Operation {
     RevokeToken(RevokeToken),
     /// Revokes everything that matches, with one row.
     RevokeWhere(Box<RevokeWhere>),
-    /// Reclaims rows that no answer depends on any more. Changes no answer.
+    /// Reclaims rows that no reply depends on any more. Callers see no change.
     Sweep(Sweep),
     /// Makes every replica remember its digest at this position.
     DigestAt,
@@ -209,7 +211,7 @@ pub enum Operation {
     Suspend(Suspend),
     /// Ends a suspension.
     Resume(Resume),
-    /// Sets what applies to all records of a kind.
+    /// Changes the settings of a record kind.
     SetRecordKind(SetRecordKind),
     /// Creates or replaces a record.
     PutRecord(Box<PutRecord>),
@@ -219,7 +221,7 @@ pub enum Operation {
     DeleteRecord(DeleteRecord),
     /// Deletes all records with an index key, with one row.
     DeleteRecords(DeleteRecords),
-    /// Deletes expired records that were still kept.
+    /// Deletes expired records that were retained by [`OnExpiry::Keep`].
     CollectExpired(CollectExpired),
     /// Returns a record's value, exactly once.
     Consume(Box<Consume>),
@@ -229,7 +231,7 @@ pub enum Operation {
     RevokeAccessToken(RevokeAccessToken),
     /// Performs several operations if all comparisons hold: either all of them or none.
     Transact(Box<Transact>),
-    /// Marks what a predicate matches as revoked. Changes no answer.
+    /// Marks the rows that a predicate matches as revoked. Callers see no change.
     SweepRevocation(SweepRevocation),
     /// Puts a level in force that every member supports.
     RaiseLevel(Level),
@@ -252,24 +254,25 @@ pub enum Operation {
     EraseSubject(Box<EraseSubject>),
     /// Sets the issuer that signs for a tenant, and its keys.
     SetIssuer(Box<SetIssuer>),
-    /// Sets who receives a tenant's revocation events, and how.
+    /// Configures a receiver of a tenant's revocation events, and the delivery method.
     SetStream(Box<SetStream>),
     /// Saves the delivery progress of a stream.
     AcknowledgeEvents(Box<AcknowledgeEvents>),
-    /// Gives an access token a place in a status list.
+    /// Assigns an access token an index in a status list.
     TrackAccessToken(Box<TrackAccessToken>),
     /// Sends an event that is not a revocation to all receivers.
     SendSignal(Box<Signal>),
     /// Runs commands of the Redis protocol on keys.
     RunKeys(Box<RunKeys>),
-    /// Ends a tenant for ever, and removes some of its rows.
+    /// Deletes a tenant permanently, and removes a batch of its rows.
     DeleteTenant(DeleteTenant),
-    /// Sets what nodes check from their own rows.
+    /// Configures which checks nodes serve from their local state.
     SetLocalChecks(SetLocalChecks),
 }
 
 impl Operation {
-    /// Whether it usually reads and writes only a few rows, however much is stored.
+    /// Returns whether the operation usually touches only a few rows, regardless of the state's
+    /// size.
     #[must_use]
     pub fn is_short(&self) -> bool {
         matches!(
@@ -355,12 +358,12 @@ pub struct KeyMaterial(pub [u8; 32]);
 never_shown!(KeyMaterial);
 
 macro_rules! settings {
-    ($($(#[$says:meta])* $setting:ident: $type:ty = $default:expr;)*) => {
+    ($($(#[$attribute:meta])* $setting:ident: $type:ty = $default:expr;)*) => {
         /// Limits and defaults of one tenant.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(rename = "TenantSettings")]
         pub struct TenantSettings {
-            $($(#[$says])* pub $setting: $type,)*
+            $($(#[$attribute])* pub $setting: $type,)*
         }
 
         impl Default for TenantSettings {
@@ -369,8 +372,8 @@ macro_rules! settings {
             }
         }
 
-        /// Settings of a tenant as far as they are named, each with the limits of
-        /// [`TenantSettings`].
+        /// A partial update of [`TenantSettings`], with the same limits. A field that is `None`
+        /// stays unchanged.
         #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(rename = "SettingsChange")]
         pub struct SettingsChange {
@@ -381,7 +384,7 @@ macro_rules! settings {
         }
 
         impl SettingsChange {
-            /// Returns `base` with the settings that are named here.
+            /// Returns `base` with these changes applied.
             #[inline]
             #[must_use]
             pub fn over(&self, base: &TenantSettings) -> TenantSettings {
@@ -424,13 +427,13 @@ settings! {
 /// not part of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PresentedToken {
-    /// The key of its mac.
+    /// The id of the key that computed the token's MAC.
     pub kid: Kid,
-    /// The family that it belongs to.
+    /// The token's family.
     pub family: FamilyId,
-    /// Its number in the chain.
+    /// The token's number within its family.
     pub generation: Generation,
-    /// Digest of its secret.
+    /// Digest of the token's secret.
     pub digest: SecretDigest,
 }
 
@@ -450,13 +453,14 @@ impl From<PresentedToken> for Presented {
     }
 }
 
-/// What the losers of a race for one rotation receive, within grace.
+/// The successor returned to callers that lose a race to rotate a token, within the grace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Losers {
-    /// They receive the winner's successor, from its seal.
+    /// The losers receive the winner's successor, from its seal.
     #[default]
     Replay,
-    /// The successors that they minted themselves count as the winner's. Only for opaque tokens.
+    /// The successors that the losers minted become aliases of the winner's. Only for opaque
+    /// tokens.
     Adopt,
 }
 
@@ -483,7 +487,7 @@ pub struct Origin {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "CreateFamily")]
 pub struct CreateFamily {
-    /// Chosen by the caller, 16 random bytes.
+    /// The family's id: 16 random bytes chosen by the caller.
     pub family: FamilyId,
     /// Digest of the first token's secret; for an opaque token, of its whole text.
     pub digest: SecretDigest,
@@ -492,13 +496,13 @@ pub struct CreateFamily {
     pub opaque: bool,
     /// The user who granted the authorization.
     pub subject: SubjectId,
-    /// The client that it is issued to.
+    /// The client that the family is issued to.
     pub client: ClientId,
-    /// The device that it is issued to.
+    /// The device that the family is issued to.
     pub device: Option<DeviceId>,
     /// The keys that its tokens are bound to.
     pub binding: Binding,
-    /// Where the first request came from.
+    /// The IP address of the first request.
     pub ip: Option<Arc<str>>,
     /// For the caller's own use: region, user agent, … Sorted by name, names unique.
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
@@ -515,12 +519,12 @@ pub struct CreateFamily {
     pub authenticated_at: Option<Position>,
     /// How many families may be active at once; `None`: no cap.
     pub cap: Option<FamilyCap>,
-    /// The session that it is bound to. The family ends with it at the latest.
+    /// The session that the family is bound to. Ending the session ends the family.
     pub session: Option<SessionId>,
-    /// The grant that it belongs to; if `None`, the code's grant.
+    /// The grant that the family belongs to. Defaults to the code's grant.
     pub grant: Option<GrantId>,
-    /// The family whose token was exchanged for this one (RFC 8693). This family ends with it at
-    /// the latest.
+    /// The family whose token was exchanged for the new family (RFC 8693). Ending the parent ends
+    /// the new family.
     pub parent: Option<FamilyId>,
     /// The code that it is created from. The command consumes it, or creates no family. The code's
     /// record then names this family, even if [`Consume::family`] names another one.
@@ -567,11 +571,12 @@ impl CreateFamily {
 /// A cap on active families, checked when a family is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FamilyCap {
-    /// Includes the new family: 1 to [`crate::limits::CAP_FAMILIES_MAX`].
+    /// Maximum number of active families, including the new family: 1 to
+    /// [`crate::limits::CAP_FAMILIES_MAX`].
     pub max: u32,
     /// Which families are counted.
     pub scope: CapScope,
-    /// What happens at the cap.
+    /// The action to take when the cap is reached.
     pub policy: CapPolicy,
 }
 
@@ -584,12 +589,12 @@ pub enum CapScope {
     SubjectClient,
 }
 
-/// What happens if a new family would exceed the cap.
+/// The action to take if a new family would exceed the cap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CapPolicy {
-    /// The same command revokes the oldest families to make room.
+    /// The oldest families are revoked, atomically with the creation.
     EvictOldest,
-    /// The new one is refused.
+    /// The new family is refused.
     Deny,
 }
 
@@ -605,7 +610,7 @@ pub struct Rotate {
     pub seal: Bytes,
     /// What the caller receives if another caller has already rotated the token.
     pub losers: Losers,
-    /// The client that presented it.
+    /// The client that presented the token.
     pub client: ClientId,
     /// The keys that the client proved to hold.
     pub binding: Binding,
@@ -660,7 +665,7 @@ pub struct RevokeToken {
 pub struct RevokeAccessToken {
     /// The token's `jti` claim.
     pub jti: Jti,
-    /// The client that it was issued to.
+    /// The client that the token was issued to.
     pub client: ClientId,
     /// The token's `exp` claim; if `None`, the tenant's longest access token lifetime applies.
     pub expires_at: Option<UnixMs>,
@@ -678,13 +683,13 @@ pub struct RequireReauthentication {
 /// See [`Operation::SetClockBack`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetClockBack {
-    /// The time to set the clock to; at the earliest the time that it would show without the jump.
+    /// The time to set the clock to. It can't be earlier than the time without the jump.
     pub to: UnixMs,
 }
 
 /// See [`Operation::Sweep`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sweep {
-    /// The most rows that it may visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
+    /// Maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,
 }

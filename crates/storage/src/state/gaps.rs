@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-/// Number of recorded gaps. A new one replaces the oldest.
+/// Maximum number of recorded gaps. A new gap evicts the oldest.
 const GAPS_MAX: usize = 8;
 /// A gap is recorded only if a scan passed at least this many removals.
 const SKIPPED_MIN: usize = 32;
@@ -24,7 +24,7 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// The key at which a scan of `from..to` may start.
+    /// Returns the key at which a scan of `from..to` may start, skipping a known gap.
     pub(super) fn skip(&self, from: &[u8], to: &[u8]) -> Bytes {
         let known = self.gaps.iter().find(|gap| gap.from <= from && from < gap.to);
         match known {

@@ -1,5 +1,5 @@
-//! Imports rows of releases up to format 2. Those kept them in sled, in a directory `rows-…` beside
-//! the base. The first start writes them to a base file.
+//! Imports rows of releases up to format 2, which stored them in sled, in a directory `rows-…`
+//! beside the base. The first start writes the rows to a base file.
 //!
 //! | after the step | a crash leaves | the next start |
 //! |---|---|---|
@@ -29,10 +29,10 @@ const PAGE_ROWS: usize = 512;
 
 /// The rows of an earlier release.
 pub(super) trait KeptRows {
-    /// The stored marker, if there is one.
+    /// Returns the stored marker, if any.
     fn marker(&self) -> Result<Option<Bytes>, RowsError>;
 
-    /// Up to `rows_max` rows with keys from `from` on, ascending.
+    /// Returns up to `rows_max` rows in key order, starting at `from`.
     fn page(&self, from: &[u8], rows_max: usize) -> Result<Vec<(Bytes, Bytes)>, RowsError>;
 }
 
@@ -201,8 +201,8 @@ mod tests {
         Marker { index, rows: digests.fold(0, u128::wrapping_add), opaque: Bytes::new() }
     }
 
-    /// A disk as an earlier release left it: a base at one index, a redo file from the next index
-    /// to the one after, and a directory of rows.
+    /// Returns a disk as an earlier release left it: a base at index `base`, a redo file that leads
+    /// to index `redo`, and a directory of rows.
     fn left(base: Option<u64>, redo: Option<u64>) -> MemDisk {
         let disk = MemDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -252,7 +252,7 @@ mod tests {
         recover(&place, open_kept, false).map(|found| found.report)
     }
 
-    /// Checks what any later start finds.
+    /// Asserts that the state reopens at `index` with all its rows and no findings.
     fn check(disk: &MemDisk, index: u64) {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (state, report) = State::open(shared, Path::new(DIR), StateOptions::default()).unwrap();

@@ -1,4 +1,4 @@
-//! Installs a received base: another node's state replaces this one's.
+//! Installs a snapshot: a base received from another node replaces the local state.
 //!
 //! [`State::receive`] does in advance all work that depends on the size of the base, because a node
 //! can't do anything else while it installs. The file was received in the state's own directory, so
@@ -23,7 +23,7 @@ pub struct Received {
 }
 
 impl Received {
-    /// The marker of its state.
+    /// Returns the marker of the received state.
     #[must_use]
     pub fn marker(&self) -> &Marker {
         self.loaded.marker.as_ref().unwrap_or_else(|| unreachable!("a base has a marker"))
@@ -35,7 +35,7 @@ impl State {
     /// continue. The file must not change until it is installed.
     ///
     /// # Errors
-    /// [`StateError::NotNewer`] if the state is already there; [`StateError::Damaged`] or
+    /// [`StateError::NotNewer`] if the state is not behind it; [`StateError::Damaged`] or
     /// [`StateError::Digest`] if the file was altered; and errors of the disk.
     pub fn receive(&self, file: &Path) -> Result<Received, StateError> {
         let disk = self.inner.place.disk.as_ref();
@@ -65,7 +65,7 @@ impl State {
     /// error about the file leaves the state unchanged.
     ///
     /// # Errors
-    /// [`StateError::NotNewer`] if the state is already there; [`StateError::Damaged`] or
+    /// [`StateError::NotNewer`] if the state is not behind it; [`StateError::Damaged`] or
     /// [`StateError::Digest`] if the file was altered. Any other error stops the store.
     ///
     /// # Panics
@@ -131,7 +131,7 @@ impl State {
         Ok(marker)
     }
 
-    /// Removes the replaced files at once, not in steps: consensus waits for this.
+    /// Removes the replaced files at once instead of gradually, because Raft waits for the install.
     fn clean_up_below(&self, index: u64) -> Result<(), StateError> {
         let disk = self.inner.place.disk.as_ref();
         let dir = &self.inner.place.dir;

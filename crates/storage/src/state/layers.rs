@@ -1,5 +1,5 @@
-//! Everything that an entry changes at once: the rows, the overlay for the next checkpoint, and the
-//! pinned rows.
+//! The layers that a log entry updates atomically: the rows, the overlay for the next checkpoint,
+//! and the pinned rows.
 //!
 //! Pinned rows are written like all others, because checkpoints and bases need them. But they are
 //! read from a map of their own, which always has all of them.
@@ -43,7 +43,7 @@ pub(super) struct Layers {
     /// Recent writes that are in the log, but not in any redo file yet.
     active: Overlay,
     frozen: Option<Arc<Frozen>>,
-    /// The last write that a redo file has.
+    /// The number of the last write that is stored in a redo file.
     checkpointed: WriteNumber,
     tally: Tally,
     pinned: BTreeMap<Bytes, Bytes>,
@@ -125,12 +125,12 @@ impl Layers {
         self.tally.checkpoints()
     }
 
-    /// Notes that a base has all writes up to this one.
+    /// Records that a base contains all writes up to `last_write`.
     pub(super) fn note_base(&mut self, based: WriteNumber) {
         self.tally.note_base(based);
     }
 
-    /// Memory of the pinned rows.
+    /// Returns the memory usage of the pinned rows.
     pub(super) fn pinned_bytes(&self) -> usize {
         self.pinned_bytes
     }
@@ -139,7 +139,7 @@ impl Layers {
         self.expiry_growth
     }
 
-    /// Memory of both overlays.
+    /// Returns the memory usage of the active and the frozen overlay.
     pub(super) fn bytes(&self) -> usize {
         self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
     }
@@ -191,8 +191,8 @@ impl Layers {
         self.frozen.as_ref()
     }
 
-    /// Removes the frozen overlay, once a redo file has it. The caller frees the rest of it outside
-    /// the lock.
+    /// Removes the frozen overlay after it was written to a redo file. The caller frees its
+    /// remaining memory outside the lock.
     pub(super) fn thaw(&mut self, written: &mut Arc<Frozen>) {
         self.frozen = None;
         self.checkpointed = written.overlay.last();
@@ -212,8 +212,8 @@ impl Layers {
         }
     }
 
-    /// Returns up to `rows_max` rows with `from <= key < to`; the writes in `own` override all
-    /// others.
+    /// Returns up to `rows_max` rows with `from <= key < to`. The writes in `uncommitted` take
+    /// precedence.
     pub(super) fn scan(
         &self,
         own: Option<&Writes>,
@@ -243,7 +243,7 @@ impl Layers {
         Ok(found)
     }
 
-    /// Passes the rows of all complete entries with `from <= key < to` to `each`, in order.
+    /// Passes the rows of all committed entries with `from <= key < to` to `visitor`, in order.
     fn visit(
         &self,
         from: &[u8],

@@ -1,15 +1,16 @@
-//! The writes since the last checkpoint, as the next redo file needs them. No reader looks here.
+//! Buffers the writes since the last checkpoint for the next redo file. Reads don't use this
+//! buffer.
 //!
-//! Writes are appended in the file's format, and sorted only by the checkpoint. A write takes the
-//! place of an earlier one with its key, so a busy row fills neither the memory nor the file.
+//! Writes are appended in the file's format, and sorted only by the checkpoint. A write replaces an
+//! earlier write of the same key, so a hot row fills neither the memory nor the file.
 
 use super::directory::key_start;
 use super::packed::WriteNumber;
 use super::row_file::{StoredRow, put_row, row_bytes, take_row};
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// Chunks that are kept for the next overlay. New memory would cost a page fault for every few
-/// writes.
+/// Maximum number of chunks recycled for the next overlay. Fresh memory would cost a page fault
+/// every few writes.
 const SPARE_CHUNKS_MAX: usize = 256;
 
 /// Writes with consecutive numbers.
@@ -17,7 +18,7 @@ const SPARE_CHUNKS_MAX: usize = 256;
 pub(super) struct Overlay {
     /// The number of the last write before this overlay.
     before: WriteNumber,
-    /// For each write; empty if a later one has replaced it.
+    /// The storage slot of each write. A slot is empty if a later write has replaced it.
     rooms: Vec<Room>,
     chunks: Vec<Vec<u8>>,
     spare: Vec<Vec<u8>>,
@@ -41,28 +42,28 @@ impl Overlay {
         self.before + self.writes() as u64
     }
 
-    /// Repeated writes of one key all count.
+    /// Returns the number of writes, including repeated writes of a key.
     pub(super) fn writes(&self) -> usize {
         self.rooms.len()
     }
 
-    /// Bytes of memory.
+    /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + size_of_val(&self.rooms[..])
     }
 
-    /// The size of its rows in a file, at most.
+    /// Returns an upper bound on the size of the rows in a redo file.
     pub(super) fn row_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Adds the next write. `replaced` is the last one with that key.
+    /// Appends a write. `replaced` is the number of the previous write of the same key.
     pub(super) fn push(&mut self, row: StoredRow<'_>, replaced: Option<WriteNumber>) {
         let earlier = replaced.and_then(|number| number.checked_sub(self.before + 1));
         let bytes = row_bytes(row);
         let room = match earlier.map(|nth| std::mem::take(&mut self.rooms[nth as usize])) {
             Some(room) if bytes <= room.bytes as usize => room,
-            // It will probably grow again.
+            // The row has grown and will probably grow again.
             Some(_) => self.new_room(bytes + bytes / 4),
             None => self.new_room(bytes),
         };
@@ -71,7 +72,7 @@ impl Overlay {
     }
 
     fn new_room(&mut self, bytes: usize) -> Room {
-        // A large row gets a chunk of its own. Small ones go on in the chunk before that.
+        // A large row gets a dedicated chunk, while small rows keep filling earlier chunks.
         let has_room =
             |nth: &usize| self.chunks[*nth].len() + bytes <= self.chunks[*nth].capacity();
         let chunk = (0..self.chunks.len()).rev().take(16).find(has_room).unwrap_or_else(|| {
@@ -88,24 +89,24 @@ impl Overlay {
         Room { chunk: chunk as u32, at: at as u32, bytes: bytes as u32 }
     }
 
-    /// Takes all writes so far.
+    /// Moves all writes into the returned overlay, leaving `self` empty.
     pub(super) fn freeze(&mut self) -> Self {
         let next = Self { spare: std::mem::take(&mut self.spare), ..Self::after(self.last()) };
         std::mem::replace(self, next)
     }
 
-    /// Takes memory of an overlay that is no longer needed.
+    /// Recycles the chunks of an overlay that was written to disk.
     pub(super) fn reuse(&mut self, written: &mut Self) {
         let chunks = written.chunks.extract_if(.., |chunk| chunk.capacity() == CHUNK_BYTES);
         self.spare.extend(chunks.take(SPARE_CHUNKS_MAX - self.spare.len()));
         self.spare.iter_mut().for_each(Vec::clear);
     }
 
-    /// The last write of each key, in order of key.
+    /// Returns the latest write of each key, in key order.
     pub(super) fn sorted(&self) -> impl Iterator<Item = StoredRow<'_>> {
         let row = |room: &Room| {
             let mut stored = &self.chunks[room.chunk as usize][room.at as usize..];
-            take_row(&mut stored).expect("a room begins with a row")
+            take_row(&mut stored).expect("a slot begins with a row")
         };
         let rooms = self.rooms.iter().filter(|room| room.bytes > 0);
         let mut rooms: Vec<_> = rooms.map(|room| (key_start(row(room).0), room)).collect();

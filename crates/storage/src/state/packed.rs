@@ -1,12 +1,12 @@
-//! A few kilobytes of rows, in order of key. The table in memory consists of such pieces.
+//! A piece: a few kilobytes of rows in key order. The in-memory table consists of pieces.
 //!
 //! ```text
-//!   slots   for each row, in order of key: the first four bytes of its key's rest, and its offset
+//!   slots   for each row, in order of key: the first four bytes of its key suffix, and its offset
 //!   bytes   the prefix of all keys ‖ rows in any order, without gaps
-//!   row   = length of the key's rest u16 ‖ number u48 ‖ length of the value u32 ‖ rest ‖ value
+//!   row   = length of the key suffix u16 ‖ number u48 ‖ length of the value u32 ‖ suffix ‖ value
 //! ```
 //!
-//! A search compares slots, which lie side by side, and usually reads only the row that it finds.
+//! A search compares the contiguous slots, and usually reads only the row that it finds.
 
 use std::cmp::Ordering;
 
@@ -14,11 +14,11 @@ use bytes::{Buf as _, BufMut as _};
 
 /// Longest key, far longer than any key of the state machine.
 pub(super) const KEY_BYTES_MAX: usize = (1 << 15) - 1;
-/// Only a piece with a single row is larger.
+/// Maximum size of a piece, unless it contains only one row.
 pub(super) const PIECE_BYTES_MAX: usize = 7 << 10;
-/// In place of a value's length: the row was removed.
+/// The value length that marks a removal (tombstone).
 const REMOVED: u32 = u32::MAX;
-/// Bytes of a row before its key's rest.
+/// Size of the row header, which precedes the key suffix.
 const HEAD_BYTES: usize = 8 + 4;
 
 /// Counts the writes since the state was opened. A row from the base file has 0. A million writes
@@ -34,7 +34,7 @@ pub(super) struct Row<'r> {
     pub(super) number: WriteNumber,
 }
 
-/// What is left to know of a row that was overwritten.
+/// Metadata of an overwritten row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Replaced {
     pub(super) number: WriteNumber,
@@ -50,7 +50,7 @@ impl<'r> Row<'r> {
         [self.head, self.tail].concat()
     }
 
-    /// Its key in one piece, without a new allocation.
+    /// Assembles the key in `buffer` and returns it, which avoids an allocation.
     pub(super) fn key_in<'b>(&self, buffer: &'b mut Vec<u8>) -> &'b [u8] {
         buffer.clear();
         buffer.extend_from_slice(self.head);
@@ -58,7 +58,7 @@ impl<'r> Row<'r> {
         buffer
     }
 
-    /// Whether its key is below `end`, if there is one.
+    /// Returns whether the row's key is below `end`. `None` means unbounded.
     pub(super) fn is_before(&self, end: Option<&[u8]>) -> bool {
         end.is_none_or(|end| self.cmp_key(end).is_lt())
     }
@@ -67,7 +67,7 @@ impl<'r> Row<'r> {
         self.head.len() + self.tail.len()
     }
 
-    /// Compares its key with another one.
+    /// Compares the row's key with `key`.
     pub(super) fn cmp_key(&self, key: &[u8]) -> Ordering {
         let (head, tail) = key.split_at(self.head.len().min(key.len()));
         self.head.cmp(head).then_with(|| self.tail.cmp(tail))
@@ -83,7 +83,7 @@ impl<'r> Row<'r> {
     }
 }
 
-/// Some rows and removals in ascending order of key.
+/// A piece of the table: rows and removals in ascending key order.
 #[derive(Default)]
 pub(super) struct Packed {
     slots: Vec<Slot>,
@@ -98,17 +98,17 @@ struct Slot {
     at: u32,
 }
 
-/// A row belongs in a piece, which must be packed again for it.
+/// The row can't be written in place, so the piece must be repacked.
 #[derive(Debug)]
 pub(super) struct DoesNotFit;
 
-/// Rounds up to a size that allocators have anyway: four for each doubling.
+/// Rounds up to an allocator size class. There are four classes per power of two.
 fn size_class(len: usize) -> usize {
     len.next_multiple_of((len.next_power_of_two() / 8).clamp(1, PIECE_BYTES_MAX))
 }
 
-/// Nearly all pieces get the same capacity. Then any of them can reuse the memory of another one,
-/// whereas growing through many sizes would leave holes in each.
+/// Returns the capacity to allocate for a piece. Nearly all pieces get the same capacity, so they
+/// can reuse each other's memory. Growing through many sizes would fragment the heap.
 fn capacity_for(len: usize, rows: usize) -> usize {
     let is_usual = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
     if is_usual { PIECE_BYTES_MAX } else { size_class(len) }
@@ -153,7 +153,7 @@ impl Packed {
         Slot { hint, at: u32::try_from(at).expect("a piece is far below 4 GiB") }
     }
 
-    /// Writes a row or its removal in place. `key` is the row's.
+    /// Writes a row or its removal in place. `key` must equal the row's key.
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -183,7 +183,7 @@ impl Packed {
         Ok(replaced)
     }
 
-    /// Moves all bytes from one offset on to another one.
+    /// Moves the bytes that start at offset `from` to offset `to`, and updates the slots.
     fn move_rows(&mut self, from: usize, to: usize) {
         let old_len = self.bytes.len();
         let len = self.bytes.len() - from + to;
@@ -209,7 +209,7 @@ impl Packed {
         self.slots.len()
     }
 
-    /// Bytes of memory.
+    /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.capacity() + self.slots.capacity() * size_of::<Slot>()
     }
@@ -223,7 +223,7 @@ impl Packed {
         Row { head: &self.bytes[..self.prefix], tail, value, number: first >> 16 }
     }
 
-    /// All rows and removals from index `at` on.
+    /// Returns the rows and removals starting at `index`.
     pub(super) fn rows_from(&self, at: usize) -> impl Iterator<Item = Row<'_>> {
         self.slots[at..].iter().map(|slot| self.row(*slot))
     }
@@ -251,7 +251,7 @@ impl Packed {
     }
 }
 
-/// The first four bytes as a number. Where two hints differ, they have the order of their bytes.
+/// Returns the first four bytes as a number. Hints that differ sort like their byte strings.
 pub(super) fn sort_hint(bytes: &[u8]) -> u32 {
     let padded = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
     u32::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
@@ -290,13 +290,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_are_found_as_they_were_written(mut model in rows(), asked in rows()) {
+        fn rows_are_found_as_they_were_written(mut model in rows(), probes in rows()) {
             let mut packed = pack(&model);
             let resized = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
-            for (key, value) in resized.chain(asked.clone()).collect::<Vec<_>>() {
+            for (key, value) in resized.chain(probes.clone()).collect::<Vec<_>>() {
                 if let Ok(replaced) = packed.put(&key, &Row::new(&key, value.as_deref(), 1 << 47)) {
                     let old = model.insert(key, value).map(|old| old.map(|value| value.len()));
-                    prop_assert_eq!(replaced.map(|it| it.value_bytes), old);
+                    prop_assert_eq!(replaced.map(|row| row.value_bytes), old);
                 }
             }
             prop_assert_eq!(packed.len(), model.len());
@@ -305,7 +305,7 @@ mod tests {
                 prop_assert_eq!((&row.key(), row.value), (key, value.as_deref()));
                 prop_assert_eq!((packed.find(key), row.number), (Ok(at), 1 << 47));
             }
-            for key in asked.keys() {
+            for key in probes.keys() {
                 let known = model.get(key).map(Option::as_deref);
                 prop_assert_eq!(packed.get(key).map(|row| row.value), known);
                 prop_assert_eq!(

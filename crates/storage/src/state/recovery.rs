@@ -1,5 +1,5 @@
-//! Opens the state: the newest intact base, and the redo files that continue it. The module above
-//! lists what a crash leaves.
+//! Opens the state from the newest intact base and the redo files that follow it. The parent module
+//! lists the files that a crash can leave.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,7 +31,7 @@ pub struct OpenReport {
     pub findings: Vec<Finding>,
 }
 
-/// Something unusual in the files.
+/// An anomaly found in the files during recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Finding {
@@ -42,14 +42,14 @@ pub enum Finding {
     },
     /// A redo file can't be read. The log still has its content.
     RedoDamaged {
-        /// Its index.
+        /// The log index of the redo file.
         index: u64,
-        /// What is wrong with it.
+        /// A description of the damage.
         why: String,
     },
     /// The rows in a sled database can't be used.
     RowsDamaged {
-        /// What is wrong with them.
+        /// A description of the damage.
         why: String,
     },
     /// The base is ahead of the rows of an earlier release. Either that release was interrupted
@@ -62,9 +62,9 @@ pub enum Finding {
     },
     /// A base can't be read.
     BaseDamaged {
-        /// Its index.
+        /// The log index of the base.
         index: u64,
-        /// What is wrong with it.
+        /// A description of the damage.
         why: String,
     },
 }
@@ -162,8 +162,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Opens a base by its index, if it has a usable one. Otherwise the caller reads the whole
-    /// base, which shows whether that is damaged, too.
+    /// Opens a base through its index file, if that is usable. Otherwise the caller reads the whole
+    /// base, which reveals whether the base is damaged, too.
     fn by_index(&self, base: u64, changes: &Redone) -> Option<LoadedBase> {
         if !self.uses_index || !self.found.indexes.contains(&base) {
             return None;
@@ -208,7 +208,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Returns the error if it is no damage.
+    /// Records a finding for a damaged redo file. Returns `error` if it has another cause.
     fn note_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
         let finding = Finding::RedoDamaged { index, why: damage(&error).ok_or(error)? };
         if !self.report.findings.contains(&finding) {
@@ -269,11 +269,11 @@ pub(super) struct LoadedBase {
     pub(super) pinned: BTreeMap<Bytes, Bytes>,
     /// The marker of base and changes; `None` if there are neither.
     pub(super) marker: Option<Marker>,
-    /// Of base and changes, if all rows were read.
+    /// The row count and digest of base and changes combined, if all rows were read.
     sums: Option<Sums>,
 }
 
-/// The number and the digest of some rows.
+/// The count and the summed digest of a set of rows.
 #[derive(Clone, Copy, Default)]
 struct Sums {
     rows: u64,
@@ -282,12 +282,13 @@ struct Sums {
 
 impl Sums {
     fn add(&mut self, digest: u128) {
-        (self.rows, self.digest) = (self.rows + 1, self.digest.wrapping_add(digest));
+        self.rows += 1;
+        self.digest = self.digest.wrapping_add(digest);
     }
 }
 
 impl LoadedBase {
-    /// Reads the whole base at `path`, or none.
+    /// Reads the whole base at `path`. Without a path, the base is empty.
     pub(super) fn read(
         disk: &dyn Disk,
         path: Option<&Path>,
@@ -336,7 +337,8 @@ impl LoadedBase {
     }
 }
 
-/// A description of the damage; `None` if the error comes from the machine.
+/// Describes the corruption that `error` reports. Returns `None` for other errors, such as I/O
+/// failures.
 pub(super) fn damage(error: &StateError) -> Option<String> {
     let damaged = match error {
         StateError::Rows(RowsError::Disk(_)) => false,

@@ -20,9 +20,9 @@ use super::sorted::Sorted;
 use super::tally::Tally;
 use crate::disk::{Disk, tmp_path};
 
-/// The number of all writes that a start finds in redo files.
+/// The write number given to every write that is replayed from redo files at startup.
 pub(super) const REDONE: WriteNumber = 1;
-/// Bytes of those that are added to the table at once.
+/// Size of the batches in which replayed writes are added to the table.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// Upper estimate for the size of a frozen overlay's file, in bytes.
@@ -66,7 +66,7 @@ pub(super) fn head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Head, Stat
     Ok(reader.head().clone())
 }
 
-/// The redo files that lead from one index to another.
+/// Returns the indexes of the redo files that lead from log index `from` to `to`.
 pub(super) fn chain(
     disk: &dyn Disk,
     dir: &Path,
@@ -98,7 +98,7 @@ impl From<Unreadable> for StateError {
     }
 }
 
-/// The changes in some redo files, in memory.
+/// The changes read from a chain of redo files.
 #[derive(Default)]
 pub(super) struct Redone {
     pub(super) table: Sorted,
@@ -125,10 +125,10 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path, indexes: &[u64]) -> Result<Redon
     Ok(redone)
 }
 
-/// Reads redo files side by side: the last write of each key, in order of key.
+/// A k-way merge of redo files that yields the latest write of each key, in key order.
 pub(super) struct RedoFiles<'d> {
     disk: &'d dyn Disk,
-    /// Those that have rows left.
+    /// The files that still have unread rows.
     files: BinaryHeap<Box<RedoFile>>,
     passed: Vec<u8>,
 }
@@ -157,7 +157,7 @@ impl<'d> RedoFiles<'d> {
         self.files.peek().map(|file| file.row())
     }
 
-    /// Passes over the next write, and over the earlier ones of its key.
+    /// Skips the next write and all older writes of the same key.
     pub(super) fn advance(&mut self) -> Result<(), Unreadable> {
         let Some(first) = self.files.peek() else { return Ok(()) };
         first.row().0.clone_into(&mut self.passed);
@@ -174,14 +174,14 @@ impl<'d> RedoFiles<'d> {
     }
 }
 
-/// A redo file that is read write by write. The greatest has the least key, and is the newest one
-/// with that key.
+/// A cursor in a redo file. The ordering puts the smallest key on top of the heap, and the newest
+/// file first among equal keys.
 struct RedoFile {
     index: u64,
     reader: Reader,
-    /// What is left of a frame.
+    /// The unread part of the current frame.
     rest: Bytes,
-    /// Of the first key in there.
+    /// The leading bytes of the first key in `rest`.
     start: KeyStart,
 }
 
@@ -190,7 +190,8 @@ impl RedoFile {
         take_row(&mut &self.rest[..]).expect("the reader has checked the frame")
     }
 
-    /// Returns `false` at the end of the file.
+    /// Loads the next frame if the current frame is exhausted. Returns `false` at the end of the
+    /// file.
     fn find_row(&mut self, disk: &dyn Disk) -> Result<bool, Unreadable> {
         while self.rest.is_empty() {
             match self.reader.next_payload(disk) {

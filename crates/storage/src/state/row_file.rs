@@ -15,9 +15,9 @@
 //! bytes. Every byte is covered by a checksum, which is compared before the byte is used. Nothing
 //! may follow the end frame. So a truncated, extended or altered file is always detected.
 //!
-//! The writer uses the file's name with `.tmp` appended, syncs the file, renames it, and syncs the
-//! directory. A crash leaves the complete file or none, and perhaps a `.tmp` file, which the next
-//! start removes.
+//! The writer uses the file's name with `.tmp` appended, fsyncs the file, renames it, and fsyncs
+//! the directory. A crash leaves the complete file or none, and perhaps a `.tmp` file, which the
+//! next start removes.
 
 use std::cell::RefCell;
 use std::io::ErrorKind;
@@ -39,11 +39,11 @@ const START_BYTES: usize = 8 + 2 + 4;
 const FRAME_HEAD_BYTES: usize = 1 + 4 + 4 + 4;
 /// A frame of rows is closed at this size, before compression.
 const FRAME_BYTES: usize = 256 << 10;
-/// The same limit for a base. Its frames are read one by one: small ones are read faster, large
-/// ones compress better.
+/// A frame of a base is closed at this size. These frames are read individually: small frames are
+/// read faster, large frames compress better.
 pub(super) const BASE_FRAME_BYTES: usize = 16 << 10;
-/// No frame is larger than this: its last row has at most half a MiB, and a head less than two. A
-/// backup may come from an attacker, and must not take more memory than that.
+/// Maximum size of a frame. A row has at most half a MiB, and a head less than 2 MiB. The limit
+/// bounds the memory that a malicious backup can take.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 const END_BYTES: usize = FRAME_HEAD_BYTES + 8 + 16;
 
@@ -63,7 +63,7 @@ pub(super) enum Kind {
     Base,
     /// The rows of a complete state that may leave the cluster.
     Backup,
-    /// The frames of a base.
+    /// The index of a base's frames.
     Index,
 }
 
@@ -72,8 +72,8 @@ impl Kind {
         if self == Self::Base { BASE_FRAME_BYTES } else { FRAME_BYTES }
     }
 
-    /// The levels are low, because the rows are mostly digests and ids. A base is written and read
-    /// far more often than a backup.
+    /// Returns the compression level. The levels are low because rows are mostly digests and ids. A
+    /// base is written and read far more often than a backup.
     fn zstd_level(self) -> Option<i32> {
         match self {
             Self::Redo | Self::Index => None,
@@ -92,12 +92,12 @@ impl Kind {
     }
 }
 
-/// Information before the rows.
+/// The file header, which precedes the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     /// The marker of the state that includes these rows.
     pub(super) marker: Marker,
-    /// Index of the state that they continue; `None`: the empty state.
+    /// Log index of the state to which the rows apply. `None` means the empty state.
     pub(super) previous: Option<u64>,
 }
 
@@ -148,7 +148,7 @@ pub(super) struct Writer<'d> {
     file: Arc<dyn DiskFile>,
     kind: Kind,
     at: u64,
-    /// The bytes before `at` that the file doesn't have yet. All earlier ones are synced.
+    /// Buffered bytes that end at `offset`. All earlier bytes are written and fsynced.
     unwritten: Vec<u8>,
     hash: Xxh3,
     squeezer: Option<Compressor<'static>>,
@@ -381,14 +381,14 @@ impl Reader {
         self.len
     }
 
-    /// The bytes at the place of the end frame, unchecked, and the file's length.
+    /// Returns the unverified bytes of the end frame, followed by the file's length.
     pub(super) fn last_frame(&self) -> Result<Bytes, StateError> {
         let place = FramePlace { at: self.len - END_BYTES as u64, stored: END_BYTES, raw: 0 };
         Ok([&read_frame(self.file().as_ref(), place)?[..], &self.len.to_be_bytes()].concat().into())
     }
 
-    /// Returns the next frame of rows, and leaves the file closed: its caller reads more files side
-    /// by side than a process may have open.
+    /// Returns the next frame of rows and closes the file, because the caller may merge more files
+    /// than the file descriptor limit allows.
     pub(super) fn next_payload(&mut self, disk: &dyn Disk) -> Result<Option<Bytes>, StateError> {
         if self.file.is_none() {
             self.file = Some(disk.open(&self.path).map_err(disk_error("open", &self.path))?);
@@ -398,8 +398,8 @@ impl Reader {
         payload
     }
 
-    /// Passes the next rows to `each`, each after the frame that contains it, and returns that
-    /// frame. Returns `None` after the last one, and only if the whole file was intact.
+    /// Calls `visitor` with the payload, key and value of each row in the next frame, and returns
+    /// the payload. Returns `None` after the last frame, and only if the whole file was intact.
     pub(super) fn visit_rows(
         &mut self,
         each: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
@@ -544,7 +544,7 @@ impl FrameHead {
 }
 
 thread_local! {
-    /// Creating a decompressor costs more than a small frame.
+    /// Reused, because creating a decompressor costs more than decompressing a small frame.
     static UNSQUEEZER: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
@@ -558,7 +558,7 @@ pub(super) fn read_frame(file: &dyn DiskFile, place: FramePlace) -> Result<Bytes
     Ok(stored.into())
 }
 
-/// Checks that the bytes of a frame are those that were written.
+/// Verifies the checksum of a frame.
 pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
     let head = FrameHead::decode(frame).map_err(RowsError::Damaged)?;
     if frame_crc(&head.under_crc, &frame[FRAME_HEAD_BYTES..]) == head.crc {
@@ -577,7 +577,7 @@ pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
 /// A key of a base, and its value.
 pub(super) type BaseRow<'r> = (&'r [u8], &'r [u8]);
 
-/// The rows in a frame of a base.
+/// Decodes the rows in a frame of a base.
 pub(super) fn base_rows(mut payload: &[u8]) -> Result<Vec<BaseRow<'_>>, RowsError> {
     let mut rows = Vec::new();
     while !payload.is_empty() {

@@ -1,13 +1,13 @@
-//! All rows of the state: one table in memory, over the base file.
+//! All rows of the state: an in-memory table that caches the base file and holds newer writes.
 //!
 //! Writes go straight into the table, and a read that needs a frame of the base adds that frame's
-//! rows to it. So a row is in memory once, and one search finds it. Two rules keep reads right:
+//! rows to it. So a row is in memory once, and one search finds it. Two rules keep reads valid:
 //!
 //! 1. The table has every row and removal that was written after the base.
 //! 2. It has all rows in the span of a frame that is marked as loaded.
 //!
-//! Anything else may be dropped at any time. The marks change only under the table's lock, which
-//! nobody holds while waiting for the disk.
+//! Anything else may be evicted at any time. Frames are marked only under the table's lock, which
+//! is never held during disk I/O.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -25,14 +25,15 @@ use super::packed::{Row, WriteNumber};
 use super::row_file::{BaseRow, base_rows};
 use super::sorted::{Dropped, Sorted};
 
-/// After this many frames that were used lately, the next one is unloaded even if it was, too.
+/// Eviction skips at most this many recently used frames, and then evicts the next frame anyway.
 const SPARED_FRAMES_MAX: usize = 64;
-/// Loaded frames may always use one part in 16 of the memory; otherwise each read would go to disk.
+/// Loaded frames may always use the memory limit divided by this number. Otherwise every read would
+/// go to disk.
 const FRAMES_LEAST: usize = 16;
-/// Of a base up to this size, even the cold rows stay in memory.
+/// For a base up to this size, even the cold rows stay in memory.
 const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
-/// Beyond this, reading a cold row no longer loads its frame. A sweep reads such rows in no order,
-/// and would otherwise load all of them.
+/// Cache limit for cold frames. Above it, reading a cold row no longer loads its frame. A sweep
+/// reads cold rows in random order, and would otherwise load all of them.
 const COLD_BYTES_MAX: usize = 4 * SMALL_BASE_BYTES;
 
 /// Whether a read may wait for the disk.
@@ -43,27 +44,27 @@ pub(super) enum Reach {
     Memory,
 }
 
-/// The rows. Callers must keep writes away while they read.
+/// The rows of the state. Callers must block writes while they read.
 pub(super) struct Rows(RwLock<Inner>);
 
 #[derive(Default)]
 struct Inner {
     table: Sorted,
     base: Arc<Frames>,
-    /// The base has all writes up to this one.
+    /// The number of the last write that the base contains.
     based: WriteNumber,
-    /// The loaded frames. The first one is the next to be unloaded, unless it was used.
+    /// The loaded frames, in eviction order. A recently used frame gets a second chance.
     loaded: VecDeque<Place>,
     loaded_bytes: usize,
-    /// Those of these bytes that are in frames of cold rows.
+    /// The part of `loaded_bytes` that belongs to frames of cold rows.
     cold_bytes: usize,
     memory_bytes: usize,
-    /// The part of that memory that the table may not take.
+    /// The part of `memory_bytes` that the table may not use.
     reserved_bytes: usize,
 }
 
 impl Inner {
-    /// The frame of a key, unless the table has its rows.
+    /// Returns the frame that covers `key`, if that frame is not loaded.
     fn missing_frame(&self, key: &[u8]) -> Option<Place> {
         self.base.frames().find(key).filter(|at| !self.base.frames()[*at].is_loaded())
     }
@@ -81,7 +82,8 @@ impl Inner {
             || self.loaded_bytes <= self.memory_bytes / FRAMES_LEAST
     }
 
-    /// Unloads a frame, if possible one that was not used lately. Its rows are still in the table.
+    /// Marks a frame as unloaded, preferring frames that were not used recently. The caller must
+    /// still trim its rows from the table.
     fn unload_next(&mut self) -> Option<Place> {
         let is_used = |at: &&Place| self.table.take_use(self.base.span(**at));
         let spared = self.loaded.iter().take(SPARED_FRAMES_MAX).take_while(is_used).count();
@@ -95,7 +97,7 @@ impl Inner {
     }
 }
 
-/// Whether the rows of a frame should be in memory before anybody has read them.
+/// Returns whether a frame should be cached even before its rows are read.
 fn is_worth_memory(base: &Frames, at: Place) -> bool {
     let (from, end) = base.span(at);
     let has_several_kinds = end.is_none_or(|end| end.first() != from.first());
@@ -117,12 +119,12 @@ impl Rows {
         Arc::clone(&self.0.read().base)
     }
 
-    /// The table, for writes.
+    /// Locks the table for writing.
     pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = Sorted> {
         RwLockWriteGuard::map(self.0.write(), |inner| &mut inner.table)
     }
 
-    /// The table, for reads.
+    /// Locks the table for reading.
     pub(super) fn read_table(&self) -> impl std::ops::Deref<Target = Sorted> {
         RwLockReadGuard::map(self.0.read(), |inner| &inner.table)
     }
@@ -132,7 +134,7 @@ impl Rows {
         self.0.write().memory_bytes = bytes;
     }
 
-    /// Takes the lock, unless a newer base has replaced this one.
+    /// Takes the write lock. Returns `None` if `base` is no longer the current base.
     fn lock(&self, base: &Arc<Frames>) -> Option<RwLockWriteGuard<'_, Inner>> {
         Some(self.0.write()).filter(|inner| Arc::ptr_eq(&inner.base, base))
     }
@@ -154,7 +156,7 @@ impl Rows {
         Ok(found.map(|nth| Bytes::copy_from_slice(rows[nth].1)))
     }
 
-    /// Passes the rows with `from <= key < to` to `each`, in order, and some removals among them.
+    /// Passes the rows with `from <= key < to` to `visitor`, in order. Removals may be included.
     pub(super) fn visit(
         &self,
         (from, to): (&[u8], &[u8]),
@@ -186,7 +188,7 @@ impl Rows {
         at: Place,
         rows: &[BaseRow<'_>],
     ) -> Option<RwLockWriteGuard<'_, Inner>> {
-        // Enough to get back below the limit, but so little that a read never takes long.
+        // Evict enough to get back below the limit, but bound the work that one read does.
         self.make_room(2 * base.frames()[at].summary.place.raw);
         let rows: Vec<_> = rows.iter().map(|(key, value)| Row::new(key, Some(value), 0)).collect();
         let mut inner = self.lock(base)?;
@@ -197,24 +199,26 @@ impl Rows {
         Some(inner)
     }
 
-    /// Sets how much of the memory others take, and unloads frames that no longer fit.
+    /// Reserves `bytes` of memory for other uses, and evicts frames that no longer fit.
     pub(super) fn reserve(&self, bytes: usize) {
         self.0.write().reserved_bytes = bytes;
         self.make_room(usize::MAX);
     }
 
-    /// While memory is short, unloads frames of about this many bytes at most.
+    /// Evicts frames until the table fits its memory limit, or about `bytes` have been evicted.
     fn make_room(&self, mut bytes: usize) {
         while bytes > 0 && !self.0.read().has_room() {
             let mut inner = self.0.write();
-            let (Some(at), base) = (inner.unload_next(), Arc::clone(&inner.base)) else { return };
+            let Some(at) = inner.unload_next() else { return };
+            let base = Arc::clone(&inner.base);
             RwLockWriteGuard::unlock_fair(inner);
             self.trim(&base, at);
             bytes = bytes.saturating_sub(base.frames()[at].summary.place.raw);
         }
     }
 
-    /// Drops everything in the span of a frame that the two rules don't need, in short steps.
+    /// Drops the rows in a frame's span that the module's two rules don't require. Releases the
+    /// lock between short steps.
     fn trim(&self, base: &Arc<Frames>, at: Place) {
         let (from, end) = base.span(at);
         let mut next = Some(from.to_vec());
@@ -227,8 +231,9 @@ impl Rows {
         }
     }
 
-    /// Replaces the base by one that has all writes up to `based`. Rows that are worth their memory
-    /// stay where they are, so that readers notice nothing. The others leave while `go_on` agrees.
+    /// Switches to a base that contains all writes up to `last_base_write`. Rows that should be
+    /// cached stay in memory, so reads don't slow down. Other rows are evicted while
+    /// `should_continue` returns true.
     pub(super) fn rebase(
         &self,
         base: Frames,
@@ -238,7 +243,9 @@ impl Rows {
         let base = Arc::new(base);
         let mut inner = self.0.write();
         let older = std::mem::replace(&mut inner.base, Arc::clone(&base));
-        (inner.based, inner.loaded_bytes, inner.cold_bytes) = (based, 0, 0);
+        inner.based = based;
+        inner.loaded_bytes = 0;
+        inner.cold_bytes = 0;
         inner.loaded.clear();
         drop(inner);
         for at in base.frames().from(b"").filter(|at| older.is_loaded(base.span(*at))) {
@@ -261,7 +268,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Loads a frame if there is room, and the table has half of its rows anyway.
+    /// Loads a frame if memory allows and the table already has half of its rows.
     fn complete(&self, at: Place) -> Result<(), RowsError> {
         let inner = self.0.read();
         let half = inner.base.frames()[at].summary.rows as usize / 2;
@@ -273,7 +280,7 @@ impl Rows {
     }
 }
 
-/// Gives up the lock, and reads the rows of a frame from the file.
+/// Releases the lock, and reads the rows of a frame from the file.
 fn fetch(
     inner: RwLockReadGuard<'_, Inner>,
     at: Place,

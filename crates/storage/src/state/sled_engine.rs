@@ -9,7 +9,7 @@
 //! | during the step | a crash leaves | opening then |
 //! |---|---|---|
 //! | fill the database, or write a checkpoint to it | no seal | discards the database unopened |
-//! | close it, sync its files, write the seal | no seal, or a complete one | verifies a sealed one |
+//! | close it, fsync it, write the seal | no seal, or a complete one | verifies a sealed one |
 //! | remove the seal, sync, open the database | the same | verifies a sealed one |
 //! | remove the database | some files, but no seal | removes them |
 //!
@@ -40,8 +40,8 @@ use super::{State, StateEngine};
 use crate::disk::{self, Disk as _, RealDisk};
 use database::Batch;
 
-/// sled's cache gets one part in this many of the state's memory. It counts the serialized size of
-/// its pages, which take several times as much memory.
+/// sled's cache gets the state's memory limit divided by this number. sled counts the serialized
+/// size of its pages, which take several times as much memory.
 const CACHE_PART: usize = 8;
 /// Batches that one step of filling copies. No base can be built during a step.
 const FILL_STEP_BATCHES: usize = 16;
@@ -140,8 +140,9 @@ impl State {
         self.open_database(digest).map(Some)
     }
 
-    /// Discards a database that has failed or crowds the disk, and does one step of filling a new
-    /// one. The caller must keep installs away. Fails only if the base file can't be read.
+    /// Discards the database if it has failed or disk space is low, and runs one step of filling a
+    /// new database. The caller must block snapshot installs. Fails only if the base file can't be
+    /// read.
     pub(super) fn tend_sled(&self) -> Result<(), StateError> {
         if !self.uses_sled() {
             return Ok(());
@@ -211,8 +212,9 @@ impl State {
         tracing::info!("sled serves the rows");
     }
 
-    /// Writes a checkpoint to the database, or else discards the database. Until the overlay is
-    /// thawed, readers find these keys in the table, so they never see a part of the checkpoint.
+    /// Writes a checkpoint to the database, and discards the database on failure. Until the frozen
+    /// overlay is released, readers find its keys in the table, so they never see a partial
+    /// checkpoint.
     pub(super) fn checkpoint_sled(&self, frozen: &Frozen) {
         let mut engine = self.inner.sled.lock();
         let outcome = engine.write_checkpoint(frozen);

@@ -133,7 +133,8 @@ impl From<sled::Error> for RowsError {
     }
 }
 
-/// Whether an error comes from the machine rather than from damage.
+/// Returns whether an error comes from the environment, such as a full disk, rather than from
+/// corruption.
 fn is_machines(error: &std::io::Error) -> bool {
     use std::io::ErrorKind as Kind;
     let kinds = [

@@ -1,4 +1,4 @@
-//! The table in memory: rows and removals in order of key, each with the number of its write.
+//! The in-memory table (memtable): rows and removals in key order, each with its write number.
 //!
 //! It consists of small parts, which are changed in place. So a write costs at most the copy of
 //! a few parts, however large the table is. A full part shares its rows with its neighbours before
@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::directory::{Directory, Place};
 use super::packed::{PIECE_BYTES_MAX, Packed, Replaced, Row, WriteNumber, common_prefix};
 
-/// Memory of a part in addition to its bytes.
+/// Fixed memory overhead of a part.
 const PART_COST: usize = 144;
-/// Parts that share their rows when the first of them is full.
+/// Number of adjacent parts that are rebalanced when the first of them is full.
 const SHARING_PARTS: usize = 3;
-/// Packed parts are no fuller on average, so that each takes a few more writes.
+/// Maximum average size of repacked parts, which leaves space for a few more writes in each.
 const FILLED_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
-/// One step of [`Sorted::trim`] looks at this many parts at most, and packs this many again.
+/// The maximum numbers of parts that one step of [`SortedTable::trim`] scans and repacks.
 const TRIM_PARTS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
 
-/// The first key of a range, and the key behind it, unless it has no end.
+/// A key range: the inclusive start, and the exclusive end if it is bounded.
 pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
 
 /// Rows and removals in order of key.
@@ -31,14 +31,15 @@ pub(super) struct Sorted {
 #[derive(Default)]
 struct Part {
     rows: Packed,
-    /// No row has a lower number.
+    /// A lower bound on the write numbers of the rows.
     oldest: WriteNumber,
     may_have_removals: bool,
-    /// Whether one of its rows was read lately. New parts don't inherit this, or it would spread.
+    /// Whether a row was read recently. Repacked parts don't inherit the flag, or it would spread.
     used: AtomicBool,
 }
 
-/// What [`Sorted::trim`] drops: all removals up to a number, and perhaps those rows, too.
+/// Selects what [`SortedTable::trim`] drops: removals up to write `up_to`, and rows too if `rows`
+/// is set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Dropped {
     pub(super) up_to: WriteNumber,
@@ -60,7 +61,7 @@ impl Part {
     }
 
     fn note_use(&self) {
-        // A store would take the memory away from the caches of other cores.
+        // An unconditional store would invalidate the cache line on other cores.
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
@@ -85,7 +86,7 @@ impl Default for Sorted {
 }
 
 impl Sorted {
-    /// Bytes of memory.
+    /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -94,7 +95,7 @@ impl Sorted {
         self.parts.find(key).expect("the first part is never removed")
     }
 
-    /// The parts that may have keys of a span.
+    /// Returns the parts that may contain keys of the span.
     fn places<'s>(&'s self, (from, end): Span<'s>) -> impl Iterator<Item = Place> {
         self.parts.from(from).take_while(move |at| end.is_none_or(|end| self.parts.edge(*at) < end))
     }
@@ -115,7 +116,7 @@ impl Sorted {
         rows.take_while(move |row| row.is_before(span.1))
     }
 
-    /// Whether rows in or beside a span were read since the last call.
+    /// Returns whether the parts that overlap `span` were read recently, and clears their flags.
     pub(super) fn take_use(&self, span: Span<'_>) -> bool {
         let is_used = |at: &Place| self.parts[*at].used.swap(false, Ordering::Relaxed);
         self.places(span).take(TRIM_PARTS.0).filter(is_used).count() > 0
@@ -142,7 +143,7 @@ impl Sorted {
         replaced
     }
 
-    /// Adds rows, which are in order of key, except those of which it has a later write.
+    /// Adds sorted rows, skipping each row for which the table has a later write.
     pub(super) fn merge(&mut self, mut rows: &[Row<'_>]) {
         while let Some(first) = rows.first() {
             let mut places = self.parts.from(&first.key());
@@ -158,7 +159,7 @@ impl Sorted {
         }
     }
 
-    /// Drops rows at the beginning of a span. Returns the key at which the next step must go on.
+    /// Drops rows at the beginning of a span. Returns the key at which the next step must resume.
     pub(super) fn trim(&mut self, span: Span<'_>, dropped: Dropped) -> Option<Vec<u8>> {
         let mut run = Vec::new();
         let mut next = None;
@@ -191,12 +192,12 @@ impl Sorted {
         rows
     }
 
-    /// Replaces parts that follow each other. The first new part keeps the first edge.
+    /// Replaces a run of adjacent parts. The first new part keeps the run's start key.
     fn replace(&mut self, run: &[Place], mut made: Vec<(Vec<u8>, Part)>) {
         if made.is_empty() && run[0] == Place::default() {
             made.push(Default::default());
         }
-        // From the last one on, so that the other places stay valid.
+        // Remove in reverse order, so that the remaining indexes stay valid.
         for place in run[usize::from(!made.is_empty())..].iter().rev() {
             self.bytes -= self.parts.remove(*place).bytes();
         }
@@ -210,7 +211,7 @@ impl Sorted {
     }
 }
 
-/// Merges rows that are in order. Of two with one key, the later write stays.
+/// Merges two sorted lists of rows. For equal keys, the later write wins.
 fn merged<'r>(mut own: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
     let mut merged = Vec::with_capacity(own.len() + others.len());
     let mut key = Vec::new();
@@ -230,8 +231,8 @@ fn merged<'r>(mut own: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
     merged
 }
 
-/// Packs rows into parts of similar size, each with its edge. A very large row gets a part of its
-/// own.
+/// Packs rows into parts of similar size, each with its start key. A very large row gets a
+/// dedicated part.
 fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
     let prefix = common_prefix(&first.key(), &last.key());
@@ -248,15 +249,17 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
         if bytes >= share || next.is_none_or(|next| bytes + next.cost() > PIECE_BYTES_MAX) {
             parts.push((edge, Part::of(&rows[from..=at])));
             edge = next.map(|next| edge_between(row, next)).unwrap_or_default();
-            (from, left, bytes) = (at + 1, left - bytes, 0);
+            from = at + 1;
+            left -= bytes;
+            bytes = 0;
             share = share_of(left);
         }
     }
     parts
 }
 
-/// A short key that parts two rows. The keys between them don't belong with a very large row, since
-/// each of them would copy it.
+/// Returns a short separator key between two rows. Keys between the rows are kept out of the part
+/// of a very large row, because each insert there would copy that row.
 fn edge_between(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
     let below = before.key();
     let mut edge = after.key();
@@ -304,8 +307,8 @@ mod tests {
             let mut model = BTreeMap::new();
             for ((written, loaded, from, end, up_to, rows), number) in steps.into_iter().zip(1..) {
                 for (key, value) in written.into_iter().rev() {
-                    let replaced = sorted.put(&key, value.as_deref(), number).map(|it| it.number);
-                    prop_assert_eq!(replaced, model.insert(key, (value, number)).map(|it| it.1));
+                    let replaced = sorted.put(&key, value.as_deref(), number).map(|old| old.number);
+                    prop_assert_eq!(replaced, model.insert(key, (value, number)).map(|old| old.1));
                 }
                 let older = loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
                 sorted.merge(&older.collect::<Vec<_>>());
@@ -322,10 +325,12 @@ mod tests {
                 while let Some(from) = next {
                     next = sorted.trim((&from, end), Dropped { up_to, rows });
                 }
-                model.retain(|key, it| !is_inside(key) || it.1 > up_to || it.0.is_some() && !rows);
+                model.retain(|key, (value, number)| {
+                    !is_inside(key) || *number > up_to || value.is_some() && !rows
+                });
                 for key in (0..600).map(|key| key.to_string().into_bytes()) {
                     let found = sorted.get(&key).map(|row| (row.value, row.number));
-                    prop_assert_eq!(found, model.get(&key).map(|it| (it.0.as_deref(), it.1)));
+                    prop_assert_eq!(found, model.get(&key).map(|row| (row.0.as_deref(), row.1)));
                 }
                 let parts = || sorted.parts.parts();
                 prop_assert_eq!(sorted.bytes(), parts().map(Part::bytes).sum::<usize>());

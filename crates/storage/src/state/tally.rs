@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use super::frame::is_cold;
 use super::packed::{Replaced, WriteNumber};
 
-/// Memory of a row beside its key and its value.
+/// Memory overhead of a row, in addition to its key and value.
 const ROW_BYTES: usize = 16;
 
-/// Bytes of some changes.
+/// The size of a set of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Amount {
     pub(super) bytes: usize,
-    /// Of these, cold rows and removals. The next base takes them out of memory.
+    /// The part of `bytes` in cold rows and removals, which the next base evicts from memory.
     pub(super) cold_bytes: usize,
 }
 
@@ -28,17 +28,17 @@ impl Amount {
     }
 }
 
-/// The changes, counted apart for each checkpoint, since a base takes whole checkpoints.
+/// Tracks the size of the changes per checkpoint, because a base absorbs whole checkpoints.
 #[derive(Default)]
 pub(super) struct Tally {
-    /// The base has all writes up to this one.
+    /// The number of the last write that the base contains.
     based: WriteNumber,
     closed: VecDeque<Checkpoint>,
     open: Amount,
 }
 
-/// The rows of one checkpoint that were not replaced: until now, until the overlay was last frozen,
-/// and until the last checkpoint.
+/// The size of a checkpoint's rows that have not been overwritten: as of now, as of the last
+/// freeze, and as of the last written checkpoint.
 struct Checkpoint {
     last: WriteNumber,
     now: Amount,
@@ -56,7 +56,7 @@ impl Tally {
         }
     }
 
-    /// Notes that the next checkpoint ends with this write.
+    /// Records that the next checkpoint ends with write `last`.
     pub(super) fn note_freeze(&mut self, last: WriteNumber) {
         self.closed.iter_mut().for_each(|it| it.frozen = it.now);
         let now = std::mem::take(&mut self.open);
@@ -67,18 +67,19 @@ impl Tally {
         self.closed.iter_mut().for_each(|it| it.written = it.frozen);
     }
 
-    /// Notes that a base has all writes up to this one.
+    /// Records that a base contains all writes up to `last_base_write`.
     pub(super) fn note_base(&mut self, based: WriteNumber) {
         self.based = based;
         self.closed.retain(|it| it.last > based);
     }
 
-    /// The changes from the base to the last checkpoint.
+    /// Returns the size of the changes from the base to the last checkpoint.
     pub(super) fn checkpointed(&self) -> Amount {
         self.closed.iter().fold(Amount::default(), |sum, it| sum.combine(it.written, |a, b| a + b))
     }
 
-    /// Checkpoints since the base. Those before the start count as one.
+    /// Returns the number of checkpoints since the base. All checkpoints from before startup count
+    /// as one.
     pub(super) fn checkpoints(&self) -> usize {
         self.closed.len()
     }

@@ -1,25 +1,26 @@
-//! Keys that were written lately, for a reader that follows the state beside the applying thread.
+//! Collects recently written keys for a reader that follows the state from another thread.
 //!
 //! The applying thread only copies the keys, and never waits for the reader. If the reader falls
 //! too far behind, the keys are dropped, and it must read everything again.
 
-/// Most bytes of keys that wait for the reader.
+/// Maximum size of the keys buffered for the reader.
 const BYTES_MAX: usize = 32 << 20;
 
-/// Selects the writes that the reader follows, by key and value, and makes a note of each for it.
+/// Selects the writes that the reader follows, by key and value. Returns a tag for each selected
+/// write.
 pub type Follows = fn(&[u8], Option<&[u8]>) -> Option<u32>;
 
 /// The keys that were written between two calls of [`super::View::touched`].
 #[derive(Debug, Default)]
 pub struct TouchedKeys {
-    /// Each key after its length and its note.
+    /// The encoded keys, each preceded by its length and its tag.
     bytes: Vec<u8>,
-    /// Whether these are all. If not, the reader must read everything again.
+    /// Whether no keys are missing. If false, the reader must read everything again.
     pub complete: bool,
 }
 
 impl TouchedKeys {
-    /// The keys and their notes, in the order of their entries. A key may occur several times.
+    /// The keys and their tags, in the order of their entries. A key may occur several times.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {

@@ -30,8 +30,8 @@ impl View<'_> {
         self.layers.expiry_growth()
     }
 
-    /// Returns the keys that were written from the last call up to this view. For one reader only,
-    /// which always passes the same function.
+    /// Returns the keys written between the previous call and this view. Supports only one reader,
+    /// which must always pass the same filter.
     #[must_use]
     pub fn touched(&self, follows: Follows) -> TouchedKeys {
         self.layers.touched().lock().take(follows)

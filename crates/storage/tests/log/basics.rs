@@ -1,4 +1,4 @@
-//! What callers see while nothing goes wrong.
+//! The log's behaviour in the absence of faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -91,7 +91,7 @@ fn byte_cap_is_kept_but_one_entry_always_comes() {
     let disk = MemDisk::new();
     drop(append(&open(&disk).0, 0, &entries(0, 60)));
     for options in [small(), LogOptions { cache_bytes: 1 << 20, ..small() }] {
-        // From the files; then all from memory, or half of it.
+        // The first round reads from the files, the second partly or wholly from the cache.
         let (log, _) = open_with(&disk, options).unwrap();
         let next = log.state().last.unwrap() + 1;
         append(&log, next, &entries(next, 30)).unwrap();
@@ -152,7 +152,7 @@ fn purge_beyond_the_end_moves_the_log_there() {
     assert_eq!((log.state().first, log.state().last), (None, None));
     assert!(matches!(append(&log, 100, &entries(100, 1)), Err(LogError::Gap { .. })));
     append(&log, 1001, &entries(1001, 50)).unwrap();
-    // One that comes late changes nothing.
+    // A stale purge has no effect.
     wait(|done| log.purge(500, Bytes::from("old"), done)).unwrap();
     let before = (log.state(), all(&log));
     assert_eq!(before.0.first, Some(1001));
@@ -248,7 +248,7 @@ fn works_on_the_real_disk() {
     let (log, report) = RaftLog::open(Arc::new(RealDisk), &path, options).unwrap();
     assert_eq!((log.state(), all(&log)), before);
     assert!(report.marked && report.segments < 3, "{report:?}");
-    // The old ones are gone, and the next one is ready, or in the making.
+    // The purged segments are gone, and the next segment is or is being preallocated.
     log.shutdown();
     assert!(RealDisk.list(&path).unwrap().len() <= 3);
 }

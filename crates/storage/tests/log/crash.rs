@@ -7,7 +7,8 @@ use proptest::prelude::*;
 use super::model::{History, Step, step};
 use super::{few, open, open_with, small};
 
-/// Runs the steps until the disk stops, and checks what is left. Says whether it stopped.
+/// Runs the steps until the disk stops, then crashes and checks the recovered log. Returns whether
+/// the disk stopped.
 fn run(
     disk: &MemDisk,
     history: &mut History,
@@ -36,7 +37,7 @@ fn run(
     Ok(stopped)
 }
 
-/// Everything that the log can do, over several segments.
+/// Returns steps that cover every log operation and span several segments.
 fn tour() -> Vec<Step> {
     use Step::{Append, Committed, Purge, Truncate, Vote};
     vec![
@@ -69,8 +70,8 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
             let mut history = History::default();
             let stopped = run(&disk, &mut history, &tour(), calls, loss)
                 .unwrap_or_else(|error| panic!("{loss:?} at call {calls}: {error}"));
-            // What was found is as good as any other log: first for a batch that needs one more
-            // segment, then for everything.
+            // The recovered log must be fully usable: first for a batch that needs a new segment,
+            // then for all operations.
             let more = [Step::Append(4, 700)];
             run(&disk, &mut history, &more, 1000, Loss::Unsynced).unwrap();
             run(&disk, &mut history, &tour(), 1000, Loss::Unsynced).unwrap();
@@ -94,7 +95,8 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
         for step in &tour()[..6] {
             history.step(&log, step).unwrap();
         }
-        // Cut a large batch between its write and its sync, then each call of the recovery.
+        // Cut the power between a large batch's write and its fsync, then at each call of the
+        // recovery.
         disk.stop_after(1);
         assert!(history.step(&log, &Step::Append(5, 400)).is_err());
         disk.crash(Loss::Some(seed));

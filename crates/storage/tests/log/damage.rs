@@ -1,4 +1,4 @@
-//! Bytes that change behind the log's back, and writes that a crash cut short.
+//! Corrupted log files, and writes torn by a crash.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ fn used(content: &[u8]) -> usize {
     content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Every bit of what is in use, and some of the zeros behind it.
+/// Returns the offset of every used bit, and a sample of the zero padding.
 fn bits(content: &[u8]) -> impl Iterator<Item = u64> {
     let used = used(content) as u64 * 8;
     (0..used).chain((used..content.len() as u64 * 8).step_by(61))
@@ -48,7 +48,8 @@ fn files(disk: &MemDisk) -> BTreeMap<PathBuf, Vec<u8>> {
     files.map(|path| (path.clone(), disk.content(&path).unwrap())).collect()
 }
 
-/// Opens after a flip. A refusal must name the file and an offset before it, and change nothing.
+/// Opens the log after a bit flip. A refusal must name a location at or before the flip, and must
+/// not modify any file.
 fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bool)> {
     let before = files(disk);
     match open_with(disk, small()) {
@@ -99,7 +100,7 @@ fn without_the_note_of_the_sync_only_the_last_batch_can_be_cut_and_that_is_repor
     let last_batch = 25;
     let mut refused = 0;
     let mut cut = 0;
-    // The segments before have one in use behind them, whatever the note says.
+    // Skip the first segment: a used segment follows it, so the sync mark is irrelevant there.
     for file in segments(&original).split_off(1) {
         for bit in bits(&original.content(&file).unwrap()) {
             let disk = original.fork();
@@ -136,7 +137,7 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
     let end = used(&content);
     let mut torn = 0;
     for len in start..=end {
-        // Cut, and the same with a sector of something else behind the cut.
+        // Truncate, with and without garbage after the cut.
         for garbage in [0, 0xa5] {
             let disk = original.fork();
             disk.damage(&file, |bytes| {

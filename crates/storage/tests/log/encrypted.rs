@@ -1,4 +1,4 @@
-//! What holds for a log in clear holds for an encrypted one.
+//! Runs the crash and corruption tests against an encrypted log.
 
 use super::{crash, damage, encrypted};
 

@@ -8,7 +8,7 @@ use jeton_storage::log::{LogError, LogOptions};
 
 use super::{all, append, entries, entry, open, open_with, segments, small, threaded, wait};
 
-/// Waits until something is so, and fails if it takes minutes.
+/// Polls until `condition` holds. Panics after about two minutes.
 fn until(what: &str, condition: impl Fn() -> bool) {
     let (_sender, never) = mpsc::channel::<()>();
     for _ in 0..60_000 {
@@ -17,7 +17,7 @@ fn until(what: &str, condition: impl Fn() -> bool) {
         }
         let _ = never.recv_timeout(Duration::from_millis(2));
     }
-    panic!("waited in vain: {what}");
+    panic!("timed out waiting until: {what}");
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn failed_sync_is_final_and_never_tried_again() {
     for options in [small(), threaded()] {
         let disk = MemDisk::new();
         let (log, _) = open_with(&disk, options.clone()).unwrap();
-        // So that only the log's own syncs are counted.
+        // Wait for preallocation, so that its fsyncs aren't counted.
         let prepared = if options.inline { 1 } else { 2 };
         until("the next segment is ready", || segments(&disk).len() == prepared);
         append(&log, 0, &entries(0, 5)).unwrap();
@@ -47,7 +47,7 @@ fn failed_sync_is_final_and_never_tried_again() {
     }
 }
 
-/// The process after a failed sync reads from memory what the disk may not have.
+/// After a failed fsync, the next process may read data from the page cache that is not on disk.
 #[test]
 fn what_a_failed_sync_left_behind_is_durable_once_it_was_read() {
     // From a batch that fits to one that needs more segments.
@@ -89,13 +89,13 @@ fn torn_batch_that_could_not_be_cut_off_is_cut_off_at_the_next_start() {
         append(&log, 3, &large(1)).unwrap_err();
         drop(log);
         disk.crash(Loss::Some(seed));
-        // What is whole is synced, the cut is not.
+        // The fsync of the intact records succeeds, but the fsync of the truncation fails.
         disk.fail_syncs_after(1);
         torn += u32::from(open_with(&disk, options.clone()).is_err());
         disk.crash(Loss::Nothing);
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         let next = log.state().last.unwrap() + 1;
-        // Exactly as long as the one that was cut off.
+        // The new entry is exactly as long as the truncated entry.
         append(&log, next, &[entry(next, 2, 600)]).unwrap();
         disk.crash(Loss::Unsynced);
         drop(log);
@@ -108,7 +108,7 @@ fn torn_batch_that_could_not_be_cut_off_is_cut_off_at_the_next_start() {
 #[test]
 fn everything_queued_behind_a_failed_sync_fails_in_order() {
     let disk = MemDisk::new();
-    // One segment: making the next one fails too, with other words.
+    // Stay within one segment: creating the next would fail with a different error.
     let options = LogOptions { segment_bytes: 64 << 10, ..threaded() };
     let (log, _) = open_with(&disk, options).unwrap();
     disk.fail_syncs(true);
@@ -122,7 +122,7 @@ fn everything_queued_behind_a_failed_sync_fails_in_order() {
     let mut outcomes: Vec<_> = receiver.iter().collect();
     assert_eq!(outcomes.len(), 100);
     assert!(outcomes.iter().all(|(_, outcome)| matches!(outcome, Err(LogError::Sync { .. }))));
-    // Calls after the failure are answered at once, the queued ones by the flusher.
+    // Calls after the failure complete at once, while the flusher completes the queued calls.
     outcomes.sort_by_key(|(index, _)| *index);
     assert!(outcomes.iter().map(|(index, _)| *index).eq(0..100));
     assert_eq!(log.stats().entries, 0);
@@ -184,7 +184,7 @@ fn full_disk_makes_writes_wait_and_heals_by_itself() {
     assert_eq!(open(&disk).0.state().last, Some(100));
 }
 
-/// There, a full disk refuses even writes to a segment that exists in full length.
+/// A full copy-on-write file system refuses even writes to a preallocated segment.
 #[test]
 fn full_disk_that_copies_on_write_makes_writes_wait_too() {
     let disk = MemDisk::new();

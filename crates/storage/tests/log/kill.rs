@@ -35,7 +35,7 @@ fn child_process() {
     let round: u64 = std::env::var(ROUND).unwrap().parse().unwrap();
     let (_data, log) = open(&PathBuf::from(dir));
     let say = |line: String| {
-        // One write each: a killed process leaves no half lines but the last.
+        // One write per line, so that a kill can tear only the last line.
         std::io::stdout().write_all(line.as_bytes()).unwrap();
     };
     let waiting = Arc::new(AtomicU64::new(0));
@@ -51,7 +51,7 @@ fn child_process() {
     let state = log.state();
     let mut next = state.last.or(state.purged.map(|(index, _)| index)).map_or(0, |last| last + 1);
     for step in 0u64.. {
-        // What drops entries is announced first, when no promise about them is still to come.
+        // Announce a truncation or purge in advance, once no acknowledgement is pending.
         let drops = matches!(step % 37, 11 | 31);
         while waiting.load(Ordering::SeqCst) > if drops { 0 } else { 20 } {
             std::thread::yield_now();
@@ -82,7 +82,7 @@ fn child_process() {
     }
 }
 
-/// What the log has reported to the child as durable.
+/// The writes that the log has reported to the child as durable.
 #[derive(Default)]
 struct Promised {
     entries: BTreeMap<u64, u64>,

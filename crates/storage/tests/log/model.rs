@@ -1,4 +1,4 @@
-//! A log that is a map in memory, and scripts to run against both.
+//! An in-memory model of the log, and steps to run against both the model and the real log.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use proptest::prelude::*;
 
 use super::{all, append, entry, wait};
 
-/// One call. Numbers are relative, so that each script makes sense at any time.
+/// One log operation. Counts are relative, so that every step is valid in any state.
 #[derive(Debug, Clone)]
 pub enum Step {
-    /// Appends that many entries of that many bytes.
+    /// Appends entries, given their count and their length in bytes.
     Append(u64, usize),
     Vote,
     Committed,
-    /// Drops that many entries, but none that is committed.
+    /// Truncates up to this number of uncommitted entries.
     Truncate(u64),
-    /// Purges that many.
+    /// Purges up to this distance past the first entry.
     Purge(u64),
 }
 
@@ -31,7 +31,7 @@ pub fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a log should hold. The committed index is kept apart: it may lag behind.
+/// The expected contents of a log. The committed index is tracked separately, because it may lag.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
     entries: BTreeMap<u64, Bytes>,
@@ -44,14 +44,14 @@ pub struct Model {
 #[derive(Debug, Default)]
 pub struct History {
     now: Model,
-    /// One state after each record, from the last one that was acknowledged.
+    /// The state after each record since the last acknowledgement.
     possible: Vec<Model>,
     committed: u64,
     time: u64,
 }
 
 impl History {
-    /// Takes the step on both. An error of the log means that its disk has stopped.
+    /// Applies `step` to the model and the log. An error means that the log's disk has stopped.
     pub fn step(&mut self, log: &RaftLog, step: &Step) -> Result<(), LogError> {
         self.time += 1;
         if self.possible.is_empty() {
@@ -100,7 +100,7 @@ impl History {
         outcome.inspect(|()| self.possible.clear())
     }
 
-    /// Checks what is found after a restart, and continues from there.
+    /// Asserts that the recovered log is in one of the possible states, and adopts that state.
     pub fn check_recovered(&mut self, log: &RaftLog) {
         let found = observe(log);
         let now = [self.now.clone()];
@@ -116,7 +116,7 @@ impl History {
         self.possible.clear();
     }
 
-    /// Checks that the running log shows exactly what was asked for.
+    /// Asserts that the running log matches the model.
     pub fn check(&self, log: &RaftLog) {
         assert_eq!(observe(log), self.now);
     }

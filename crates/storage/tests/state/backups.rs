@@ -1,4 +1,4 @@
-//! A backup holds the rows that are left of a base, and no damage of it goes unnoticed.
+//! A backup contains the filtered rows of a base, and any corruption of it is detected.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ fn strip(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     Ok((key != b"\x60secret").then(|| value.slice(..value.len().min(3))))
 }
 
-/// A world with a backup of so many rows at [`FILE`], and those rows.
+/// Writes a backup of `rows` rows to [`BACKUP_PATH`]. Returns the machine and the expected rows.
 fn backed_up(rows: u32, bytes: usize) -> (World, Rows) {
     let mut log = Log::default();
     let row = |nth: u32| {
@@ -83,7 +83,7 @@ fn it_holds_what_is_left_and_becomes_a_base_again() {
     let base = Path::new(DIR).join("incoming-new");
     base_of_backup(&world.disk, reader, &base, &marker).unwrap();
     assert_eq!(BaseReader::verify(&world.disk, &base).unwrap(), 1_000);
-    // The store doesn't accept one as the other.
+    // A base is not accepted as a backup, nor a backup as a base.
     assert!(open(&world, &base).is_err());
     assert!(BaseReader::open(&world.disk, Path::new(FILE)).is_err());
     publish_backup(&world.disk, Path::new(FILE), &Path::new(DIR).join("named")).unwrap();
@@ -112,7 +112,7 @@ fn every_flipped_bit_and_every_truncation_is_reported_with_its_place() {
 
 #[test]
 fn frames_can_not_be_left_out_or_exchanged() {
-    // Values that stay 3 bytes: several frames need many rows.
+    // `strip` truncates values to 3 bytes, so filling several frames takes many rows.
     let (world, _) = backed_up(60_000, 3);
     let whole = content(&world);
     let mut starts = vec![14];
@@ -140,15 +140,15 @@ fn frames_can_not_be_left_out_or_exchanged() {
     assert!(read(&world).is_err(), "two frames are exchanged");
 }
 
-/// Reads a backup whose first frame of rows is this one, and says to have `raw` bytes uncompressed.
-/// Returns what is wrong with it.
+/// Reads a backup whose first row frame is `frame`, with a declared uncompressed size of `raw`.
+/// Returns the error message.
 fn fault_of(frame: &[u8], raw: u32) -> String {
     let (world, _) = backed_up(1, 1);
     let mut head = [&[2][..], &(frame.len() as u32).to_be_bytes(), &raw.to_be_bytes()].concat();
     let crc = crc32fast::hash(&[&head[..], frame].concat());
     head.extend_from_slice(&crc.to_be_bytes());
     let whole = content(&world);
-    // Behind the start and the head's frame.
+    // Keep the file's magic, version and head frame.
     let head_len = 13 + u32::from_be_bytes(whole[15..19].try_into().unwrap()) as usize;
     put(&world, &[&whole[..14 + head_len], &head, frame].concat());
     let Err(StateError::Damaged { why, .. }) = read(&world) else { panic!("it was taken") };

@@ -1,5 +1,4 @@
-//! The power fails after each single call to the disk, also while the state
-//! recovers from the failure before.
+//! Cuts the power after every disk call, including the calls made during recovery.
 
 use jeton_storage::disk::{Disk, Loss};
 use jeton_storage::state::{State, StateError};
@@ -7,16 +6,16 @@ use rand::{RngCore, SeedableRng};
 
 use super::world::{Entry, Log, World, few, synced};
 
-/// How a life of the state ended.
+/// The progress and the result of one run of the workload.
 struct Ended {
-    /// The log is purged up to here.
+    /// The index up to which the log is purged.
     purged: u64,
-    /// A checkpoint up to here was acknowledged.
+    /// The index of the last acknowledged checkpoint.
     durable: u64,
     result: Result<(), StateError>,
 }
 
-/// Two checkpoints, a base, one more checkpoint, the base of another node, and a checkpoint.
+/// Runs two checkpoints, a base build, a checkpoint, a snapshot install and a final checkpoint.
 fn live(world: &World, state: &State, log: &Log, received: &[u8]) -> Ended {
     let mut ended = Ended { purged: 0, durable: 0, result: Ok(()) };
     ended.result = live_on(world, state, log, received, &mut ended);
@@ -46,7 +45,8 @@ fn live_on(
     }
     let installed = state.install(&file)?;
     assert_eq!(installed, log.marker(10));
-    (ended.purged, ended.durable) = (10, 10);
+    ended.purged = 10;
+    ended.durable = 10;
     log.apply(state, 11)?;
     ended.durable = state.checkpoint(&synced)?.unwrap().index;
     Ok(())
@@ -71,7 +71,7 @@ fn history() -> (Log, Vec<u8>) {
     (log, received)
 }
 
-/// What a crash takes is drawn by many seeds at each place.
+/// At each crash point, several seeds choose which unsynced data is lost.
 #[test]
 pub fn a_crash_at_any_call_of_the_disk_loses_nothing() {
     let (log, received) = history();
@@ -151,8 +151,8 @@ fn crash_at_each(seed: u64, log: &Log, received: &[u8]) -> u32 {
     lives
 }
 
-/// A base of any size is installed at once, for consensus stands still meanwhile: what takes time
-/// was done when it was received.
+/// Raft stalls during an install, so all work that depends on the base's size must happen earlier,
+/// when the base is received.
 #[test]
 fn installing_what_was_received_reads_none_of_it() {
     let (log, received) = history();
@@ -225,7 +225,7 @@ fn a_full_disk_is_survived_and_heals() {
     log.compare(&state);
 }
 
-/// Rows that can't be squeezed.
+/// Returns an entry of incompressible rows.
 fn noise(rows: u64, seed: u64) -> Entry {
     let mut random = rand::rngs::StdRng::seed_from_u64(seed);
     let row = |number: u64| {
@@ -254,7 +254,7 @@ fn a_base_without_room_takes_that_of_the_one_before_the_last() {
     log.compare(&state);
     let names = world.files();
     assert!(!names.contains(&"base-00000000000000000001".to_owned()), "{names:?}");
-    // Without it there is room for no other one, and what is there stays.
+    // If removing the older base wouldn't free enough space, all files are retained.
     let index = log.push(noise(600, 4));
     world.disk.limit(None);
     log.apply(&state, index).unwrap();

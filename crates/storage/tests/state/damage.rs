@@ -1,4 +1,4 @@
-//! Damage is never silent: what was altered is found, and made anew or refused.
+//! Corruption is always detected, and the state is either rebuilt or refused.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ fn log() -> Log {
     log
 }
 
-/// Checkpoints at 1 to 4, bases at the given ones.
+/// Builds a state with checkpoints at indexes 1 to 4, and bases at the indexes in `bases`.
 fn world(log: &Log, bases: &[u64]) -> (World, State) {
     let world = World::default();
     let (state, _) = world.open().unwrap();
@@ -59,7 +59,7 @@ fn two_bases_are_kept_and_what_leads_from_one_to_the_other() {
 #[test]
 pub fn every_flipped_bit_of_a_base_is_noticed_and_made_good() {
     let log = log();
-    // Made good from the beginning, and from the base before it.
+    // The state is rebuilt from redo files alone, or from the previous base.
     for bases in [&[3][..], &[1, 3]] {
         let (sound, state) = world(&log, bases);
         drop(state);
@@ -127,7 +127,7 @@ fn a_node_whose_bases_are_all_damaged_says_what_to_do() {
 pub fn damage_that_is_met_by_a_read_is_an_error_and_no_missing_row() {
     let log = log();
     let (world, state) = world(&log, &[4]);
-    // Who wrote a base has its rows in memory; who opens it reads them when they are asked for.
+    // Reopen to empty the cache, so that the rows are read from the base on demand.
     drop(state);
     let (state, _) = world.open().unwrap();
     let path = file(&world, "base-");
@@ -166,7 +166,7 @@ pub fn every_flipped_bit_of_a_redo_is_noticed() {
             };
             assert!(found, "bit {bit}: {report:?}");
             log.compare(&state);
-            // What the log gives again is written anew, and the damaged file is in nobody's way.
+            // The replayed entries are checkpointed again, and the damaged file doesn't interfere.
             log.replay(&state).unwrap();
             state.checkpoint(&synced).unwrap();
             drop(state);
@@ -236,7 +236,7 @@ fn a_base_that_is_all_there_is_is_soon_followed_by_another() {
     assert!(state.wants_base());
     state.checkpoint(&synced).unwrap();
     drop(state);
-    // A restart does not forget it.
+    // The need for a new base survives a restart.
     let (state, _) = world.open().unwrap();
     assert!(state.wants_base());
     state.build_base().unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! What holds for a state in clear holds for an encrypted one.
+//! Runs the crash, corruption and index tests against an encrypted state.
 
 use super::world::encrypted;
 use super::{crash, damage, indexes};

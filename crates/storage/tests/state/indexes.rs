@@ -1,4 +1,4 @@
-//! A start from an index file finds the same rows, and damage stays as loud as without one.
+//! Opening a base through its index file yields the same rows, and still detects corruption.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ fn open(world: &World) -> (State, OpenReport) {
     world.open_with(StateOptions { indexed_bytes_min: Some(0), ..StateOptions::default() }).unwrap()
 }
 
-/// Bases with indexes at 2 and 3, and a checkpoint after them.
+/// Builds indexed bases at entries 2 and 3, followed by a checkpoint.
 fn live(state: &State, log: &Log) -> Result<(), StateError> {
     for index in 1..=4 {
         log.apply(state, index)?;

@@ -18,13 +18,13 @@ use rand::{Rng, SeedableRng};
 
 use super::world::{Entry, synced};
 
-/// Names the directory that a child works in.
+/// Environment variable with the child process's state directory.
 const CHILD_DIR: &str = "JETON_STATE_CHILD";
-/// Names the base that a child installs at once, if it is to.
+/// Optional environment variable with a base file that the child installs at startup.
 const CHILD_INSTALL: &str = "JETON_STATE_INSTALL";
 const KEYS: u64 = 2_000;
 
-/// The same entries in every process.
+/// A deterministic sequence of entries, identical in every process.
 pub struct History {
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub index: u64,
@@ -111,7 +111,7 @@ pub fn open(dir: &Path) -> (State, OpenReport) {
     State::open(Arc::new(RealDisk), dir, options()).unwrap()
 }
 
-/// What a killed child does: not a test of its own.
+/// Applies entries, checkpoints and builds bases until the parent test kills the process.
 #[test]
 #[ignore = "not a test: the process that another test starts and kills"]
 fn child_process() {
@@ -166,7 +166,8 @@ fn start(dir: &Path, install: Option<&Path>) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-/// Lets a child say `lines` lines that begin with `word`, then kills it after `delay`.
+/// Waits until the child has printed `lines` lines that begin with `word`, then kills it after
+/// `delay`.
 fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> Killed {
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut killed = Killed { base: 0, checkpoint: 0 };
@@ -186,11 +187,11 @@ fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> Ki
         let line = output.next().expect("the child lives until it is killed").unwrap();
         seen += u32::from(note(line));
     }
-    // Not to wait for anything: to strike at another moment each time.
+    // The sleep only varies the moment of the kill. It is not for synchronization.
     std::thread::sleep(delay);
     child.kill().unwrap();
     child.wait().unwrap();
-    // What it had said before it was killed.
+    // Drain the output that the child printed before the kill.
     for line in output.map_while(Result::ok) {
         note(line);
     }
@@ -209,8 +210,10 @@ fn a_killed_process_loses_nothing_that_was_durable() {
     let mut longest = 0;
     for round in 0..rounds() {
         if round % 6 == 5 {
-            // A new life now and then: the model is computed from the beginning each time.
-            (dir, last) = (tempfile::tempdir().unwrap(), 0);
+            // Start over periodically, because each round recomputes the model from the first
+            // entry.
+            dir = tempfile::tempdir().unwrap();
+            last = 0;
         }
         let mut random = SmallRng::seed_from_u64(round);
         let word = ["opened", "checkpoint", "building", "base"][random.random_range(0..4_usize)];
@@ -257,7 +260,7 @@ fn a_process_killed_while_it_installs_has_the_old_state_or_the_new_one() {
         copy(&base.path, &incoming);
 
         let mut random = SmallRng::seed_from_u64(round);
-        // It takes some milliseconds.
+        // An install takes a few milliseconds.
         let latest = if round % 2 == 0 { 1_000 } else { 60_000 };
         let delay = Duration::from_micros(random.random_range(0..latest));
         let killed = run_and_kill(start(dir.path(), Some(&incoming)), "opened", 1, delay);

@@ -1,4 +1,4 @@
-//! Reads of own writes, and of rows before, during and after their checkpoint.
+//! Reads of uncommitted writes, and of rows before, during and after their checkpoint.
 
 use std::collections::BTreeMap;
 

@@ -16,12 +16,12 @@ enum Step {
     Install(u64),
     /// The power fails.
     Crash(u64),
-    /// The disk stops after so many calls of the next step, then the power fails.
+    /// The disk stops after the given number of calls in the next step, then the power fails.
     DiskStops(u64, u64),
 }
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    // Few keys, pinned ones among them, some the beginning of others.
+    // A small key space that includes pinned keys, and keys that are prefixes of others.
     (prop_oneof![Just(0x10_u8), Just(0x3f), Just(0x40), Just(0xf0)], 0_u8..6, 0_usize..3)
         .prop_map(|(first, second, length)| [vec![first, second], vec![0; length]].concat())
 }
@@ -50,7 +50,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Node {
     world: World,
     log: Log,
-    /// The log is purged up to here: a state below it is lost.
+    /// The index up to which the log is purged. A state below this index can't be recovered.
     purged: u64,
     state: Option<State>,
 }
@@ -130,7 +130,7 @@ impl Node {
     }
 }
 
-/// Another node's base file after the whole log.
+/// Returns the base file that another node builds after applying the whole log.
 pub fn base_of(log: &Log) -> Vec<u8> {
     let other = World::default();
     let (state, _) = other.open().unwrap();
@@ -161,8 +161,8 @@ fn the_newest_of_very_many_redo_files_counts() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Whatever happens, opening gives the rows of some entry not before the purged ones, and the
-    /// replay gives those of the last.
+    /// After any history, the state opens at or after the purged index, and replaying the log
+    /// brings it to the last entry.
     #[test]
     fn the_state_is_the_models_after_any_history(
         steps in proptest::collection::vec(step(), 1..40)
@@ -187,7 +187,7 @@ fn check_history(world: World, steps: &[Step]) {
     for step in steps {
         let ran = node.run(step);
         if let Some(seed) = ending.take() {
-            // The fault may not have struck: then it strikes between two steps.
+            // If the fault didn't trigger during the step, the crash happens between two steps.
             node.restart(seed);
         } else {
             ran.unwrap();

@@ -1,4 +1,4 @@
-//! Back-pressure: writers wait for the checkpoint, and are not left waiting by its failure.
+//! Backpressure: writers wait for the checkpoint, and are released if it fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -78,7 +78,7 @@ fn writers_wait_until_the_checkpoint_made_room() {
     drop(checkpointer);
 }
 
-/// Few rows never fill the memory that a checkpoint is for, but a start would do each write again.
+/// A few hot rows never reach the size threshold, but a restart would have to replay every write.
 #[test]
 fn rows_that_are_written_again_and_again_are_checkpointed() {
     const ROWS: usize = 1_000;
@@ -93,7 +93,7 @@ fn rows_that_are_written_again_and_again_are_checkpointed() {
         log.push(rows.collect());
     }
     let _checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
-    // One that finds no room is tried again, though next to nothing is written any more.
+    // A checkpoint that hits a full disk is retried, even if almost nothing more is written.
     world.disk.limit(Some(0));
     log.replay(&state).unwrap();
     while !state.disk_full() {
@@ -169,7 +169,7 @@ fn without_threads_the_writer_makes_room_itself() {
     log.compare(&state);
     drop(inline);
 
-    // A full disk is put up with while there is room in memory, and then said.
+    // A full disk is tolerated until the overlay reaches its limit, and then reported.
     let (state, _) = World::default().open_with(options()).unwrap();
     let full = World::default();
     drop(state);

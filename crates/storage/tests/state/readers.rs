@@ -1,4 +1,4 @@
-//! Readers see whole entries, while overlays freeze and thaw under them.
+//! Readers see entries atomically, while checkpoints and base builds run concurrently.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -84,7 +84,7 @@ fn readers_see_whole_entries_only() {
         for index in 1..=ENTRIES {
             log.apply(&state, index).unwrap();
         }
-        // Until every party had its turn.
+        // Wait until the readers, the checkpointer and the base builder have all made progress.
         while seen.load(Ordering::Relaxed) < 2
             || checkpoints.load(Ordering::Relaxed) < 3
             || state.base().is_none()

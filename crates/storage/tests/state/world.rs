@@ -1,4 +1,4 @@
-//! A state over a simulated disk, beside the model it is compared with.
+//! Test fixtures: a state on a simulated disk, and the model to compare it with.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ pub const DIR: &str = "/state";
 /// Writes of one entry.
 pub type Entry = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// The log that the state is replayed from, and what its rows are after each entry.
+/// The log that the state is replayed from, and the expected rows after each entry.
 #[derive(Debug, Default)]
 pub struct Log {
     entries: Vec<Entry>,
@@ -25,7 +25,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Adds an entry; its index is the length before, plus one.
+    /// Appends an entry and returns its index, starting at 1.
     pub fn push(&mut self, entry: Entry) -> u64 {
         let mut rows = self.states.last().cloned().unwrap_or_default();
         for (key, value) in &entry {
@@ -71,7 +71,7 @@ impl Log {
         Ok(())
     }
 
-    /// Applies what is missing, as a node does when it starts.
+    /// Applies the entries that the state lacks, as a node does at startup.
     pub fn replay(&self, state: &State) -> Result<(), StateError> {
         let from = state.marker().map_or(0, |marker| marker.index);
         (from + 1..=self.last()).try_for_each(|index| self.apply(state, index))
@@ -104,24 +104,25 @@ thread_local! {
     static KEYRING: RefCell<Option<Arc<Keyring>>> = const { RefCell::new(None) };
 }
 
-/// Runs a test of a state in clear with an encrypted one.
+/// Runs `test` with state encryption enabled.
 pub fn encrypted(test: fn()) {
     KEYRING.set(Some(Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]))));
     test();
     KEYRING.set(None);
 }
 
-/// That many, or an eighth if the state is encrypted: the first of them have tried the rest.
+/// Returns `count`, or an eighth of it for an encrypted state, since the plaintext run covers the
+/// rest.
 pub fn few(many: u32) -> u32 {
     if KEYRING.with_borrow(Option::is_some) { many.div_ceil(8) } else { many }
 }
 
-/// How many bits to go on by: where files are encrypted, some have to stand for all.
+/// Returns the stride of bit flip tests. For encrypted files, only a sample of the bits is flipped.
 pub fn bit_step() -> usize {
     if KEYRING.with_borrow(Option::is_some) { 53 } else { 1 }
 }
 
-/// A machine: its disk outlives its states.
+/// A simulated machine, whose disk survives restarts of the state.
 #[derive(Clone, Debug, Default)]
 pub struct World {
     pub disk: MemDisk,
@@ -143,7 +144,7 @@ impl World {
         self.sled_dir.as_ref().map_or(Path::new(DIR), |dir| dir.path())
     }
 
-    /// The disk as the state sees it.
+    /// Returns the disk as the state sees it, including the encryption layer if enabled.
     pub fn stored(&self) -> Arc<dyn Disk> {
         let below: Arc<dyn Disk> = Arc::new(self.disk.clone());
         match KEYRING.with_borrow(Clone::clone) {
@@ -152,7 +153,7 @@ impl World {
         }
     }
 
-    /// Cuts the power; of what was not synced some survives, by the seed.
+    /// Cuts the power. `seed` chooses which unsynced data survives.
     pub fn crash(&self, seed: u64) {
         self.disk.crash(Loss::Some(seed));
     }

@@ -11,7 +11,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use crate::material::revoked::RevokedCertificates;
 use crate::material::shown;
 
-/// Accepts what `verifier` accepts, unless it was revoked.
+/// Wraps a client certificate verifier, and also rejects revoked certificates.
 #[derive(Debug)]
 pub(crate) struct Unrevoked {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,

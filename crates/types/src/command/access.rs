@@ -1,4 +1,4 @@
-//! The claims of an access token, and its place in a status list.
+//! The claims of an access token, and its index in a status list.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::ids::{ClientId, DeviceId, FamilyId, Jti, Position, SessionId, Subject
 pub struct TrackAccessToken {
     /// The claims that the token will have.
     pub claims: AccessClaims,
-    /// Its `exp`; if `None`, as late as the tenant allows.
+    /// The token's `exp` claim. Defaults to the latest expiry that the tenant allows.
     pub expires_at: Option<UnixMs>,
 }
 
@@ -24,22 +24,22 @@ pub struct StatusPlace {
     pub index: u32,
 }
 
-/// The claims of an access token, with valid values. See [`Claims`].
+/// The owned and validated form of [`Claims`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct AccessClaims {
     /// `jti` (RFC 7519 §4.1.7). Compared together with the client.
     pub jti: Option<Jti>,
-    /// `sub`.
+    /// The subject (`sub` claim).
     pub subject: Option<SubjectId>,
     /// `client_id` (RFC 9068 §2.2).
     pub client: Option<ClientId>,
-    /// The device that it was issued to.
+    /// The device that the token was issued to.
     pub device: Option<DeviceId>,
-    /// `sid`: the session in which it was issued.
+    /// The session in which the token was issued (`sid` claim).
     pub session: Option<SessionId>,
-    /// The family of refresh tokens that it was issued with.
+    /// The refresh token family that the token was issued with.
     pub family: Option<FamilyId>,
-    /// `jpos`: position of the reply that it was created from.
+    /// The position of the reply from which the token was created (`jpos` claim).
     pub position: Option<Position>,
     /// `iat`, in Unix milliseconds.
     pub issued_at: Option<UnixMs>,
@@ -65,21 +65,21 @@ impl AccessClaims {
 /// The claims of an access token. A claim that is `None` matches nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Claims<'a> {
-    /// `jti`. Compared together with the client.
+    /// The token's id (`jti` claim). It is checked only together with `client`.
     pub jti: Option<&'a str>,
-    /// `sub`.
+    /// The subject (`sub` claim).
     pub subject: Option<&'a str>,
-    /// `client_id`.
+    /// The OAuth client (`client_id` claim).
     pub client: Option<&'a str>,
-    /// The device that it was issued to.
+    /// The device that the token was issued to.
     pub device: Option<&'a str>,
-    /// `sid`: the session in which it was issued.
+    /// The session in which the token was issued (`sid` claim).
     pub session: Option<&'a str>,
-    /// The family of refresh tokens that it was issued with.
+    /// The refresh token family that the token was issued with.
     pub family: Option<FamilyId>,
-    /// `jpos`: position of the reply that it was created from.
+    /// The position of the response from which the token was created (`jpos` claim).
     pub position: Option<Position>,
-    /// `iat`, in Unix milliseconds.
+    /// The time of issue (`iat` claim), in Unix milliseconds.
     pub issued_at: Option<UnixMs>,
 }
 

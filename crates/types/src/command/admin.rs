@@ -1,4 +1,4 @@
-//! Commands about who may call the cluster, and about its audit logs.
+//! Commands for access control and audit logs.
 
 pub mod audit;
 pub mod identity;

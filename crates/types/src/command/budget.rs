@@ -1,4 +1,4 @@
-//! What bounds the work of each operation.
+//! The work budget of each operation, and the limits that bound its work.
 //!
 //! *One login* is the work of loading a family, session or record with all its roots. That is a
 //! handful of rows, and at worst a chain of [`PARENTS_MAX`] families with their sessions and
@@ -11,7 +11,8 @@ use crate::budget::Work;
 use super::Operation;
 
 impl Operation {
-    /// The budget of a command. A new operation must find its place here, with what bounds it.
+    /// Returns the operation's budget. List each new operation here, and explain what bounds its
+    /// work.
     #[must_use]
     pub fn budget(&self) -> Work {
         match self {
@@ -24,9 +25,10 @@ impl Operation {
             | Self::DeleteTenant(_)
             | Self::EraseSubject(_) => Work::STEP,
 
-            // These are refused when the budget is spent, before anything has changed. Commands on
-            // keys pay for elements and patterns, too. A transaction asks after each comparison and
-            // operation, a cap after each family of its roster, a look-up after each record.
+            // These operations are refused when the budget is spent, before anything has changed.
+            // Redis commands also pay for elements and patterns. A transaction checks the budget
+            // after each comparison and operation, a cap after each counted family, a lookup after
+            // each record.
             Self::RunKeys(_)
             | Self::Transact(_)
             | Self::CreateFamily(_)

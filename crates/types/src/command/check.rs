@@ -17,24 +17,25 @@ use super::{
 use crate::ids::{DurationMs, KeyDigest, UnixMs};
 use crate::limits;
 
-/// An invalid field.
+/// An invalid field of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {description}")]
 pub struct Violation {
-    /// Its path, as in the request message: `token.family_id`.
+    /// The field's path in the request message, such as `token.family_id`.
     pub field: String,
-    /// What is wrong and what to do. It never contains the value.
+    /// Describes the problem and how to fix it. It never contains the field's content.
     pub description: String,
 }
 
 impl Violation {
-    /// A violation in the field with the path `field`.
+    /// Creates a violation for the field with the path `field`.
     #[must_use]
     pub fn new(field: &str, description: impl Into<String>) -> Self {
         Self { field: field.to_owned(), description: description.into() }
     }
 
-    /// Whether the field has more bytes or entries than its limit. All checks word that alike.
+    /// Returns whether the field has more bytes or entries than its limit allows. This is derived
+    /// from the description, which all size checks phrase the same way.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
         let units = ["bytes", "entries", "keys"];
@@ -83,7 +84,7 @@ impl Operation {
             Self::SetIssuer(it) => it.check(),
             Self::SetStream(it) => it.check(),
             Self::SendSignal(it) => it.check(),
-            // Only the rows show whether these are valid.
+            // These operations can only be validated against the state.
             Self::RotateTenantKey(_)
             | Self::MarkKeyCompromised(_)
             | Self::Touch(_)
@@ -235,7 +236,7 @@ impl RevokeWhere {
         if self.all_users && self.matching.names_any() {
             return Err(Violation::new("all_users", "can't be combined with criteria"));
         }
-        reason(self.reason.as_ref())?;
+        check_reason(self.reason.as_ref())?;
         self.matching.check()?;
         self.except.check()
     }
@@ -425,7 +426,7 @@ impl UpdateRecord {
 }
 
 impl Consume {
-    /// `field` is the path of the preconditions in the request.
+    /// Validates the preconditions. `field` is their path in the request.
     pub fn check(&self, field: &str) -> Checked {
         preconditions(field, &self.preconditions)
     }
@@ -497,8 +498,8 @@ macro_rules! with_a_reason {
             ///
             /// # Errors
             /// The [`Violation`] of the first invalid field.
-            pub fn check(&self) -> Checked {
-                reason(self.reason.as_ref())
+            pub fn check(&self) -> Result<(), Violation> {
+                check_reason(self.reason.as_ref())
             }
         }
     )*};
@@ -506,16 +507,16 @@ macro_rules! with_a_reason {
 
 with_a_reason!(EndSession, RequireReauthentication, RevokeFamily, RevokeGrant, Suspend);
 
-fn reason(reason: Option<&Arc<str>>) -> Checked {
+fn check_reason(reason: Option<&Arc<str>>) -> Checked {
     text("reason", reason, limits::REASON_BYTES_MAX)
 }
 
-fn text(field: &str, text: Option<&Arc<str>>, max: usize) -> Checked {
-    bytes(field, text.map_or("", |text| text).as_bytes(), max)
+fn text(field: &str, value: Option<&Arc<str>>, max: usize) -> Checked {
+    bytes(field, value.map_or("", |value| value).as_bytes(), max)
 }
 
-pub(super) fn bytes(field: &str, bytes: &[u8], max: usize) -> Checked {
-    let len = bytes.len();
+pub(super) fn bytes(field: &str, value: &[u8], max: usize) -> Checked {
+    let len = value.len();
     if len > max {
         return Err(Violation::new(field, format!("has {len} bytes: the limit is {max}")));
     }

@@ -1,5 +1,5 @@
-//! What each operation can end. The list names every operation, so a new one doesn't compile until
-//! it has its place here. Code that treats ends specially asks this module, and keeps no list:
+//! Classifies operations by what they can end. The match is exhaustive, so a new operation doesn't
+//! compile until it is classified. Other code uses these classes instead of its own lists:
 //!
 //! | from this class on | what follows |
 //! |---|---|
@@ -7,41 +7,42 @@
 //! | [`Ending::Removal`] | a cluster beside an older one doesn't confirm the command |
 //! | [`Ending::Revocation`] | the command comes first in every queue, also on a full disk |
 //!
-//! The reply waits for local checks if their answers depend on what the command has ended.
+//! If local checks depend on something that a command has ended, the reply waits for them.
 
 use super::{Operation, Part};
 use crate::ids::RecordKind;
 
-/// How an operation can end a login, a credential or a right, from the weakest way up.
+/// How an operation can end a login, a credential or a permission, from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ending {
-    /// It only adds or gives back, or the nodes propose it again by themselves.
+    /// The operation only adds or restores, or the nodes propose it again automatically.
     Nothing,
-    /// It uses something up, or ends something as a side effect.
+    /// The operation consumes something, or ends something as a side effect.
     Use,
-    /// It replaces data or rules. An app may log a user out that way, but usually doesn't.
+    /// The operation replaces data or rules. An app may log a user out that way, but usually
+    /// doesn't.
     Overwrite,
-    /// Its caller relies on something being gone afterwards.
+    /// The operation removes something, and its caller relies on the removal.
     Removal,
-    /// It only revokes, with little work.
+    /// The operation only revokes, and is cheap.
     Revocation,
 }
 
 /// Whether local checks depend on what an operation ends.
 #[derive(Clone, Copy)]
 pub enum LocalImpact<'a> {
-    /// Local checks never depend on it.
+    /// The operation never affects local checks.
     Never,
-    /// Local checks always depend on it.
+    /// The operation always affects local checks.
     Always,
-    /// Only if they cover this kind of records.
+    /// The operation affects local checks only if they cover this record kind.
     Records(&'a RecordKind),
-    /// The reply shows whether it has ended something that they cover.
+    /// The reply shows whether the operation has ended something that local checks cover.
     ByReply,
 }
 
 impl Operation {
-    /// How the operation can end a login, a credential or a right.
+    /// Returns how the operation can end a login, a credential or a permission.
     #[must_use]
     pub fn ending(&self) -> Ending {
         self.classify().0
@@ -103,7 +104,7 @@ impl Operation {
             Self::Transact(transact) => {
                 let strongest = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
                 let refreshes = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
-                // What a refresh deletes is the access token that it replaces.
+                // A refresh deletes only the access token that it replaces.
                 let most = if refreshes && strongest < Revocation { Overwrite } else { Removal };
                 (strongest.min(most), ByReply)
             }

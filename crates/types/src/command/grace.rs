@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 use super::TenantSettings;
 use crate::ids::DurationMs;
 
-/// The time if a caller only asks to wait for the successor's use: siblings need some time, too.
+/// The grace time if a caller sets only `until_used`. Concurrent refreshes still need some time.
 const TIME_BESIDE: DurationMs = DurationMs::from_secs(30);
 
-/// Longer times are reduced to this. No family may have such a time anyway.
+/// Grace times are clamped to this value, which is far above any valid time.
 const TIME_MAX: u64 = u64::MAX >> 1;
 
-/// A time since the rotation. If the family wants that, grace also lasts until the successor is
-/// first used.
+/// A grace window: a duration from the rotation, optionally extended until the successor is first
+/// used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(from = "u64", into = "u64")]
 pub struct Grace {
@@ -21,8 +21,7 @@ pub struct Grace {
 }
 
 impl Grace {
-    /// Creates a grace window from the caller's fields: a time, the wait for the successor's use,
-    /// both or neither.
+    /// Creates a grace window from a request's fields. Returns `None` if neither field is set.
     #[must_use]
     pub fn of(time: Option<DurationMs>, until_used: bool) -> Option<Self> {
         if until_used {
@@ -32,27 +31,27 @@ impl Grace {
         }
     }
 
-    /// The grace of a tenant's families that set none.
+    /// Returns the tenant's default grace window.
     #[inline]
     pub fn default_of(settings: &TenantSettings) -> Self {
         Self { until_used: settings.grace_until_used, ..settings.grace_default.into() }
     }
 
-    /// Lasts for this time, and beyond it until the successor is first used.
+    /// Creates a window that lasts for `time`, and then until the successor is first used.
     #[inline]
     #[must_use]
     pub fn until_used(time: DurationMs) -> Self {
         Self { until_used: true, ..time.into() }
     }
 
-    /// The time since the rotation.
+    /// Returns the window's duration, counted from the rotation.
     #[inline]
     #[must_use]
     pub fn time(self) -> DurationMs {
         self.time
     }
 
-    /// Whether it lasts until the successor is first used.
+    /// Returns whether the window lasts until the successor is first used.
     #[inline]
     #[must_use]
     pub fn is_until_used(self) -> bool {

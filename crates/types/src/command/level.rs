@@ -44,8 +44,8 @@ impl Level {
     pub const OF_KEYS: Self = Self(10);
     /// Status lists show their tokens in a secret order. Streams may name subjects as `opaque`.
     pub const OF_SHUFFLED_LISTS: Self = Self(11);
-    /// Nothing that was revoked becomes active again by a later revocation, by an interrupted
-    /// erasure, or since its session had expired before.
+    /// Revoked logins stay revoked despite a later revocation, an interrupted erasure, or a session
+    /// that had already expired.
     pub const OF_LASTING_REVOCATIONS: Self = Self(12);
 
     /// The level of release 0.3.0. Its rules follow; code names the rule, not the release.
@@ -59,10 +59,10 @@ impl Level {
     pub const OF_TENANT_DELETION: Self = Self::RELEASE_0_3;
     /// Nodes may check tokens and sessions locally.
     pub const OF_LOCAL_CHECKS: Self = Self::RELEASE_0_3;
-    /// A doubted jump of the clock ends no revocation, and forgets no reply or record.
+    /// An unconfirmed clock jump expires no revocation, and discards no cached reply or record.
     pub const OF_DOUBTED_JUMPS: Self = Self::RELEASE_0_3;
-    /// Rows record how their ends were set, so that setting the clock back corrects exactly those
-    /// that the jump has moved.
+    /// Rows record how their expiry was set, so that setting the clock back corrects exactly the
+    /// expiry times that the jump has moved.
     pub const OF_EXACT_CLOCK_CORRECTION: Self = Self::RELEASE_0_3;
     /// Rows are indexed by their subject, and an erasure finds all of them through that index.
     pub const OF_SUBJECT_INDEX: Self = Self::RELEASE_0_3;
@@ -77,7 +77,7 @@ impl Level {
     pub const OF_BRIEF_FAMILIES: Self = Self::RELEASE_0_3;
     /// A family remembers the request ids of all its recent rotations.
     pub const OF_ROTATION_TRAILS: Self = Self::RELEASE_0_3;
-    /// A cutoff is in force as long as its row exists, and that of a whole tenant stays for ever.
+    /// A cutoff is in force as long as its row exists, and a tenant-wide cutoff is permanent.
     pub const OF_LASTING_CUTOFFS: Self = Self::RELEASE_0_3;
     /// A cutoff is saved when a later one replaces it.
     pub const OF_REPLACED_CUTOFFS: Self = Self::RELEASE_0_3;
@@ -105,7 +105,7 @@ impl Level {
     pub const OF_OWNER_RULES: Self = Self::RELEASE_0_3;
     /// A stream records that its receiver has changed the address of delivery.
     pub const OF_REDIRECTED_STREAMS: Self = Self::RELEASE_0_3;
-    /// Members answer the requests for their reports, which the console shows.
+    /// Members serve the reports that the console displays.
     pub const OF_MEMBER_REPORTS: Self = Self::RELEASE_0_3;
 
     /// The level of release 0.4.0. All rules and rows that are new in that release share it, and
@@ -113,8 +113,8 @@ impl Level {
     pub const RELEASE_0_4: Self = Self(14);
     /// The name of a deleted tenant can be used again, behind a cutoff.
     pub const OF_REUSED_TENANT_NAMES: Self = Self::RELEASE_0_4;
-    /// The feed reports the logins that end with a device, an ancestor or the tenant, and is kept
-    /// for receivers that are away.
+    /// The feed reports the logins that end with a device, an ancestor or the tenant, and is
+    /// retained for offline receivers.
     pub const OF_COMPLETE_FEED: Self = Self::RELEASE_0_4;
     /// A predicate also refuses a matching family that is created from an older code.
     pub const OF_PREDICATES_ON_CODES: Self = Self::RELEASE_0_4;
@@ -122,7 +122,7 @@ impl Level {
     pub const OF_LOGIN_KINDS: Self = Self::RELEASE_0_4;
     /// A transaction can store a tombstone during a suspension.
     pub const OF_SUSPENDED_TOMBSTONES: Self = Self::RELEASE_0_4;
-    /// An app's own logout and an expiry can close the name of a Redis session.
+    /// An app's own logout or an expiry can block further writes to a Redis session's key.
     pub const OF_CLOSED_NAMES: Self = Self::RELEASE_0_4;
     /// Redis sessions that began elsewhere or earlier can be adopted.
     pub const OF_ADOPTED_KEYS: Self = Self::RELEASE_0_4;
@@ -130,7 +130,7 @@ impl Level {
     pub const OF_HIDDEN_KEY_DELETION: Self = Self::RELEASE_0_4;
     /// A proof has a time of issue, by which a restored cluster knows that it is new.
     pub const OF_PROOF_TIMES: Self = Self::RELEASE_0_4;
-    /// Access tokens from before the cluster's forming are denied.
+    /// Access tokens that were issued before the cluster was formed are denied.
     pub const OF_FORMING_TIME: Self = Self::RELEASE_0_4;
     /// Denials, proofs and the feed outlast a jump of the clock that is undone within a day.
     pub const OF_LATE_CLOCK_CORRECTION: Self = Self::RELEASE_0_4;
@@ -148,7 +148,7 @@ impl Level {
     /// level.
     ///
     /// # Errors
-    /// [`BeyondLevel`] if it can't.
+    /// [`UnsupportedLevel`] if it can't.
     #[inline]
     pub fn admit(self, known: Self) -> Result<(), BeyondLevel> {
         if self > known { Err(BeyondLevel { in_force: self, known }) } else { Ok(()) }
@@ -156,8 +156,8 @@ impl Level {
 }
 
 impl Operation {
-    /// The first level with this operation. Newer fields may need a higher one: see
-    /// `jeton_core::codec::Needs`.
+    /// Returns the lowest level that supports this operation. Newer fields may need a higher level:
+    /// see `jeton_core::codec::Needs`.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
@@ -219,7 +219,7 @@ impl Operation {
 }
 
 impl Part {
-    /// The first level with this operation of a transaction.
+    /// Returns the lowest level that supports this part of a transaction.
     fn level(&self) -> Level {
         match self {
             Self::UpdateRecord(_) => Level::OF_GRANTS,
@@ -244,7 +244,7 @@ fn of_grace(grace: Option<Grace>) -> Level {
     if grace.is_some_and(Grace::is_until_used) { Level::OF_AWAITED_USE } else { Level::FIRST }
 }
 
-/// Earlier releases refuse larger values.
+/// Returns the level that a record value needs. Earlier releases refuse values above 64 KiB.
 fn of_value(value: &[u8]) -> Level {
     if value.len() > 64 * 1024 { Level::OF_GRANTS } else { Level::FIRST }
 }

@@ -20,14 +20,14 @@ pub struct Acquire {
     pub wait: DurationMs,
 }
 
-/// A lease, as its holder identifies it.
+/// Identifies a lease by its lock, holder and fence.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseName {
-    /// Which lock.
+    /// The name of the lock.
     pub lock: LockName,
     /// The holder that got the lease.
     pub holder: HolderId,
-    /// The fence of the lease.
+    /// The lease's fencing token, which increases with each new holder.
     pub fence: Fence,
 }
 
@@ -61,7 +61,7 @@ pub struct Publish {
 /// See [`Operation::Withdraw`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Withdraw {
-    /// The lock concerned.
+    /// The lock that was requested.
     pub lock: LockName,
     /// Request id of the [`Operation::Acquire`].
     pub acquire: RequestId,

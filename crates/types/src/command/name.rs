@@ -3,7 +3,8 @@
 use super::Operation;
 
 impl Operation {
-    /// The operation's name: the one in the API, or a similar one for maintenance.
+    /// Returns the operation's name in the API. Maintenance operations have names in the same
+    /// style.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{SubjectId, TenantId};
 
-/// The progress of a pass over all data of a subject.
+/// A cursor in a scan over all data of a subject.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Place")]
 pub struct SubjectCursor {
-    /// The number of the source of rows that is being searched.
+    /// Index of the row source that is being scanned.
     pub source: u8,
     /// The last key that was visited in that source.
     pub after: Option<Vec<u8>>,
@@ -23,14 +23,15 @@ pub struct EraseSubject {
     pub tenant: TenantId,
     /// The subject to erase.
     pub subject: SubjectId,
-    /// Where to continue. `None` starts the erasure and revokes everything of the subject.
+    /// The cursor to resume from. `None` starts the erasure and revokes all of the subject's
+    /// logins.
     pub place: Option<SubjectCursor>,
-    /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
+    /// Maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,
 }
 
 impl SubjectCursor {
-    /// The beginning of a source.
+    /// Returns a cursor at the beginning of `source`.
     pub fn at(source: u8) -> Self {
         Self { source, ..Self::default() }
     }
@@ -41,6 +42,6 @@ impl SubjectCursor {
 pub struct DeleteTenant {
     /// The tenant.
     pub tenant: TenantId,
-    /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
+    /// Maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,
 }

@@ -18,10 +18,10 @@ use crate::ids::{
 pub struct SetRecordKind {
     /// The kind to change.
     pub kind: RecordKind,
-    /// All of its settings.
+    /// The new settings, which replace all old settings.
     pub settings: RecordKindSettings,
-    /// Whether its records are logins, for later logouts of all users and later restores. `None`:
-    /// an earlier declaration stays.
+    /// Whether records of this kind are logins, which affects later logouts of all users and later
+    /// restores. `None` leaves the current declaration unchanged.
     pub logins: Option<bool>,
 }
 
@@ -37,27 +37,28 @@ pub struct RecordKindSettings {
 /// How reads treat expired records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum OnExpiry {
-    /// Reads don't return them.
+    /// Reads don't return expired records.
     #[default]
     Hide,
-    /// Reads return them, marked as expired, until they are collected.
+    /// Reads return expired records, marked as expired, until they are collected.
     Keep,
 }
 
-/// How many look-ups may find nothing within a window. The window begins with the first miss.
+/// A rate limit on lookups that find no record, against guessing. The window begins with the first
+/// miss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptLimits {
-    /// Misses of one guesser: at least 1.
+    /// Maximum misses per window for one guesser. Must be at least 1.
     pub misses_per_guesser: u32,
-    /// Misses of all guessers of the tenant together: at least as many. This also limits the number
-    /// of rows.
+    /// Maximum misses per window for the whole tenant. Must be at least `misses_per_guesser`. This
+    /// also limits the number of counter rows.
     pub misses_per_tenant: u32,
-    /// 1 s to [`crate::limits::ATTEMPTS_WINDOW_MAX`].
+    /// Length of the window: 1 s to [`crate::limits::ATTEMPTS_WINDOW_MAX`].
     pub window: DurationMs,
 }
 
-/// See [`Operation::PutRecord`]. A replacement keeps nothing of the old record except for its
-/// creation, its origin, and the positions since which it has its remaining index keys.
+/// See [`Operation::PutRecord`]. Replacing a record preserves only its creation, its origin, and
+/// the positions at which its remaining index keys were added.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "PutRecord")]
 pub struct PutRecord {
@@ -65,7 +66,7 @@ pub struct PutRecord {
     pub kind: RecordKind,
     /// The record's key.
     pub key: KeyDigest,
-    /// What must be stored under the key before.
+    /// The condition that the key's current record must meet.
     pub when: PutWhen,
     /// At most [`crate::limits::RECORD_VALUE_BYTES_MAX`]. The store does not interpret it; the
     /// caller should seal it.
@@ -76,7 +77,7 @@ pub struct PutRecord {
     /// Additional keys for finding the record, at most [`crate::limits::INDEX_KEYS_MAX`].
     /// Ascending, without duplicates.
     pub index: Vec<KeyDigest>,
-    /// The roots that it depends on.
+    /// The roots whose revocation ends the record.
     pub roots: RecordRoots,
     /// The family that the record belongs to.
     pub family: Option<FamilyId>,
@@ -85,7 +86,7 @@ pub struct PutRecord {
     pub preconditions: Vec<Precondition>,
     /// Position that the caller read when the user's credentials were checked.
     pub authenticated_at: Option<Position>,
-    /// When it expires, instead of `lifetime`.
+    /// The absolute expiry time, as an alternative to `lifetime`.
     pub ends_at: Option<UnixMs>,
     /// Idle lifetime: the record expires earlier if it is neither read nor updated for this long.
     /// At least 1 s.
@@ -98,7 +99,7 @@ pub struct PutRecord {
     pub created: Option<Position>,
 }
 
-/// A record by its key.
+/// Identifies a record by its kind and key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordKey {
     /// The record's kind.
@@ -107,7 +108,7 @@ pub struct RecordKey {
     pub key: KeyDigest,
 }
 
-/// See [`Operation::UpdateRecord`]. What is `None` stays as it is.
+/// See [`Operation::UpdateRecord`]. A field that is `None` stays unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "UpdateRecord")]
 pub struct UpdateRecord {
@@ -121,7 +122,7 @@ pub struct UpdateRecord {
     pub value: Option<Bytes>,
     /// New lifetime, counted from now.
     pub lifetime: Option<DurationMs>,
-    /// When it expires, instead of `lifetime`.
+    /// New absolute expiry time, as an alternative to `lifetime`.
     pub ends_at: Option<UnixMs>,
     /// New index keys, which replace all old ones. Ascending, without duplicates.
     pub index: Option<Vec<KeyDigest>>,
@@ -141,7 +142,7 @@ impl UpdateRecord {
         Self { kind, key, version, value, lifetime, ends_at: None, index: None, created: None }
     }
 
-    /// Whether it changes anything apart from the idle lifetime.
+    /// Returns whether the update does more than restart the idle lifetime.
     #[inline]
     #[must_use]
     pub fn changes(&self) -> bool {
@@ -150,14 +151,14 @@ impl UpdateRecord {
     }
 }
 
-/// What must be stored under a key before a record is put.
+/// The condition under which a record is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PutWhen {
-    /// No record.
+    /// The key must have no record.
     Absent,
-    /// A record at this version.
+    /// The key's record must have this version.
     Version(u64),
-    /// Anything, or nothing.
+    /// The write is unconditional.
     Always,
 }
 
@@ -165,22 +166,22 @@ pub enum PutWhen {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename = "RecordRoots")]
 pub struct RecordRoots {
-    /// A user.
+    /// The user that the record belongs to.
     pub subject: Option<SubjectId>,
-    /// An OAuth client.
+    /// The OAuth client that the record belongs to.
     pub client: Option<ClientId>,
-    /// A session.
+    /// The session that the record belongs to.
     pub session: Option<SessionId>,
-    /// A device.
+    /// The device that the record belongs to.
     pub device: Option<DeviceId>,
-    /// A family.
+    /// The refresh token family that the record belongs to.
     pub family: Option<FamilyId>,
-    /// A grant.
+    /// The grant that the record belongs to.
     pub grant: Option<GrantId>,
 }
 
 impl RecordRoots {
-    /// Whether the record depends only on its tenant.
+    /// Returns whether no root is set, so that the record depends only on its tenant.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -229,7 +230,7 @@ pub struct CollectExpired {
     pub kind: RecordKind,
     /// Deletes records that expired before this instant, but none that are still valid.
     pub before: UnixMs,
-    /// The most records to delete, up to [`crate::limits::COLLECT_ROWS_MAX`].
+    /// Maximum number of records to delete, up to [`crate::limits::COLLECT_ROWS_MAX`].
     pub rows_max: u32,
 }
 
@@ -245,7 +246,7 @@ pub struct Consume {
     pub preconditions: Vec<Precondition>,
     /// The caller, in kinds that count misses: digest of a session or an address.
     pub guesser: Option<KeyDigest>,
-    /// The family that will be created from it. The store saves it with the consumed record.
+    /// The family that will be created from the record. It is saved with the consumed record.
     pub family: Option<FamilyId>,
     /// If the record was consumed before, this command revokes what was created from it: its
     /// family, the family's access tokens, and everything that belongs to the record's grant.
@@ -284,8 +285,8 @@ pub struct LookUpRecord {
 /// The key for looking up a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordName {
-    /// Its own key.
+    /// Looks up the record by its primary key.
     Key(KeyDigest),
-    /// One of its index keys. Finds the first record that has it, in the order of keys.
+    /// Looks up by an index key. If several records have it, the first in key order is returned.
     Index(KeyDigest),
 }

@@ -46,21 +46,22 @@ pub use string::{EndChange, SetAnswer, SetText, SetWhen, TextCommand};
 pub struct RunKeys {
     /// The database: below [`crate::limits::KEY_DATABASES`], or [`Self::SCRIPTS_DB`].
     pub db: u8,
-    /// What must still be true. If one guard fails, nothing is done.
+    /// Preconditions on keys. If any guard fails, no command runs.
     pub guards: Vec<RedisKeyGuard>,
     /// The commands, in order.
     pub steps: Vec<RedisCommand>,
-    /// If there is no room for all answers: do nothing, instead of only the first steps.
+    /// Whether to run nothing, instead of only the first steps, if the replies exceed their size
+    /// limit.
     pub whole: bool,
-    /// The subjects to which keys belong after the steps. Nodes only name them while the level
-    /// doesn't allow rules.
+    /// The subject that owns each key after the steps. Nodes set this only while the cluster's
+    /// level doesn't support owner rules.
     pub owners: Vec<(Bytes, SubjectId)>,
-    /// Where the values of the changed keys name their subjects.
+    /// Rules that extract the owning subject from the value of a changed key.
     pub owner_rules: Vec<OwnerRule>,
 }
 
 impl fmt::Debug for RunKeys {
-    /// Names of sessions are secrets.
+    /// Omits key names, because session ids are secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "RunKeys({} steps, {} guards)", self.steps.len(), self.guards.len())
     }
@@ -70,14 +71,14 @@ impl RunKeys {
     /// The database in which nodes keep a tenant's scripts. No client can select or flush it.
     pub const SCRIPTS_DB: u8 = u8::MAX;
 
-    /// The first level with its database and all its steps.
+    /// Returns the lowest level that supports the database and all steps.
     pub fn level(&self) -> Level {
         let of_db =
             if self.db == Self::SCRIPTS_DB { Level::OF_STORED_SCRIPTS } else { Level::OF_KEYS };
         self.steps.iter().map(RedisCommand::level).fold(of_db, Level::max)
     }
 
-    /// Whether all that it does is to delete keys, as a logout does.
+    /// Returns whether every step deletes keys, as in a logout.
     #[must_use]
     pub fn only_deletes(&self) -> bool {
         let deletes =
@@ -89,28 +90,28 @@ impl RunKeys {
 /// A key that must not have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RedisKeyGuard {
-    /// Its name.
+    /// The key's name.
     pub name: Bytes,
-    /// Position of its last change; `None`: there must be no such key.
+    /// Position of the key's last change. `None` means that the key must not exist.
     pub changed: Option<Position>,
 }
 
 /// A command on keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RedisCommand {
-    /// On keys of any type.
+    /// A command on keys of any type.
     Any(AnyCommand),
-    /// On strings.
+    /// A command on strings.
     Text(TextCommand),
-    /// On hashes.
+    /// A command on hashes.
     Hash(HashCommand),
-    /// On lists.
+    /// A command on lists.
     List(ListCommand),
-    /// On sets.
+    /// A command on sets.
     Set(SetCommand),
-    /// On sorted sets.
+    /// A command on sorted sets.
     Sorted(SortedCommand),
-    /// On the lifetimes of a hash's fields.
+    /// A command on the lifetimes of a hash's fields.
     Field(FieldCommand),
 }
 
@@ -119,11 +120,11 @@ pub enum RedisCommand {
 pub struct MemberScan {
     /// The key.
     pub name: Bytes,
-    /// What the names of members must match.
+    /// The glob pattern that member names must match.
     pub pattern: Option<Bytes>,
-    /// What the step before has returned.
+    /// The cursor that the previous step returned.
     pub cursor: u64,
-    /// `false`: only the fields of a hash are wanted.
+    /// Whether to return a hash's values as well as its fields.
     pub with_values: bool,
 }
 
@@ -135,13 +136,13 @@ impl MemberScan {
 }
 
 impl RedisCommand {
-    /// Whether it deletes all keys of a database.
+    /// Returns whether the command deletes all keys of a database.
     #[must_use]
     pub fn flushes(&self) -> bool {
         matches!(self, Self::Any(AnyCommand::Flush { .. }))
     }
 
-    /// The keys that it only writes if they, or their field, don't exist.
+    /// Returns the keys that the command writes only if the key or its field doesn't exist.
     pub fn created_if_absent(&self) -> Vec<&Bytes> {
         match self {
             Self::Text(TextCommand::Set(set)) if set.when == SetWhen::Absent => vec![&set.name],
@@ -170,25 +171,25 @@ command_from!(
     Sorted SortedCommand, Field FieldCommand
 );
 
-/// When a key ends.
+/// The new expiry of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewEnd {
-    /// This long after the command.
+    /// Expires this long after the command.
     After(DurationMs),
-    /// At a time by the client's clock.
+    /// Expires at an absolute time, by the client's clock.
     At(UnixMs),
 }
 
 /// The result of parsing a command.
 pub(crate) type Parsed = Result<RedisCommand, RedisError>;
 
-/// A command as clients call it.
+/// The metadata and parser of a Redis command.
 pub struct RedisCommandSpec {
-    /// Its name in lower case.
+    /// The command's name in lower case.
     pub name: &'static str,
-    /// The number of its words, including the name. Negative: at least so many.
+    /// The number of arguments, including the name. A negative value `-n` means at least `n`.
     pub arity: i64,
-    /// Whether it can change keys.
+    /// Whether the command can change keys.
     pub writes: bool,
     /// Indexes of its first and last key, and the distance between two keys. A negative index
     /// counts from the end.
@@ -240,7 +241,7 @@ impl RedisCommandSpec {
         BY_NAME.values().copied()
     }
 
-    /// Whether a command of this many words, including its name, can be parsed.
+    /// Returns whether `argc` arguments, including the name, satisfy the command's arity.
     #[must_use]
     pub fn takes(&self, words: usize) -> bool {
         let words = words as u64;
@@ -248,7 +249,7 @@ impl RedisCommandSpec {
         if self.arity < 0 { words >= least } else { words == least }
     }
 
-    /// The keys among the words of a command.
+    /// Returns the keys among a command's arguments. `argv` includes the command's name.
     pub fn names<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let [first, last, step] = self.keys;
         let last = if last < 0 { last + words.len() as i64 } else { last };
@@ -258,11 +259,11 @@ impl RedisCommandSpec {
         words.step_by(at(step).max(1)).take(count)
     }
 
-    /// Parses the arguments of a command: its words after the name. `seed` must be random: commands
-    /// like `SPOP` choose by it.
+    /// Parses the arguments after the command's name. `seed` must be random, because commands such
+    /// as `SPOP` use it to choose elements.
     ///
     /// # Errors
-    /// [`RedisError`], as Redis words it.
+    /// Returns a [`RedisError`] with the message that Redis would send.
     pub fn parse(
         &'static self,
         arguments: &[Bytes],

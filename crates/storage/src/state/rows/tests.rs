@@ -1,4 +1,4 @@
-//! What stays in memory, and that reads are right whatever does.
+//! Tests of caching and eviction, and that reads are correct whichever rows are cached.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::state::{Marker, State, StateOptions};
 const WARM: u8 = 0x40;
 const COLD: u8 = COLD_KINDS[0];
 
-/// A state, and the rows that it must have.
+/// A state and its expected rows.
 struct Model {
     state: State,
     rows: BTreeMap<Bytes, Bytes>,
@@ -66,7 +66,7 @@ impl Model {
         (0..4_000).filter(|number| is_in_memory(key(kind, *number))).count()
     }
 
-    /// Writes some rows that lie close together, and compares others.
+    /// Writes a random run of adjacent rows, then checks a random get and scan against the model.
     fn step(&mut self, random: &mut SmallRng) {
         let kind = [WARM, COLD][random.random_range(0..2)];
         let first = random.random_range(0..400);

@@ -33,7 +33,7 @@ impl Database {
         }
     }
 
-    /// Passes the rows with `from <= key < to` to `each`, in order, and some removals among them.
+    /// Passes the rows with `from <= key < to` to `visitor`, in order. Removals may be included.
     pub(in crate::state) fn visit(
         &self,
         rows: &Rows,
@@ -64,7 +64,7 @@ impl Database {
     }
 }
 
-/// Passes the rows of both sources to `each`, in order of key. A change replaces a stored row.
+/// Passes the rows of both sources to `visitor`, in order of key. A change replaces a stored row.
 fn merge<'r>(
     page: &[(IVec, IVec)],
     changes: impl Iterator<Item = Row<'r>>,

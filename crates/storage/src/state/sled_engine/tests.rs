@@ -88,7 +88,7 @@ impl Node {
     }
 }
 
-/// So many rows take three steps of filling.
+/// A row count that takes three fill steps to copy.
 const MANY_ROWS: u16 = 2_600;
 
 #[test]

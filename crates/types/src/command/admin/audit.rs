@@ -9,7 +9,7 @@ use crate::command::KeyMaterial;
 use crate::ids::{Mac, first_bytes};
 use crate::text::hex;
 
-/// Identifies a chain: the first bytes of the SHA-256 of its key.
+/// Identifies an audit log's MAC chain: the first bytes of the SHA-256 of its key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChainId(pub [u8; 8]);
 
@@ -40,8 +40,8 @@ pub struct NoteAudit {
     pub node: u64,
     /// The key of the chain.
     pub key: KeyMaterial,
-    /// Number of its last line.
+    /// Sequence number of the chain's last line.
     pub sequence: u64,
-    /// The authentication code of that line.
+    /// The MAC of the chain's last line.
     pub code: Mac,
 }

@@ -37,7 +37,7 @@ impl Role {
         Self::Support,
     ];
 
-    /// The role's name in commands and files.
+    /// Returns the role's name as used in commands and files, such as `auth-server`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -75,14 +75,14 @@ never_shown!(KeyHash);
 /// A key that authenticates an identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKey {
-    /// Its number among the keys of its identity, from 1. The highest number is free again once its
-    /// key is removed.
+    /// The key's number within its identity, starting at 1. The highest number can be reused once
+    /// its key is removed.
     pub number: u32,
-    /// The hash of its text.
+    /// The hash of the key's text.
     pub hash: KeyHash,
-    /// When it was added.
+    /// When the key was added.
     pub made_at: UnixMs,
-    /// When it expires; `None`: never.
+    /// When the key expires. `None` means never.
     pub ends_at: Option<UnixMs>,
 }
 
@@ -91,9 +91,9 @@ pub struct ApiKey {
 pub struct Identity {
     /// DNS names or URIs. The caller's certificate must contain one of them.
     pub certificates: Vec<Arc<str>>,
-    /// Its keys, oldest first.
+    /// The API keys, oldest first.
     pub keys: Vec<ApiKey>,
-    /// Its roles, ascending.
+    /// The granted roles, in ascending order.
     pub grants: Vec<Grant>,
 }
 
@@ -102,14 +102,14 @@ pub struct Identity {
 pub struct SetIdentity {
     /// The identity to change.
     pub name: IdentityName,
-    /// Its new definition; `None` deletes it.
+    /// The new definition. `None` deletes the identity.
     pub identity: Option<Identity>,
-    /// The version that it must still have; 0 if it must not exist yet.
+    /// The expected current version, or 0 if the identity must not exist yet.
     pub version: u64,
 }
 
 impl SetIdentity {
-    /// Whether it grants a role.
+    /// Returns whether the new definition grants `role`.
     pub fn grants(&self, role: Role) -> bool {
         self.identity.iter().flat_map(|identity| &identity.grants).any(|grant| grant.role == role)
     }
@@ -148,6 +148,6 @@ impl SetIdentity {
 pub struct KeptIdentity {
     /// The identity.
     pub identity: Identity,
-    /// The number of its changes, from 1.
+    /// Starts at 1, and increases with each change.
     pub version: u64,
 }

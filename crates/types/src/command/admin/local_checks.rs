@@ -7,9 +7,9 @@ use crate::ids::RecordKind;
 /// See [`crate::command::Operation::SetLocalChecks`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetLocalChecks {
-    /// Every check takes a round.
+    /// Disables local checks: every check needs a quorum round trip.
     Off,
-    /// Nodes check access tokens, sessions and the records of these kinds by themselves.
+    /// Nodes check access tokens, sessions and records of the given kinds from their local state.
     On(Vec<RecordKind>),
     /// Adds a kind of records, but only while local checks are on.
     AddKind(RecordKind),

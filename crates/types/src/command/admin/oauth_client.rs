@@ -26,7 +26,7 @@ impl Reach {
     /// All values.
     pub const ALL: [Self; 3] = [Self::None, Self::Own, Self::Any];
 
-    /// The value's name in commands and files.
+    /// Returns the name used in commands and files: `none`, `own` or `any`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -36,25 +36,25 @@ impl Reach {
         }
     }
 
-    /// Returns the value with this name.
+    /// Parses `none`, `own` or `any`. Returns `None` for any other name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|reach| reach.name() == name)
     }
 }
 
-/// The type of a client, which limits the answers that it gets.
+/// The type of an OAuth client, which limits the tokens that it may introspect and revoke.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum OauthKind {
-    /// A client with a secret, which may ask about all types of tokens.
+    /// A client with a secret, which may introspect all types of tokens.
     #[default]
     Confidential,
     /// A client that can't keep a secret, such as an app. It may revoke its own tokens.
     Public,
-    /// A server that receives access tokens and accepts every active token as one. So other types
-    /// of tokens, and tokens for another audience, are reported to it as inactive.
+    /// A server that treats every active token as an access token. Introspection therefore reports
+    /// other token types, and tokens for another audience, as inactive.
     ResourceServer {
-        /// Its name in `aud`.
+        /// The server's name in the `aud` claim.
         audience: Arc<str>,
     },
 }
@@ -64,13 +64,13 @@ pub enum OauthKind {
 pub struct OauthClient {
     /// The client's type.
     pub kind: OauthKind,
-    /// The tokens that it may revoke.
+    /// The tokens that the client may revoke.
     pub revoke: Reach,
-    /// The tokens that it may introspect.
+    /// The tokens that the client may introspect.
     pub introspect: Reach,
     /// The kind of records in which its tenant stores reference access tokens.
     pub access_token_kind: Option<RecordKind>,
-    /// Its secrets, oldest first.
+    /// The client secrets, oldest first.
     pub secrets: Vec<ApiKey>,
 }
 
@@ -79,11 +79,11 @@ pub struct OauthClient {
 pub struct SetOauthClient {
     /// The client's tenant.
     pub tenant: TenantId,
-    /// Its `client_id`.
+    /// The OAuth `client_id`.
     pub id: ClientId,
-    /// Its new definition; `None` deletes it.
+    /// The new definition. `None` deletes the client.
     pub client: Option<OauthClient>,
-    /// The version that it must still have; 0 if it must not exist yet.
+    /// The expected current version, or 0 if the client must not exist yet.
     pub version: u64,
 }
 
@@ -133,6 +133,6 @@ impl SetOauthClient {
 pub struct KeptOauthClient {
     /// The client.
     pub client: OauthClient,
-    /// The number of its changes, from 1.
+    /// Starts at 1, and increases with each change.
     pub version: u64,
 }

@@ -21,7 +21,7 @@ pub enum AnyCommand {
     TimeLeft { name: Bytes, in_seconds: bool },
     /// `EXPIRETIME`, `PEXPIRETIME`.
     EndTime { name: Bytes, in_seconds: bool },
-    /// `EXPIRE` and its like. An end in the past deletes the key.
+    /// `EXPIRE` and its variants. An expiry in the past deletes the key.
     SetEnd { name: Bytes, end: NewEnd, when: EndWhen },
     /// `PERSIST`.
     Persist { name: Bytes },
@@ -47,19 +47,20 @@ pub struct ChannelMessage {
     pub is_sharded: bool,
 }
 
-/// Whether an end replaces the current one. A key without an end counts as one that ends last.
+/// The condition for replacing a key's expiry. A key without an expiry counts as having an infinite
+/// TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndWhen {
     Always,
-    /// `NX`: if there was none.
+    /// `NX`: only if the key has no expiry.
     Absent,
-    /// `XX`: if there was one.
+    /// `XX`: only if the key has an expiry.
     Present,
-    /// `GT`: if it is later.
+    /// `GT`: only if the new expiry is later.
     Later,
-    /// `LT`: if it is earlier.
+    /// `LT`: only if the new expiry is earlier.
     Earlier,
-    /// `XX LT`: if there was one, and it is earlier.
+    /// `XX LT`: only if the key has an expiry, and the new expiry is earlier.
     PresentAndEarlier,
 }
 
@@ -158,7 +159,7 @@ fn copy(it: &mut Args<'_>) -> Parsed {
 }
 
 fn flush(it: &mut Args<'_>, all: bool) -> Parsed {
-    // It always takes effect at once, and frees memory later.
+    // Both modes are ignored: a flush always takes effect at once, and frees memory later.
     let _ = it.skip("ASYNC") || it.skip("SYNC");
     Ok(AnyCommand::Flush { all }.into())
 }

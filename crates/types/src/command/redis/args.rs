@@ -6,14 +6,14 @@ use super::{MemberScan, NewEnd, RedisError};
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 
-/// The longest lifetime, in milliseconds. With the time of today it is still a number of 64 bits.
+/// The longest TTL in milliseconds. Adding the current time to it can't overflow an `i64`.
 const END_MAX: i64 = i64::MAX - 253_402_300_799_999;
 
-/// The arguments that were not read yet.
+/// A cursor over the arguments of a command.
 pub struct Args<'a> {
     command: &'static str,
     rest: &'a [Bytes],
-    /// A random number.
+    /// The seed for commands that choose random elements.
     pub(super) seed: u64,
 }
 
@@ -36,12 +36,12 @@ impl<'a> Args<'a> {
         self.next().cloned()
     }
 
-    /// All remaining arguments.
+    /// Takes all remaining arguments.
     pub(super) fn all(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.rest).to_vec()
     }
 
-    /// This many arguments.
+    /// Takes the next `count` arguments.
     pub(super) fn some(&mut self, count: usize) -> Result<Vec<Bytes>, RedisError> {
         let (some, rest) = self.rest.split_at_checked(count).ok_or(RedisError::Syntax)?;
         self.rest = rest;
@@ -61,24 +61,24 @@ impl<'a> Args<'a> {
         integer(self.next()?).ok_or(RedisError::NotInteger)
     }
 
-    /// A number of elements.
+    /// Parses a non-negative element count.
     pub(super) fn count(&mut self) -> Result<u64, RedisError> {
         u64::try_from(self.int()?).map_err(|_| RedisError::NotPositive)
     }
 
-    /// The number of an option.
+    /// Parses the non-negative value of `option`.
     pub(super) fn natural(&mut self, option: &str) -> Result<u64, RedisError> {
         let number = integer(self.next()?).and_then(|number| u64::try_from(number).ok());
         number.ok_or_else(|| RedisError::new(&format!("ERR {option} can't be negative")))
     }
 
-    /// A number of elements, if there is another argument.
+    /// Parses an element count, if an argument remains.
     pub(super) fn optional_count(&mut self) -> Result<Option<u64>, RedisError> {
         if self.is_over() { Ok(None) } else { self.count().map(Some) }
     }
 
-    /// How many random elements are wanted, if there is another argument. A negative number accepts
-    /// the same ones several times.
+    /// Parses the number of random elements to return, if an argument remains. A negative number
+    /// allows duplicates.
     pub(super) fn choices(&mut self) -> Result<Option<i64>, RedisError> {
         if self.is_over() {
             return Ok(None);
@@ -115,7 +115,7 @@ impl<'a> Args<'a> {
         words.into_iter().find(|(word, _)| self.skip(word)).map(|(_, meaning)| meaning)
     }
 
-    /// A number of keys, and their names.
+    /// Parses `numkeys`, and takes that many key names.
     pub(super) fn counted_names(&mut self) -> Result<Vec<Bytes>, RedisError> {
         let Ok(count @ 1..) = usize::try_from(self.int()?) else {
             let words =
@@ -125,7 +125,7 @@ impl<'a> Args<'a> {
         self.some(count)
     }
 
-    /// The arguments of `HSCAN` and its like. `COUNT` is a hint, and is only checked.
+    /// Parses the arguments of `HSCAN`, `SSCAN` or `ZSCAN`. `COUNT` is validated, but ignored.
     pub(super) fn scan(&mut self) -> Result<MemberScan, RedisError> {
         let name = self.text()?;
         let cursor = integer(self.next()?).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
@@ -142,7 +142,7 @@ impl<'a> Args<'a> {
         Ok(MemberScan { name, pattern, cursor: cursor.cast_unsigned(), with_values })
     }
 
-    /// An end of at least `least` milliseconds, given in a unit: `EX`, `PX`, `EXAT` or `PXAT`.
+    /// Parses an expiry of at least `min_ms` milliseconds. `unit` is `EX`, `PX`, `EXAT` or `PXAT`.
     pub(super) fn end(&mut self, unit: &str, least: i64) -> Result<NewEnd, RedisError> {
         let (is_time, scale) = match unit {
             "EX" => (false, 1_000),
