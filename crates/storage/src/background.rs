@@ -1,8 +1,8 @@
-//! Starts work that takes long: on threads of its own, so that nobody waits for it by accident.
+//! Runs long tasks on dedicated threads, so that they never block a caller by accident.
 //!
-//! A simulation has no threads. It receives each piece of work instead, and does them one after the
-//! other, in an order that it can repeat. There, work that would wait for other work must do that
-//! itself: nobody else would.
+//! The simulation has no threads. It collects the tasks and runs them one at a time, in a
+//! reproducible order. A simulated task must therefore never wait for another task: it has to do
+//! that work itself.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -15,35 +15,35 @@ use std::time::Duration;
 #[cfg(target_os = "linux")]
 const NICE: i32 = 5;
 
-/// Long work pauses after this many of its steps.
+/// A low-priority thread sleeps for [`YIELD_DELAY`] after this many steps.
 const STEPS_AT_ONCE: u32 = 4;
 const PAUSE: Duration = Duration::from_micros(200);
 
-/// A piece of work.
+/// A background task.
 pub type Work = Box<dyn FnOnce() + Send>;
 
-/// Receives each piece of work of a simulation, with its name.
+/// The simulation's callback, which receives each task and its name.
 type Later = Rc<dyn Fn(&str, Work)>;
 
 thread_local! {
     static SIMULATION: RefCell<Option<Later>> = const { RefCell::new(None) };
-    /// Counts the steps of a thread that lets others first.
+    /// Steps since this thread last yielded; `None` unless the thread has low priority.
     static STEPS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Passes all work that this thread starts from now on to `later`, with its name, instead of
-/// starting threads. `later` must return before the work is done.
+/// Passes every task that this thread starts from now on to `schedule` instead of spawning a
+/// thread. `schedule` must defer the task, not run it inline.
 pub fn simulate(later: impl Fn(&str, Work) + 'static) {
     SIMULATION.set(Some(Rc::new(later)));
 }
 
-/// Whether this thread simulates.
+/// Returns whether the current thread runs a simulation.
 #[must_use]
 pub fn is_simulated() -> bool {
     SIMULATION.with_borrow(Option::is_some)
 }
 
-/// Starts a piece of work that ends by itself.
+/// Starts a background task that runs to completion.
 ///
 /// # Errors
 /// If the system can't start a thread.
@@ -51,8 +51,7 @@ pub fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
     start_on(Builder::new(), name, work)
 }
 
-/// Starts a piece of work that ends by itself, and may call functions in functions up to this
-/// depth.
+/// Starts a background task that runs to completion, on a stack of `stack_bytes`.
 ///
 /// # Errors
 /// If the system can't start a thread.
@@ -72,7 +71,7 @@ fn start_on(thread: Builder, name: &str, work: impl FnOnce() + Send + 'static) -
     Ok(())
 }
 
-/// Starts a thread that waits for work. Simulations must not come here.
+/// Spawns a long-lived worker thread. Must not be called in a simulation.
 ///
 /// # Errors
 /// If the system can't start a thread.
@@ -81,8 +80,8 @@ pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Jo
     Builder::new().name(name.to_owned()).spawn(work)
 }
 
-/// Lowers the priority of the current thread from now on, if the system supports that for a single
-/// thread. This is for long work, which revocations should not wait for.
+/// Lowers the current thread's priority, if the system supports per-thread priorities. Long tasks
+/// call this so that they don't delay revocations.
 pub fn let_others_first() {
     if is_simulated() {
         return;
@@ -94,8 +93,8 @@ pub fn let_others_first() {
     }
 }
 
-/// Ends a step of about 0.1 ms. After a few of them, a thread that [lets others
-/// first](let_others_first) pauses. Despite its priority, it could keep its core for milliseconds.
+/// Marks the end of a step of about 0.1 ms. A [low-priority](lower_priority) thread sleeps every
+/// few steps, because the scheduler could otherwise leave it on its core for milliseconds.
 pub(crate) fn give_way() {
     STEPS.set(STEPS.get().map(|steps| (steps + 1) % STEPS_AT_ONCE));
     if STEPS.get() == Some(0) {

@@ -56,19 +56,19 @@ const PROMOTE: &str = "PROMOTE";
 const TLS: &str = "TLS";
 /// Exists while the node refuses all calls because of an older cluster.
 pub const YIELDED: &str = "YIELDED";
-/// The data keys of an encrypted directory.
+/// File with the data keys of an encrypted directory.
 pub(crate) const KEYS: &str = "KEYS";
-/// The plan of a `cluster init`.
+/// File with the plan of a `cluster init`.
 pub(crate) const INIT: &str = "INIT";
-/// The lives of this directory and of other members' directories.
+/// File with the boot ids of this directory and of other members' directories.
 pub(crate) const LIVES: &str = "LIVES";
-/// The key of the node's audit log.
+/// File with the key of the node's audit log.
 pub(crate) const AUDIT: &str = "AUDIT";
-/// The history of logins.
+/// Subdirectory with the history of logins.
 pub const LOGINS: &str = "logins";
-/// The keys of the history, in its directory.
+/// File in [`LOGINS`] with the history's keys.
 pub const LOGINS_KEY: &str = "KEY";
-/// Exists in that directory while parts of the history may be encrypted with an earlier key.
+/// Exists in [`LOGINS`] while parts of the history may be encrypted with an earlier key.
 pub const LOGINS_REKEYING: &str = "REKEYING";
 /// Names that may exist in a directory that no node has used yet.
 const NOT_COUNTED: [&str; 16] = [
@@ -100,8 +100,8 @@ pub const FORMAT: u32 = 2;
 pub const ENCRYPTED_FORMAT: u32 = 3;
 const STAMP_BYTES: usize = 8 + 4 + 16 + 8 + 16 + 4;
 
-/// Identifies everything that a node has kept since it first took part in consensus. Random, never
-/// all zeros.
+/// Identifies the data that a node has stored since it first took part in consensus. Random, and
+/// never all zeros.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Incarnation(pub [u8; 16]);
 
@@ -114,12 +114,12 @@ impl fmt::Debug for Incarnation {
 /// The owner of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// The cluster.
+    /// The id of the owning cluster.
     pub cluster: ClusterId,
-    /// The node of that cluster.
+    /// The id of the owning node.
     pub node: u64,
     /// Set before the node first takes part in consensus, that is, before it votes or accepts an
-    /// entry. From then on, an empty log means a lost one.
+    /// entry. From then on, an empty log means that the log was lost.
     pub incarnation: Option<Incarnation>,
 }
 
@@ -136,7 +136,7 @@ pub struct Expect {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirError {
-    /// Another process has locked it.
+    /// Another process has locked the directory.
     #[error(
         "{} is in use by another process: stop it first, or give this node another data directory",
         dir.display()
@@ -145,7 +145,7 @@ pub enum DataDirError {
         /// The directory.
         dir: PathBuf,
     },
-    /// It belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error(
         "{} belongs to cluster {found}, not to {expected}: check the path and the configured \
          cluster; if the data is not needed any more, empty the directory and join as a new node",
@@ -154,12 +154,12 @@ pub enum DataDirError {
     OtherCluster {
         /// The directory.
         dir: PathBuf,
-        /// Its cluster.
+        /// The cluster in the directory's stamp.
         found: ClusterId,
         /// The expected cluster.
         expected: ClusterId,
     },
-    /// It belongs to another node of the cluster.
+    /// The directory belongs to another node of the cluster.
     #[error(
         "{} belongs to node {found}, not to node {expected}: a directory can't be used for another \
          node; check the path, or give this node an empty directory",
@@ -168,12 +168,12 @@ pub enum DataDirError {
     OtherNode {
         /// The directory.
         dir: PathBuf,
-        /// Its node.
+        /// The node in the directory's stamp.
         found: u64,
         /// The expected node.
         expected: u64,
     },
-    /// A later version wrote it.
+    /// A newer release wrote the directory.
     #[error(
         "{} has format {found}, but this release reads formats up to {ENCRYPTED_FORMAT}: start \
          the newer release that wrote it",
@@ -185,7 +185,7 @@ pub enum DataDirError {
         /// The format of the directory.
         found: u32,
     },
-    /// An earlier version wrote it, without information that this version needs.
+    /// An older version wrote the directory, without information that this release needs.
     #[error(
         "{} has format {found}, which no release used and which doesn't record votes; this release \
          needs {FORMAT}. Continue with the version that wrote it, or replace the node: remove it \
@@ -198,7 +198,7 @@ pub enum DataDirError {
         /// The format of the directory.
         found: u32,
     },
-    /// It contains files, but no stamp.
+    /// The directory contains files, but no stamp.
     #[error(
         "{} is not empty and not a jeton data directory (it contains {example:?}, but no STAMP): \
          name an empty directory, or one that a node has used",
@@ -207,7 +207,7 @@ pub enum DataDirError {
     NotJeton {
         /// The directory.
         dir: PathBuf,
-        /// One of the files in it.
+        /// The name of one file in the directory.
         example: String,
     },
     /// A restore from a backup was not finished.
@@ -226,16 +226,16 @@ pub enum DataDirError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The stamp exists, but its content is wrong.
+    /// The stamp file is corrupt.
     #[error(
-        "{}: {why}; the disk may be failing: restore the file from a copy of this very directory, \
-         or replace the node by a new one with an empty directory",
+        "{}: {reason}; the disk may be failing: restore the file from a copy of this very \
+         directory, or replace the node by a new one with an empty directory",
         file.display()
     )]
     DamagedStamp {
-        /// The stamp.
+        /// The path of the stamp file.
         file: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         why: &'static str,
     },
     /// A node can take part in consensus only if its directory is stamped.
@@ -251,7 +251,7 @@ pub enum DataDirError {
         dir: PathBuf,
     },
     /// An operation on the disk failed.
-    #[error("can't {what} {}", path.display())]
+    #[error("can't {operation} {}", path.display())]
     Io {
         /// The operation.
         what: &'static str,
@@ -308,7 +308,7 @@ impl DataDir {
         })
     }
 
-    /// The owner of the directory; `None` if it was never stamped.
+    /// Returns the directory's stamp, or `None` if it was never stamped.
     #[must_use]
     pub fn stamped(&self) -> Option<Stamp> {
         *self.stamp.lock()
@@ -352,7 +352,7 @@ impl DataDir {
         }
     }
 
-    /// The format in the stamp.
+    /// Returns the format version in the stamp.
     #[must_use]
     pub fn format(&self) -> u32 {
         if self.is_encrypted() { ENCRYPTED_FORMAT } else { FORMAT }
@@ -375,8 +375,8 @@ impl DataDir {
         }
     }
 
-    /// Marks the directory, durably, as an unfinished restore. Until [`DataDir::end_restore`] it
-    /// can't be opened. It must not have an owner.
+    /// Durably marks the start of a restore. The directory must be unstamped, and can't be opened
+    /// again until [`DataDir::end_restore`].
     ///
     /// # Errors
     /// [`DataDirError::NotEmpty`] and [`DataDirError::Io`].
@@ -433,7 +433,8 @@ impl DataDir {
         self.mark(TLS, b"of all peers", required)
     }
 
-    /// Records, durably, the older cluster because of which the node refuses all calls.
+    /// Durably records that the node refuses all calls in favour of the `older` cluster. `None`
+    /// clears the record.
     ///
     /// # Errors
     /// [`DataDirError::Io`].
@@ -493,7 +494,7 @@ impl DataDir {
         &self.path
     }
 
-    /// The disk of the directory.
+    /// Returns the disk that holds the directory.
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk

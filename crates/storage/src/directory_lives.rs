@@ -1,18 +1,18 @@
-//! The lives of a data directory. They distinguish a node's directory from old copies of it, for
-//! this node and for the other members.
+//! The boot history of a data directory. It lets a node and its peers distinguish the node's
+//! directory from an old copy.
 //!
-//! Each start of a directory begins a new *life*, named by a random number. The node appends it to
-//! `<data>/LIVES` before it reports it to any other member. Each member remembers the latest life
-//! that it has seen of every other member. A directory whose list contains that life has continued
-//! from there. An older copy does not contain it, however often the copy is started.
+//! Each start draws a random *boot id*, which files and peer messages call a *life*. The node
+//! appends it to `<data>/LIVES` before reporting it to any peer. Each member stores the latest boot
+//! id that it has seen from every peer. A directory whose history contains that id descends from
+//! that boot. An older copy never contains it, however often the copy is started.
 //!
 //! | a crash after | leaves |
 //! |---|---|
-//! | a new life was written | one more life that no member has seen |
-//! | another member was met, before that is written | the life recorded before |
+//! | a new boot id was written | an extra boot id that no peer has seen |
+//! | a peer reported its boot id, before it is written | the peer's previous boot id |
 //!
-//! This can't distinguish a copy made during the latest life from its original. A node whose disk
-//! has no room for another life continues in its previous one.
+//! A copy made since the latest start can't be distinguished from its original. If the disk is too
+//! full to record a new boot id, the node keeps its previous one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,32 +22,32 @@ use crate::disk;
 
 const MAGIC: [u8; 8] = *b"JETONLIV";
 const FORMAT: u32 = 1;
-/// Older lives are forgotten. So if a member misses this many restarts of another one, it treats
-/// that node as a copy.
+/// Maximum number of stored boot ids. A member that misses this many restarts of a peer treats the
+/// peer's directory as a copy.
 const LIVES_MAX: usize = 1024;
-/// Bytes of node, incarnation and latest life.
+/// Encoded size of a peer's node id, incarnation and latest boot id.
 const MET_BYTES: usize = 8 + 16 + 8;
 
-/// What is recorded about another member's directory.
+/// The last known identity of a peer's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Met {
     /// The incarnation of the directory.
     pub incarnation: Incarnation,
-    /// Its latest life.
+    /// The directory's latest boot id.
     pub life: u64,
 }
 
-/// The lives of this directory and of those of other members.
+/// The boot ids of this directory, and the latest boot id of each peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lives {
-    /// Lives of this directory; the current one is last. Never empty.
+    /// This directory's boot ids, with the current one last. Never empty.
     pub own: Vec<u64>,
-    /// Members that this node has met, by id.
+    /// The peers that this node has been in contact with, by node id.
     pub met: BTreeMap<u64, Met>,
 }
 
 impl Lives {
-    /// Begins the next life of a directory, durably. `life` must be random.
+    /// Durably appends `boot_id`, which must be random, and returns the updated history.
     ///
     /// # Errors
     /// `InvalidData` if the file is damaged, and the operating system's errors.
@@ -64,7 +64,7 @@ impl Lives {
         }
     }
 
-    /// Writes all lives, durably.
+    /// Durably replaces the `LIVES` file.
     ///
     /// # Errors
     /// The operating system's error. The old content is still there.

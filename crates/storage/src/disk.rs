@@ -22,11 +22,11 @@ use std::{fmt, io};
 pub use mem::{Loss, MemDisk};
 pub use real::RealDisk;
 
-/// Large files are synced after this many written bytes. A sync of the log may have to wait for all
-/// that a disk was given before, and callers wait for the log.
+/// Writers of large files fsync after this many bytes. An fsync of the write-ahead log may have to
+/// wait for all earlier writes to the disk, which would delay requests.
 pub(crate) const UNSYNCED_BYTES_MAX: u64 = 512 << 10;
 
-/// Directories and names. Calls return a plain `io::Result`; the caller adds the context.
+/// File system operations on paths. They return a plain `io::Result`; the caller adds context.
 pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// Creates a directory and its missing parents, durably. It may exist already.
     ///
@@ -34,7 +34,7 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// The operating system's error.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Closes an existing directory or file to all users but its owner, where there are users.
+    /// Restricts an existing file or directory to its owner, if the disk has permissions.
     ///
     /// # Errors
     /// The operating system's error.
@@ -42,7 +42,7 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Names of the files and directories in `dir`, in ascending order.
+    /// Returns the names of the entries in `dir`, in ascending order.
     ///
     /// # Errors
     /// `NotFound` if there is no such directory, and the operating system's errors.
@@ -107,8 +107,9 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// The operating system's error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// As [`Disk::remove`], for a file that no other program reads. It may take longer, because it
-    /// frees a large file in steps: all syncs of a file system can wait for one such step.
+    /// Removes a file that no other program reads. This may be slower than [`Disk::remove`]: a
+    /// large file is freed incrementally, because freeing blocks can stall every fsync on the file
+    /// system.
     ///
     /// # Errors
     /// The operating system's error.
@@ -122,14 +123,14 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// The operating system's error.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Makes the names in `dir` durable.
+    /// Fsyncs `dir`, which makes its entries durable.
     ///
     /// # Errors
     /// The operating system's error.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Bytes that are free on the file system of `dir`, as far as the system reports. A quota or
-    /// other writers may leave less.
+    /// Returns the free bytes that the file system of `dir` reports. A quota or other writers may
+    /// leave less.
     ///
     /// # Errors
     /// The operating system's error.
@@ -143,7 +144,7 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>>;
 }
 
-/// One open file. Handles can be shared, because every call names its offset.
+/// An open file. Handles can be shared, because every read and write takes an explicit offset.
 pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Reads at `offset`. Returns fewer bytes than requested only at the end of the file.
     ///
@@ -157,14 +158,14 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The operating system's error. Any part of `bytes` may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes the file's content and length durable. **An error is final**: the system may have
-    /// dropped what it could not write, so a second call could succeed without the data.
+    /// Fsyncs the file's content and length. **Never retry after an error**: the kernel may have
+    /// dropped the dirty pages, so a second call could succeed without writing them.
     ///
     /// # Errors
     /// The operating system's error.
     fn sync(&self) -> io::Result<()>;
 
-    /// Length in bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
     /// The operating system's error.
@@ -178,7 +179,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Ok(self.len()? == 0)
     }
 
-    /// Cuts the file, or extends it with zeros that may not have disk space yet.
+    /// Truncates the file, or extends it with zeros that may be sparse.
     ///
     /// # Errors
     /// The operating system's error. `Unsupported` by default, as for a pipe.
@@ -186,8 +187,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Extends the file to `len` with zeros that are really written. Later writes inside it change
-    /// no metadata, which makes a sync a third cheaper, and can't run out of space.
+    /// Extends the file to `len` by writing zeros. Later writes within that length can't run out of
+    /// space and change no metadata, which makes an fsync a third cheaper.
     ///
     /// # Errors
     /// `StorageFull`, and the operating system's errors. `Unsupported` by default, as for a pipe.
@@ -210,7 +211,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// The whole content.
+    /// Reads the whole file.
     ///
     /// # Errors
     /// The operating system's error.
@@ -222,7 +223,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     }
 }
 
-/// A held lock; see [`Disk::lock`].
+/// A guard for an exclusive file lock; see [`Disk::lock`].
 pub struct Lock {
     _held: Box<dyn Any + Send + Sync>,
 }
@@ -233,8 +234,8 @@ impl fmt::Debug for Lock {
     }
 }
 
-/// Checks that a large file fits before it is begun. An unfinished file would be useless, and would
-/// take the last space from small writes.
+/// Checks that `bytes` are free before a large file is written. A partial file would be useless,
+/// and would use up the space that small writes need.
 ///
 /// # Errors
 /// `StorageFull`, with both sizes.
@@ -267,7 +268,7 @@ pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Adds `.tmp` to `path`: the name of a file until it is complete.
+/// Returns `path` with `.tmp` appended, which is a file's name while it is being written.
 pub(crate) fn tmp_path(path: &Path) -> PathBuf {
     path.with_added_extension("tmp")
 }

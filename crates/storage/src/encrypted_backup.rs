@@ -1,5 +1,4 @@
-//! Encrypted files, used for backups. Without the passphrase they can't be read, or changed
-//! unnoticed.
+//! Authenticated encryption of files with a passphrase, used for backups.
 //!
 //! ```text
 //!   magic 8 ‖ version u16 ‖ cost u8 ‖ salt 32      in clear, bound into the keys
@@ -56,7 +55,7 @@ const COST_MAX: u8 = 18;
 pub struct Passphrase(Zeroizing<Vec<u8>>);
 
 impl Passphrase {
-    /// Accepts any bytes; returns `None` if there are none.
+    /// Creates a passphrase from arbitrary bytes. Returns `None` if `bytes` is empty.
     #[must_use]
     pub fn new(bytes: Vec<u8>) -> Option<Self> {
         let bytes = Zeroizing::new(bytes);
@@ -70,7 +69,7 @@ impl fmt::Debug for Passphrase {
     }
 }
 
-/// Cost of trying one passphrase: 2^this × 1 KiB of memory.
+/// The scrypt cost parameter. Trying one passphrase takes 2^cost KiB of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cost(pub u8);
 
@@ -85,10 +84,10 @@ impl Default for Cost {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SealedError {
-    /// The file does not start like an encrypted one.
+    /// The file does not start with the magic bytes of an encrypted file.
     #[error("it is not an encrypted file, or its first bytes are damaged")]
     NotSealed,
-    /// A newer release encrypted it.
+    /// A newer release encrypted the file.
     #[error("its encryption has version {version}: read it with a newer release")]
     Newer {
         /// The version.
@@ -97,7 +96,7 @@ pub enum SealedError {
     /// The header does not match its checksum.
     #[error("its first {HEADER_BYTES} bytes are damaged")]
     Header,
-    /// Its header requests more memory than is allowed.
+    /// The header's scrypt cost exceeds the memory limit.
     #[error(
         "opening it needs 2^{cost} KiB of memory, and the limit is 2^{COST_MAX}: its first bytes \
          may be damaged"
@@ -109,7 +108,7 @@ pub enum SealedError {
     /// The header is intact, but belongs to another passphrase.
     #[error("the passphrase is wrong")]
     Passphrase,
-    /// The file is shorter than the shortest encrypted one.
+    /// The file is too short to be a complete encrypted file.
     #[error("it ends too early: {bytes} bytes are not a complete encrypted file")]
     Short {
         /// Length of the file.
@@ -189,8 +188,9 @@ fn cipher_error(error: impl fmt::Display) -> io::Error {
 pub struct SealedWriter {
     file: Arc<dyn DiskFile>,
     stream: Stream,
-    /// Number of the next frame, then its offset.
+    /// Index of the next frame.
     frame: u32,
+    /// File offset of the next frame.
     at: u64,
     /// Plaintext that is not in a frame yet. A full frame stays here until more bytes follow,
     /// because only then is it known not to be the last.
@@ -224,7 +224,7 @@ impl SealedWriter {
         Ok(Self { file, stream, frame: 0, at: HEADER_BYTES as u64, pending })
     }
 
-    /// Adds bytes.
+    /// Appends plaintext to the file.
     ///
     /// # Errors
     /// The operating system's error. The file is then unusable.
@@ -261,7 +261,7 @@ impl SealedWriter {
     }
 }
 
-/// Whether the first bytes of a file are those of an encrypted one.
+/// Returns whether `bytes` starts with the magic bytes of an encrypted file.
 #[must_use]
 pub fn starts_sealed(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
@@ -270,13 +270,13 @@ pub fn starts_sealed(bytes: &[u8]) -> bool {
 /// Checks a passphrase against the first bytes of an encrypted file.
 ///
 /// # Errors
-/// [`SealedError::Passphrase`] if it is wrong; other errors if the bytes are no header.
+/// [`SealedError::Passphrase`] if it is wrong; other errors if the bytes are not a header.
 pub fn check_passphrase(begin: &[u8], passphrase: &Passphrase) -> Result<(), SealedError> {
     let header = begin.first_chunk().ok_or(SealedError::Short { bytes: begin.len() as u64 })?;
     Stream::open(header, passphrase).map(drop)
 }
 
-/// Whether a file starts like an encrypted one.
+/// Returns whether `file` starts with the magic bytes of an encrypted file.
 ///
 /// # Errors
 /// The operating system's error.
@@ -289,14 +289,14 @@ pub fn is_sealed(file: &dyn DiskFile) -> io::Result<bool> {
     }
 }
 
-/// An encrypted file that can be read like its plaintext. It can't be written.
+/// A read-only view of an encrypted file's plaintext.
 pub struct SealedFile {
     file: Arc<dyn DiskFile>,
     stream: Stream,
     /// Length of the encrypted file.
     bytes: u64,
     frames: u32,
-    /// The frame that was decrypted last, with its number.
+    /// The index and plaintext of the most recently decrypted frame.
     open: Mutex<Option<(u32, Zeroizing<Vec<u8>>)>>,
 }
 
@@ -347,8 +347,7 @@ impl SealedFile {
     }
 }
 
-/// If a read meets damage, it returns an error of the kind `InvalidData` that contains a
-/// [`SealedError`].
+/// Reading a corrupt frame fails with an `InvalidData` error that wraps a [`SealedError`].
 impl DiskFile for SealedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let frame = offset / FRAME_BYTES as u64;

@@ -1,30 +1,31 @@
-//! Encryption of everything that a node stores about users, with a key from its operator.
+//! Encryption at rest for all user data on a node, with a key that the operator provides.
 //!
 //! ```text
 //!   operator's key ──► <data>/KEYS: the data keys, the newest first  (as in `encrypted_backup`)
 //!                           └─► a key for each file: log segments, bases, redo files, …
 //! ```
 //!
-//! [`open`] returns the disk for log and state, an [`EncryptedDisk`]. Files in clear, or under an
-//! earlier data key, are read as they are. They go as log and state replace their files: at the
-//! start the log continues in a new segment, and the node writes a new base. [`open`] itself
-//! replaces `AUDIT`, the key of the audit log, after `KEYS` is written. `STAMP`, `LIVES`,
-//! `INIT`, `OWNER` and markers stay in clear: they contain ids and addresses of nodes.
+//! [`open`] returns an [`EncryptedDisk`] for the log and the state. Plaintext files and files under
+//! an earlier data key remain readable until they are replaced: at startup the log switches to a
+//! new segment, and the node writes a new base file. [`open`] itself rewrites `AUDIT`, the key of
+//! the audit log, after `KEYS` is written. `STAMP`, `LIVES`, `INIT`, `OWNER` and marker files stay
+//! in plaintext: they contain only node ids and addresses.
 //!
-//! Anyone who can write to the disk can make files in clear. So they are refused once `KEYS` has
-//! the proof that all files were encrypted. Such a writer can also remove `KEYS`, and the directory
-//! then looks like one that gets its first key. Only [`OperatorKeys::required`] prevents that.
+//! Anyone with write access to the disk can create plaintext files, so they are refused once `KEYS`
+//! holds the proof that all files were encrypted. Such an attacker can also remove `KEYS`, which
+//! makes the directory look as if encryption were just being enabled. Only
+//! [`OperatorKeys::required`] prevents that.
 //!
 //! # What a crash leaves, step by step
 //!
-//! | a new directory, or one in clear, gets a key | a crash after it leaves | the next start |
+//! | encryption is turned on | a crash after it leaves | the next start |
 //! |---|---|---|
 //! | `KEYS` is written, with a new data key | nothing else that is new | continues |
 //! | `STAMP` gets [format 3](crate::data_dir::ENCRYPTED_FORMAT) | the same | continues |
 //! | new files are encrypted, old ones removed | files of both kinds | continues |
 //! | `KEYS` is written with the proof | either `KEYS` | continues |
 //!
-//! | another key takes the place of the operator's | a crash after it leaves | the next start |
+//! | the operator's key is rotated | a crash after it leaves | the next start |
 //! |---|---|---|
 //! | `KEYS` is written under it, with one more data key | `KEYS` under either key | needs both |
 //! | new files are encrypted with that, old ones removed | files of both | needs the new one |
@@ -33,11 +34,12 @@
 //! | encryption is turned off | a crash after it leaves | the next start |
 //! |---|---|---|
 //! | `KEYS` is written without the proof | either `KEYS` | needs the key |
-//! | new files are in clear, old ones are removed | files of both kinds | needs the key |
-//! | `STAMP` gets its usual format | `KEYS`, which nothing needs | removes it, with the key |
-//! | `KEYS` is removed | a directory in clear | needs no key |
+//! | new files are plaintext, old ones are removed | files of both kinds | needs the key |
+//! | `STAMP` gets format 2 | `KEYS`, which nothing needs | removes it, with the key |
+//! | `KEYS` is removed | a plaintext directory | needs no key |
 //!
-//! So no start needs a key that the one before did not have, and none fails because of a crash.
+//! A restart therefore never needs a key that the previous start lacked, and never fails because of
+//! a crash.
 
 mod change;
 mod encrypted_disk;
@@ -66,41 +68,42 @@ use keyring::{DataKey, Random};
 pub(crate) use keyring::{FileCipher, FileId, HEAD_BYTES, SEAL_BYTES, finish_head, id_of};
 use keys_file::KeysFile;
 
-/// The keys that an operator gives for a data directory.
+/// The keys that the operator has configured for a data directory.
 #[derive(Debug, Clone)]
 pub struct OperatorKeys {
-    /// Protects what is written from now on; `None`: that stays in clear.
+    /// The key that protects new files; `None` to write them in plaintext.
     pub current: Option<Arc<Passphrase>>,
-    /// Earlier keys. The first start after a change still needs the last one.
+    /// Earlier keys. The first start after a key rotation still needs the previous key.
     pub earlier: Vec<Arc<Passphrase>>,
-    /// No file in clear is read, whatever the directory says about itself. Needs `current`.
+    /// Refuse plaintext files, even if the directory claims to be unencrypted. Requires `current`.
     pub required: bool,
-    /// What it costs to try a key.
+    /// The scrypt cost of trying one key.
     pub cost: Cost,
 }
 
 impl Default for OperatorKeys {
-    /// None. Keys are random, and 16 MiB of memory slow down who guesses one that isn't.
+    /// Returns an empty key set. Keys should be random; the 16 MiB scrypt cost slows down guessing
+    /// a weak one.
     fn default() -> Self {
         Self { current: None, earlier: Vec::new(), required: false, cost: Cost(14) }
     }
 }
 
 impl OperatorKeys {
-    /// All of them, the current one first.
+    /// Returns all keys, starting with the current one.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Passphrase>> {
         self.current.iter().chain(&self.earlier)
     }
 }
 
-/// Draws random bytes.
+/// A source of random seeds.
 pub type Draw<'d> = &'d dyn Fn() -> io::Result<[u8; 32]>;
 
-/// Returns the disk for the log and the state in `dir`. This begins to encrypt the directory, to
-/// replace its keys, or to write it in clear, as `operator` wants.
+/// Returns the disk for the log and the state in `dir`. Depending on `operator`, this starts to
+/// encrypt the directory, to rotate its keys, or to decrypt it.
 ///
 /// # Errors
-/// [`EncryptionError`] says what to do.
+/// Returns an [`EncryptionError`] whose message describes the remedy.
 pub fn open(
     dir: &Arc<DataDir>,
     operator: &OperatorKeys,
@@ -109,7 +112,7 @@ pub fn open(
     let found = KeysFile::read(dir, operator)?;
     let had_proof = found.as_ref().is_some_and(|(file, _)| file.has_proof);
     let clear = check_clear_files(dir, operator, had_proof)?;
-    // Encryption is turned off under the key that the directory has.
+    // While encryption is being turned off, `KEYS` stays under its existing key.
     let Some(under) = operator.current.as_ref().or(found.as_ref().map(|(_, key)| *key)) else {
         return Ok(Arc::clone(dir.disk()));
     };
@@ -148,13 +151,13 @@ pub fn open(
     Ok(Arc::new(disk))
 }
 
-/// An operator who turns encryption off accepts files in clear again.
+/// Returns whether plaintext files must be refused. Turning encryption off allows them again.
 fn refuses_clear(operator: &OperatorKeys, has_proof: bool) -> bool {
     operator.required || (has_proof && operator.current.is_some())
 }
 
-/// Returns one of the files in clear, if there are any and they may be read. This comes before
-/// anything is changed: log and state would treat such files as damaged, and remove some.
+/// Returns a plaintext file if there is one, or fails if plaintext is refused. This must run before
+/// any change, because the log and the state would treat such files as corrupt and remove some.
 fn check_clear_files(
     dir: &DataDir,
     operator: &OperatorKeys,
@@ -170,7 +173,8 @@ fn check_clear_files(
     }
 }
 
-/// Encrypts a small file as new ones are, if it exists and is not. No store does that for it.
+/// Rewrites a small file with the current encryption if it is outdated. This is for files that
+/// neither the log nor the state replaces.
 fn replace_outdated(disk: &EncryptedDisk, path: &Path) -> io::Result<()> {
     if !disk.is_outdated(path)? {
         return Ok(());
@@ -183,7 +187,7 @@ fn replace_outdated(disk: &EncryptedDisk, path: &Path) -> io::Result<()> {
 /// Changes nothing in `dir`.
 ///
 /// # Errors
-/// [`EncryptionError`] says what to do.
+/// Returns an [`EncryptionError`] whose message describes the remedy.
 pub fn open_copies(
     dir: &DataDir,
     operator: &OperatorKeys,

@@ -1,18 +1,19 @@
-//! Entries that a node may lose: in sled 0.34.7, one database a day. The oldest day is removed
-//! whole, so no space is reclaimed row by row.
+//! Best-effort storage for the history of logins, in one sled 0.34.7 database per day. Expiry
+//! removes a whole day, so space is never reclaimed row by row.
 //!
 //! ```text
 //!  DIR/20811-0/    day 20811 since 1970
-//!  DIR/20811-1/    the same day, begun anew after a failure
+//!  DIR/20811-1/    the same day, recreated after a failure
 //! ```
 //!
-//! A day that is damaged or doesn't answer is removed, and begun anew a minute later, under another
-//! name. One that only lacks something, as space or open files, is tried again. Nothing else
-//! depends on these files. Replaced values stay in them until [`History::compact`] copies the day.
+//! A database that is corrupt or times out is removed, and recreated a minute later under a new
+//! name. After a transient error, such as a full disk or too many open files, it is retried.
+//! Nothing else depends on these files. Overwritten values stay on disk until [`History::compact`]
+//! copies the database.
 //!
-//! A crash loses at most the last half second. During a change of day it leaves, in this order, a
-//! new empty day, or the oldest one, perhaps without some of its files. The next change or start
-//! removes all days that are too old, whatever is in them.
+//! A crash loses at most the last half second. A crash during a rollover may leave a new empty
+//! database, or the oldest database with some of its files missing. The next rollover or start
+//! removes all expired days, whatever they contain.
 
 mod compaction;
 pub(crate) mod database;
@@ -31,17 +32,17 @@ use compaction::DayCopy;
 use database::Database;
 
 const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
-/// How often old days are removed, and how long nothing is written after a failure.
+/// Interval between removals of expired days, and the backoff for writes after a failure.
 const PAUSE: DurationMs = DurationMs::from_secs(60);
-/// How many prefixes are read at once for changes: their entries must fit in memory.
+/// Number of prefixes that a rewrite reads per batch. Their entries must fit in memory.
 const PREFIXES_AT_ONCE: usize = 64;
-/// A day that takes longer to answer has failed.
+/// A database counts as failed if a call takes longer than this.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The entry that contains when a day was begun, and the name of the day before it, if no events
-/// are missing between them.
+/// Key of the entry that holds a day's start time, followed by the previous day's id if no events
+/// are missing between the two.
 const BEGUN: &[u8] = b"begun";
 
-/// A day, and which attempt at it.
+/// Identifies a database: the day since 1970, and an attempt number within that day.
 type Name = (u64, u32);
 
 /// An entry: its key and its value.
@@ -51,27 +52,27 @@ pub type Entry = (Vec<u8>, Vec<u8>);
 pub struct History {
     dir: PathBuf,
     days: u64,
-    /// How many bytes the node wants to be freed.
+    /// Returns the number of bytes that the node needs freed.
     lacking: Box<dyn Fn() -> u64 + Send>,
     open: BTreeMap<Name, Database>,
-    /// The days that wait for their compaction, and the copy of the first one.
+    /// The days queued for compaction. `copy` is the partial copy of the first one.
     planned: VecDeque<Name>,
     copy: Option<DayCopy>,
-    /// The day that is written.
+    /// The day that receives new entries.
     today: Option<Name>,
-    /// Days that failed in this process. Their names are never used again.
+    /// Databases that have failed in this process. Their ids are never reused.
     failed: Vec<Name>,
     /// Nothing is written before this time.
     next_try: UnixMs,
     next_look: UnixMs,
-    /// Entries are missing before the next day that is begun.
+    /// Whether entries were lost since the current day's start time was recorded.
     gap: bool,
     patience: Duration,
 }
 
 impl History {
-    /// The history in `dir`, of this many days. It has fewer if the disk has no room for them:
-    /// `lacking` returns how many bytes must be freed. Opens nothing yet.
+    /// Creates a history in `dir` that retains up to `retention_days` days, without opening any
+    /// files. Old days are removed early when `bytes_to_free` reports a shortage of disk space.
     #[must_use]
     pub fn new(dir: PathBuf, days: u64, lacking: Box<dyn Fn() -> u64 + Send>) -> Self {
         Self {
@@ -90,10 +91,10 @@ impl History {
         }
     }
 
-    /// Writes entries, then removes these keys of the same day.
+    /// Writes `entries` to the current day, then removes the `replaced` keys from that day.
     ///
     /// # Errors
-    /// If that is not possible: entries are lost.
+    /// Fails if the day can't be opened or written. The entries are then lost.
     pub fn put(
         &mut self,
         now: UnixMs,
@@ -104,13 +105,13 @@ impl History {
         self.write(today, entries, replaced).inspect_err(|_| self.pause(now))
     }
 
-    /// Changes a day, and the copy that is being made of it.
+    /// Writes to a day's database, and to its compaction copy if there is one.
     fn write(&mut self, name: Name, entries: Vec<Entry>, removed: Vec<Vec<u8>>) -> io::Result<()> {
         self.write_copy(name, &entries, &removed);
         self.with(name, move |db| apply(db, entries, removed))
     }
 
-    /// The first and the last day that there are entries of, or will be at this time, since 1970.
+    /// Returns the first and last stored day, in days since 1970. The range always includes `now`.
     ///
     /// # Errors
     /// The operating system's error.
@@ -120,10 +121,10 @@ impl History {
         Ok(days.fold((today, today), |(first, last), day| (first.min(day), last.max(day))))
     }
 
-    /// Opens the day that is written. Once a minute, also removes what is too old.
+    /// Opens the current day's database. Once a minute, also removes expired days.
     ///
     /// # Errors
-    /// If there is no room, or the day can't be opened.
+    /// Fails if disk space is short, or the database can't be opened.
     pub fn begin(&mut self, now: UnixMs) -> io::Result<Name> {
         if now < self.next_try {
             return Err(io::Error::other("it failed less than a minute ago"));
@@ -137,13 +138,15 @@ impl History {
         begun.inspect_err(|_| self.pause(now))
     }
 
-    /// Events were lost: the history is complete only from the next look on.
+    /// Records that events were lost. The history is then complete only from the next maintenance
+    /// run.
     pub fn missed(&mut self) {
         self.gap = true;
     }
 
     fn pause(&mut self, now: UnixMs) {
-        (self.next_try, self.gap) = (now.plus(PAUSE), true);
+        self.next_try = now.plus(PAUSE);
+        self.gap = true;
     }
 
     fn change(&mut self, day: u64, now: UnixMs) -> io::Result<Name> {
@@ -176,8 +179,8 @@ impl History {
         Ok(today)
     }
 
-    /// Removes the days that are too old, and then the oldest ones until the node has room. Returns
-    /// the others.
+    /// Removes expired days, then the oldest days until the node has enough free space. Returns the
+    /// remaining days.
     fn make_room(&self, day: u64) -> io::Result<Vec<Name>> {
         let is_old = |name: &Name| self.failed.contains(name) || name.0 + self.days <= day;
         let (old, mut kept): (Vec<_>, Vec<_>) = self.names()?.into_iter().partition(is_old);
@@ -199,9 +202,9 @@ impl History {
         Ok(kept)
     }
 
-    /// Calls `read` with each day's entries whose keys begin with one of `prefixes`, the newest day
-    /// first, until it returns `false`. Returns from when on the history is complete; `None` if it
-    /// is empty.
+    /// Calls `read` with each day's entries that match one of `prefixes`, newest day first, until
+    /// `read` returns `false`. Returns the time since which the history is complete, or `None` if
+    /// it is empty.
     pub fn find(
         &mut self,
         prefixes: &[Vec<u8>],
@@ -226,11 +229,11 @@ impl History {
         since
     }
 
-    /// Replaces the values of entries whose keys begin with one of `prefixes`, where `change`
-    /// returns another one.
+    /// Passes each entry that matches one of `prefixes` to `change`, and stores any new value that
+    /// `change` returns.
     ///
     /// # Errors
-    /// If some days can't be changed now: try again later. A damaged one is removed whole.
+    /// Fails if a day can't be rewritten now; retry later. A corrupt day is removed instead.
     pub fn rewrite(
         &mut self,
         prefixes: &[Vec<u8>],
@@ -270,10 +273,10 @@ impl History {
         self.with(name, |db| db.flush().map(drop))
     }
 
-    /// Removes everything.
+    /// Removes all days.
     ///
     /// # Errors
-    /// The operating system's error for one of the days that are still there.
+    /// The operating system's error if a day can't be removed.
     pub fn clear(&mut self) -> io::Result<()> {
         self.today = None;
         self.abandon_compaction();
@@ -283,7 +286,7 @@ impl History {
         names.map(|name| RealDisk.remove_dir_all(&self.path(name))).fold(Ok(()), io::Result::and)
     }
 
-    /// Closes the days that are neither written nor copied.
+    /// Closes all databases except the current day's and the one being compacted.
     fn close_old(&mut self) {
         let in_use = [self.today, self.planned.front().copied()];
         let open: Vec<Name> = self.open.keys().copied().collect();
@@ -306,12 +309,12 @@ impl History {
         self.failed.push(name);
         self.gap |= self.today == Some(name);
         self.today = self.today.filter(|today| *today != name);
-        // Else the next change of day removes it.
+        // If this fails, the next rollover removes the directory.
         let _ = RealDisk.remove_dir_all(&self.path(name));
         self.abandon_orphaned_copy();
     }
 
-    /// The days that have not failed, the oldest first.
+    /// Returns the ids of the days on disk, oldest first.
     fn names(&self) -> io::Result<Vec<Name>> {
         let names = match RealDisk.list(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -331,7 +334,7 @@ impl History {
         self.dir.join(format!("{day}-{attempt}"))
     }
 
-    /// Calls a day's database. If that is damaged, panics or does not answer, the day is removed.
+    /// Runs `call` on a day's database. Removes the day if it is corrupt, panics or times out.
     fn with<T: Send + 'static>(
         &mut self,
         name: Name,
@@ -360,13 +363,13 @@ impl Drop for History {
     }
 }
 
-/// The name of a day in an entry.
+/// Encodes a day's id for the [`DAY_START_KEY`] entry.
 fn written(name: Name) -> Vec<u8> {
     let (day, attempt) = name;
     [&day.to_be_bytes()[..], &attempt.to_be_bytes()].concat()
 }
 
-/// The entries whose keys begin with one of `prefixes`.
+/// Returns the entries whose keys start with one of `prefixes`.
 fn entries(db: &sled::Db, prefixes: &[Vec<u8>]) -> sled::Result<Vec<Entry>> {
     let found = prefixes.iter().flat_map(|prefix| db.scan_prefix(prefix));
     found.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()

@@ -1,7 +1,7 @@
 //! Durable storage for Jeton: a node's data directory, its Raft log, and the rows of its state.
 //!
-//! This crate only moves bytes: it knows neither Raft nor tokens. All file access goes through
-//! [`disk::Disk`], so that tests and simulation can cut the power.
+//! This crate stores opaque bytes, and knows nothing about Raft or tokens. All file access goes
+//! through [`disk::Disk`], so that tests and the simulation can inject power failures.
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
@@ -18,7 +18,7 @@ pub mod init_plan;
 pub mod encrypted_backup;
 pub mod encryption;
 
-// What a node stores.
+// The login history, the write-ahead log and the replicated state.
 pub mod history;
 pub mod log;
 pub mod state;

@@ -1,28 +1,28 @@
-//! The Raft log: entries, votes, the committed index, truncations and purges, as records in one
-//! ordered sequence of preallocated files.
+//! The Raft write-ahead log. Entries, votes, the committed index, truncations and purges are stored
+//! as records in one ordered sequence of preallocated segment files.
 //!
 //! ```text
 //! callers ──► queue ──► flusher ──► one write, one sync ──► callbacks
 //!    │                     │
-//!    └──► cache ◄─ reads ─►└──► log-…0007 | log-…0008 (live) | log-…0009 (blank, made ahead)
+//!    └──► cache ◄─ reads ─►└──► log-…0007 | log-…0008 (live) | log-…0009 (blank, preallocated)
 //! ```
 //!
-//! While one sync runs, new writes queue up and form the next batch. The disk sets the pace; there
-//! is no timer. Callers can read their own writes at once; a callback reports when they are
-//! durable. After a write or sync has failed, every later write fails with the same error, and
-//! nothing is retried. Bytes are never overwritten, and files are never reused.
+//! The log uses group commit: while one fsync runs, new writes queue up and form the next batch,
+//! without any timer. Callers can read their own writes at once; a callback reports when they are
+//! durable. After a write or fsync has failed, every later write fails with the same error, and
+//! nothing is retried. Records are never overwritten, and files are never reused.
 //!
-//! The log never looks into an entry, a vote or a log id.
+//! Entries, votes and log ids are opaque bytes to the log.
 //!
 //! # What a crash leaves
 //!
 //! - **A batch is written, not synced**: any sectors of it. The next start keeps all records before
 //!   the first incomplete one, zeroes the rest, and reports this in [`LogReport::torn`].
-//! - **After the sync, before the callbacks**: the whole batch. The next start keeps it. Nobody had
-//!   received a confirmation yet, so this is correct.
-//! - **The note "synced up to here" is written after a batch, and not synced**: all, part or none
-//!   of the note. The next start keeps it or cuts it off; the batch before it is complete.
-//! - **The next segment is being made**: `next.tmp`, which the next start removes, or a blank
+//! - **After the fsync, before the callbacks**: the whole batch. The next start keeps it, which is
+//!   correct although the batch was never acknowledged.
+//! - **The sync marker is written after a batch, and not synced**: all, part or none of the marker.
+//!   The next start keeps or discards it; the batch before it is complete.
+//! - **The next segment is being created**: `next.tmp`, which the next start removes, or a blank
 //!   segment, which it uses.
 //! - **The live segment is sealed; the new one is still empty**: a seal, and a blank segment behind
 //!   it. The log continues in the blank one.
@@ -37,7 +37,7 @@
 //! - **A cut-off tail is zeroed, not synced**: a shorter torn tail, which the next start cuts
 //!   again.
 //! - **Only the process ends, killed or after a failed sync**: everything written, but perhaps only
-//!   in the system's memory, and the system may report it as synced. The next start rewrites and
+//!   in the page cache, and the kernel may report it as synced. The next start rewrites and
 //!   syncs everything after the last sync that is known to have succeeded, and only then appends to
 //!   it.
 //!
@@ -47,12 +47,12 @@
 //! # Damage
 //!
 //! Each record contains the offset below which everything had been synced (`synced to`). Unreadable
-//! bytes count as a torn batch only if no later record proves that they had been synced. The next
-//! batch is such a proof for the one before it. Until there is a next batch, a small note serves
-//! instead. It is written once the log is idle, but not synced itself. **Remaining risk:** power
-//! fails before the system has written that note, *and* the bytes of the very last batch change.
-//! This looks like a torn batch, so an acknowledged batch is cut off and reported as torn. For all
-//! other damage the log refuses to open, names file and offset, and changes nothing.
+//! bytes count as a torn batch only if no later record proves that they had been synced. Each batch
+//! provides that proof for its predecessor. An idle log writes a small *sync marker* instead,
+//! without an fsync. **Remaining risk:** power fails before the kernel has written the marker,
+//! *and* the very last batch is corrupted. This looks like a torn write, so an acknowledged batch
+//! is discarded and reported as torn. For all other corruption the log refuses to open, reports the
+//! file and offset, and changes nothing.
 //!
 //! Two losses leave no trace in the files. If all bytes from some record to the end of the live
 //! segment turn to zeros, it looks like an unwritten segment. If all files are gone, it looks like
@@ -86,18 +86,19 @@ use index::Run;
 pub use recovery::{LogReport, Torn};
 use writer::Op;
 
-/// Called once, on the flusher's thread. It must be quick, and must not wait for the log.
+/// Receives the result of a write, on the flusher thread. It must be quick, and must not wait for
+/// the log.
 pub type Done = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
-/// How the log uses disk and memory.
+/// Options for the log's disk and memory usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Bytes of a segment file: the unit of purging. The largest entry is a little smaller. 64 MiB;
-    /// at least 4 KiB, at most 1 GiB. Existing segments keep their size.
+    /// Size of a segment file, which is the unit of purging and slightly exceeds the largest entry.
+    /// Default 64 MiB; from 4 KiB to 1 GiB. Existing segments keep their size.
     pub segment_bytes: u64,
-    /// Bytes of recent entries to keep in memory, in addition to those not synced yet. 16 MiB.
+    /// Cache size for recent entries, in addition to unsynced entries. Default 16 MiB.
     pub cache_bytes: usize,
-    /// A batch with this many bytes of entries is synced without adding more. 4 MiB.
+    /// A group commit stops collecting writes at this size. Default 4 MiB.
     pub batch_bytes_max: usize,
     /// Uses no threads: each call writes, syncs and calls back before it returns. For simulation.
     pub inline: bool,
@@ -142,21 +143,21 @@ impl LogState {
 /// Counters since the log was opened, and its current size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogStats {
-    /// Syncs of segments.
+    /// Number of fsyncs of segments.
     pub syncs: u64,
     /// Bytes written.
     pub bytes: u64,
     /// Entries written and synced.
     pub entries: u64,
-    /// Files in use.
+    /// Number of segment files in use.
     pub segments: usize,
     /// Bytes of entries in memory.
     pub cache_bytes: usize,
     /// Bytes still free in the live segment.
     pub room_bytes: u64,
-    /// The disk has no room for the next segment: the caller should reject writes that only add
-    /// data. `room_bytes` are left; after that, writes wait until there is room. The log recovers
-    /// by itself.
+    /// The disk is too full for the next segment, so the caller should reject writes that only add
+    /// data. Once `remaining_bytes` are used up, writes block until space is freed. The log
+    /// recovers automatically.
     pub full: bool,
 }
 
@@ -233,13 +234,13 @@ impl RaftLog {
     /// segment repeats it.
     ///
     /// # Errors
-    /// Those of any write.
+    /// Fails if `owner` is too large, or the log has failed or is closed.
     pub fn save_owner(&self, owner: Bytes) -> Result<(), LogError> {
         self.inner.shared.write(Op::Owner(owner))
     }
 
-    /// Records the committed log id. It is written with the next batch, behind the entries appended
-    /// before it, and at shutdown. There is no callback. Only the latest one counts.
+    /// Records the committed log id, replacing any pending one. It is written with the next batch,
+    /// after all earlier entries, or at shutdown. There is no callback.
     pub fn save_committed(&self, committed: Bytes) {
         self.inner.shared.save_committed(committed);
     }
@@ -256,13 +257,14 @@ impl RaftLog {
         self.inner.shared.submit(Op::Purge(upto, log_id), Some(done));
     }
 
-    /// Continues in a new segment, so that a purge of all entries so far removes their bytes, too.
+    /// Switches to a new segment, so that purging all current entries also deletes their files.
     /// Does nothing unless [`RaftLog::can_seal`].
     pub fn seal(&self, done: Done) {
         self.inner.shared.submit(Op::Seal, Some(done));
     }
 
-    /// Whether the next segment is ready. That takes a moment after a seal, and room on the disk.
+    /// Returns whether the next segment is ready. Preparing it after a seal takes time and disk
+    /// space.
     #[must_use]
     pub fn can_seal(&self) -> bool {
         self.inner.shared.spare.is_ready()
@@ -284,7 +286,7 @@ impl RaftLog {
         self.inner.shared.read(from, to, bytes_max)
     }
 
-    /// The content of the log.
+    /// Returns the log's index range and metadata, including unsynced writes.
     #[must_use]
     pub fn state(&self) -> LogState {
         self.inner.shared.state()
@@ -298,26 +300,26 @@ impl RaftLog {
         self.inner.shared.wait_synced(index)
     }
 
-    /// Counters.
+    /// Returns the log's counters and current size.
     #[must_use]
     pub fn stats(&self) -> LogStats {
         self.inner.shared.stats()
     }
 
-    /// Bytes that the log occupies from the entry `index` on, counting only what is written.
+    /// Returns the bytes written to the log from entry `index` on.
     #[must_use]
     pub fn bytes_since(&self, index: u64) -> u64 {
         self.inner.shared.index.lock().bytes_since(index)
     }
 
-    /// The first entry of the oldest segment such that it and all later ones take at most `bytes`.
+    /// Returns the index of the first entry in the newest segments that together fit into `bytes`.
     #[must_use]
     pub fn first_within(&self, bytes: u64) -> u64 {
         self.inner.shared.index.lock().first_within(bytes)
     }
 
-    /// The last entry in any full segment that is encrypted otherwise than new ones; `None` if
-    /// there is no such segment. Purging that entry removes them.
+    /// Returns the last index in any sealed segment with outdated encryption, or `None` if there is
+    /// no such segment. Purging up to that index removes those segments.
     #[must_use]
     pub fn outdated_upto(&self) -> Option<u64> {
         self.inner.shared.index.lock().outdated_upto()
@@ -328,13 +330,13 @@ impl RaftLog {
         self.inner.shared.spare.leave_free(bytes);
     }
 
-    /// Calls `changed` with whether the disk is full, now and after each change. It must be quick.
-    /// Only the first callback is used.
+    /// Registers a callback that receives whether the disk is full, immediately and on every
+    /// change. The callback must be quick. Only the first registration takes effect.
     pub fn on_full_disk(&self, changed: Box<dyn Fn(bool) + Send + Sync>) {
         self.inner.shared.spare.on_full_change(changed);
     }
 
-    /// Whether the disk has no room for the next segment: see [`LogStats::full`].
+    /// Returns whether the disk is too full for the next segment; see [`LogStats::full`].
     #[must_use]
     pub fn full(&self) -> bool {
         self.inner.shared.spare.full()

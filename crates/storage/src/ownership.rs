@@ -1,4 +1,4 @@
-//! Checks that log and state are those that this directory's node has always used.
+//! Checks that the log and the state belong to this directory's node, and were not lost or swapped.
 //!
 //! A node that lost its log could vote twice in one term, or help to overrule entries that it has
 //! acknowledged. So before a node first takes part in consensus, all three parts of its directory
@@ -103,7 +103,7 @@ pub enum OwnershipError {
     #[error("the log can't be marked with its owner")]
     Log(#[from] LogError),
     /// An operation on the disk failed.
-    #[error("can't {what} {}", path.display())]
+    #[error("can't {operation} {}", path.display())]
     Io {
         /// The operation.
         what: &'static str,
@@ -114,7 +114,7 @@ pub enum OwnershipError {
     },
 }
 
-/// The parts of a node's data.
+/// The directories that make up a node's data.
 #[derive(Debug, Clone, Copy)]
 pub struct Parts<'a> {
     /// The opened data directory.
@@ -142,8 +142,8 @@ impl Parts<'_> {
         }
     }
 
-    /// Refuses a log or a state that belongs to another node: see the table above. `holds` means
-    /// that the state has rows or a base. Changes nothing.
+    /// Refuses a log or state that belongs to another node; see the module's table.
+    /// `state_has_data` means that the state has rows or a base file. Changes nothing.
     ///
     /// # Errors
     /// [`OwnershipError`] describes what was lost and what to do.
@@ -193,9 +193,10 @@ impl Parts<'_> {
         Ok(self.dir.begin(incarnation)?)
     }
 
-    /// The content of the state's `OWNER` file, if it exists. A damaged file returns other bytes.
+    /// Reads the state's `OWNER` file, if it exists. The content is not validated.
     fn owner_of_state(&self) -> Result<Option<Bytes>, OwnershipError> {
-        let (disk, file): (&dyn Disk, _) = (self.dir.disk().as_ref(), self.state.join(OWNER));
+        let disk: &dyn Disk = self.dir.disk().as_ref();
+        let file = self.state.join(OWNER);
         if !disk.exists(&file).map_err(io_error("look for", &file))? {
             return Ok(None);
         }
@@ -220,7 +221,8 @@ impl Parts<'_> {
     }
 }
 
-/// These bytes are only compared, never decoded: a flipped bit counts as another owner.
+/// Encodes the owner record. It is only compared, never decoded, so a flipped bit counts as a
+/// different owner.
 fn encode(stamp: Stamp, incarnation: Incarnation) -> Bytes {
     [&MAGIC[..], &stamp.cluster.0, &stamp.node.to_le_bytes(), &incarnation.0].concat().into()
 }

@@ -6,7 +6,7 @@
 //!   Changes ──┬──► overlay ───────── checkpoint ────► redo files
 //!             │                                           │ build_base
 //!             ▼                                           ▼
-//!   View ◄── table ◄──────── frames, as asked for ─── base file ──► followers, backups
+//!   View ◄── table ◄──────── frames, on demand ────── base file ──► followers, backups
 //! ```
 //!
 //! The files contain the state at some index *i*: a base, and the redo files that continue it.
@@ -27,7 +27,7 @@
 //! The checkpoint waits for the log, so that the state on disk is never ahead of it. A redo file
 //! names the index that it continues from, and is used only there.
 //!
-//! Base at *i*, built from the previous one and the redo files up to *i*, beside checkpoints:
+//! Base at *i*, built from the previous one and the redo files up to *i*, while checkpoints run:
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
@@ -35,9 +35,9 @@
 //! | rename to `base-i`, sync the directory | one more base | uses the newest |
 //! | remove what is older than the base before it | some of it | the next base removes it |
 //!
-//! So a node's disk usually has two ways to the state: the newest base, and the previous one (at
-//! first: nothing) with all redo files since. If one is damaged, the other is used. If the disk has
-//! no room for the next base, the second way is deleted to make room.
+//! So a node can usually recover its state from two sources: the newest base, and a *fallback* of
+//! the previous base (initially empty) with all later redo files. If one is corrupt, the other is
+//! used. If the disk is too full for the next base, the fallback is deleted.
 //!
 //! Install of a received base at *j*, over a state at *m* < *j*:
 //!
@@ -49,9 +49,8 @@
 //!
 //! Then this base is the only copy on the node, so it builds another one soon.
 //!
-//! If files are encrypted otherwise than new ones, the next base takes the place of all of them,
-//! even if nothing has changed since the last one. It replaces that in one step, and is the only
-//! copy, too.
+//! If any files use outdated encryption, the next base replaces all of them, even if no row has
+//! changed. It replaces the previous base atomically, and is then also the only copy.
 
 mod backpressure;
 mod backup;
@@ -108,7 +107,7 @@ use layers::{Layers, Writes};
 use sled_engine::SledEngine;
 use sled_rows::SledRows;
 
-/// Minimum for the overlays, even with little memory, so that some large entries fit.
+/// Lower bound for the overlay limit when memory is scarce, so that a few large entries still fit.
 const OVERLAY_BYTES_LEAST: usize = 16 << 20;
 
 /// A checkpoint is due after this many writes, however little memory they take. A start replays all
@@ -122,7 +121,7 @@ pub enum StateEngine {
     #[default]
     Native,
     /// A sled database. It needs a real disk without encryption, and a call of
-    /// [`State::tend_base`] every second.
+    /// [`State::maintain_base`] every second.
     Sled,
 }
 
@@ -157,11 +156,11 @@ pub struct StateOptions {
     /// A checkpoint is due when the overlays reach this size. Default 16 MiB, less if there is
     /// little memory. More than half of `overlay_bytes_max` makes no sense.
     pub checkpoint_bytes: usize,
-    /// Checkpoints are due earlier by this many percent. With different values, the nodes of a
-    /// cluster don't make theirs at the same moments. Default 0.
+    /// Lowers the checkpoint thresholds by this percentage. Different values keep the nodes of a
+    /// cluster from checkpointing at the same time. Default 0.
     pub earlier_percent: usize,
-    /// A base of this size gets an index file, so that a start need not read it. Default `None`:
-    /// opening reads and checks all rows.
+    /// Base files of at least this size get an index file, so that startup need not read them.
+    /// Default `None`: opening reads and checks all rows.
     pub indexed_bytes_min: Option<u64>,
 }
 
@@ -206,11 +205,11 @@ struct Inner {
     building: Mutex<()>,
     /// Stops a running base build, because a received base replaces it.
     installing: AtomicBool,
-    /// Makes a running base build hurry.
+    /// The next base is overdue, so a running build stops yielding the CPU.
     is_overdue: AtomicBool,
     /// The base is the only copy of the state on disk.
     lonely: AtomicBool,
-    /// Some files are encrypted otherwise than new ones.
+    /// Some files use outdated encryption.
     outdated: AtomicBool,
     /// Marker of the state on disk. A checkpoint or an install holds the lock from beginning to
     /// end.
@@ -219,7 +218,7 @@ struct Inner {
     checkpointed: AtomicU64,
     /// Bytes that other writers must leave free on the disk for the next base.
     left_free: Arc<AtomicU64>,
-    /// Bytes of files that are deleted if the next base needs their space.
+    /// Size of the fallback files, which are deleted if the next base needs their space.
     spared_bytes: AtomicU64,
     /// Approximate bytes of the redo files that continue the base.
     redo_bytes: AtomicU64,
@@ -304,12 +303,12 @@ impl State {
         Ok(self.write(true))
     }
 
-    /// Begins an entry on a thread that must not be busy for long. `None`: it would have to wait,
-    /// or a checkpoint is due. Reads fail if they would have to wait, and after many rows
-    /// ([`Changes::takes_long`]).
+    /// Begins an entry on a thread that must not block. Returns `None` if the writer would have to
+    /// wait, or a checkpoint is due. The entry's reads fail if they would block or exceed a row
+    /// budget ([`Changes::would_block`]).
     ///
     /// # Panics
-    /// As [`State::begin`].
+    /// If another entry is being applied.
     #[must_use]
     pub fn try_begin(&self) -> Option<Changes> {
         self.inner.gate.is_open(self.inner.options.overlay_bytes_max).then(|| self.write(false))
@@ -321,13 +320,13 @@ impl State {
         Changes::new(self.clone(), may_take_long)
     }
 
-    /// The state after the last complete entry.
+    /// Returns a read view of the state after the last committed entry.
     #[must_use]
     pub fn view(&self) -> View<'_> {
         View { layers: self.layers() }
     }
 
-    /// The marker of the state in memory; `None` before the first entry.
+    /// Returns the marker of the in-memory state, or `None` before the first entry.
     #[must_use]
     pub fn marker(&self) -> Option<Marker> {
         self.layers().marker().cloned()
@@ -339,7 +338,7 @@ impl State {
         self.inner.gate.bytes()
     }
 
-    /// Index of the state on disk; 0 before the first checkpoint.
+    /// Returns the log index of the last checkpoint, or 0 if there is none.
     #[must_use]
     pub fn checkpointed(&self) -> u64 {
         self.inner.checkpointed.load(Ordering::Acquire)
@@ -351,16 +350,16 @@ impl State {
         self.layers().base().info().cloned()
     }
 
-    /// Bytes of disk that the next base file needs, kept up to date. Other writers to this disk
-    /// should leave them free. Without the next base, neither the log nor older files can be
+    /// Returns a shared gauge of the disk space that the next base file needs. Other writers should
+    /// leave that space free: without the next base, neither the log nor older files can be
     /// deleted.
     #[must_use]
     pub fn left_free(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.inner.left_free)
     }
 
-    /// Path for receiving a base at `index`, for [`State::install`]. The file may be kept and
-    /// continued after a restart.
+    /// Returns the path at which to receive a base at `index` for [`State::install`]. A partial
+    /// transfer may be resumed after a restart.
     #[must_use]
     pub fn incoming_path(&self, index: u64) -> PathBuf {
         files::incoming_path(&self.inner.place.dir, index)
@@ -391,7 +390,7 @@ impl State {
         self.note_overlays(&layers);
     }
 
-    /// Passes the overlays' size to the gate, and whether a checkpoint is due.
+    /// Reports the overlays' size, and whether a checkpoint is due, to the backpressure gate.
     fn note_overlays(&self, layers: &Layers) {
         let bytes = layers.bytes();
         let options = &self.inner.options;
@@ -401,8 +400,8 @@ impl State {
         self.inner.gate.set(bytes, due);
     }
 
-    /// Updates what overlays and changes take of memory and disk, and unloads frames that no longer
-    /// fit.
+    /// Updates the memory and disk accounting for overlays and changes, and evicts frames that no
+    /// longer fit.
     fn count_memory(&self) {
         let layers = self.layers();
         // Under the lock, as in `merge`.

@@ -1,5 +1,5 @@
-//! Tokens that are opaque texts at OAuth's endpoints: reference access tokens, which are records,
-//! and refresh tokens that an authorization server minted.
+//! Opaque tokens at the OAuth endpoints: reference access tokens, which are stored as records, and
+//! refresh tokens that an authorization server generated.
 
 use bytes::Bytes;
 use jeton_core::token::opaque_digest;
@@ -13,7 +13,7 @@ use crate::oauth::{
 use crate::rig::{CLIENT, Rig, TENANT, creation, name, soon};
 use crate::signals::done;
 
-/// Random texts.
+/// Arbitrary opaque access tokens.
 const FIRST: &str = "at-3f1c8a52b7d94e60a1c5d2e8";
 const SECOND: &str = "at-77f0c1d2e3b4a5968778695a";
 
@@ -21,7 +21,7 @@ fn digest(text: &str) -> Bytes {
     Bytes::copy_from_slice(&opaque_digest(text).expect("long enough").0)
 }
 
-/// Keeps an access token of `alice`, as an authorization server would.
+/// Stores an access token for `alice`, as an authorization server would.
 pub(crate) async fn keep(rig: &Rig, number: u8, text: &str, value: &[u8]) {
     let put = v1::PutRecordRequest {
         tenant: TENANT.to_owned(),
@@ -182,7 +182,8 @@ async fn a_record_that_describes_no_token_is_none() {
         inactive(&post(&rig, INTROSPECT, API, &format!("token={text}")).await);
         succeeded(&post(&rig, REVOKE, WEB, &format!("token={text}")).await);
     }
-    // Who may not ask about any keeps none: the text is looked for among refresh tokens only.
+    // A client that may not introspect has no reference tokens, so the node looks the token up
+    // among refresh tokens only.
     keep(&rig, 40, FIRST, of_alice().to_string().as_bytes()).await;
     succeeded(&post(&rig, REVOKE, OPS, &format!("token={FIRST}")).await);
     let form = format!("token={FIRST}");

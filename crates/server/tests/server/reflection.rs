@@ -1,4 +1,4 @@
-//! gRPC server reflection: there if it is wanted, and not otherwise.
+//! gRPC server reflection is available only when it is enabled.
 
 use tokio_stream::StreamExt as _;
 use tonic::Code;

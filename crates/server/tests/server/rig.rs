@@ -1,4 +1,4 @@
-//! One server, and calls to it.
+//! A single-node test server, and builders for requests to it.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,10 +29,10 @@ use tonic::{Request, Response, Status};
 
 pub const TENANT: &str = "acme";
 pub const CLIENT: &str = "web";
-/// Nothing here takes as long; a test that waits longer has failed.
+/// Timeout for any wait in these tests. A test that waits longer has failed.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A configuration for a node alone, on free ports, without background entries in its log.
+/// Returns a single-node configuration that uses free ports and writes no background log entries.
 pub fn config(dir: &Path) -> Config {
     let dir = dir.display().to_string();
     let flags = [
@@ -52,14 +52,14 @@ pub struct Rig {
     pub addr: SocketAddr,
     pub channel: Channel,
     pub dir: TempDir,
-    /// What the rig itself shows.
+    /// The API key that the rig presents in its status requests.
     key: Option<ApiKey>,
     stop: Option<oneshot::Sender<()>>,
     running: JoinHandle<Result<(), RunError>>,
 }
 
 impl Rig {
-    /// A server that serves, with a tenant.
+    /// Starts a server, waits until it is ready, and creates [`TENANT`].
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let rig = Self::start_in(dir).await;
@@ -67,7 +67,7 @@ impl Rig {
         rig
     }
 
-    /// Makes [`TENANT`].
+    /// Creates [`TENANT`].
     pub async fn create_tenant(&self) {
         let request = admin::CreateTenantRequest {
             tenant: TENANT.to_owned(),
@@ -79,23 +79,23 @@ impl Rig {
         self.tenants().create_tenant(soon(request)).await.expect("a new tenant");
     }
 
-    /// The same without a tenant, over whatever the directory holds.
+    /// Starts a server on the existing contents of `dir`, without creating a tenant.
     pub async fn start_in(dir: TempDir) -> Self {
         let config = config(dir.path());
         Self::start_with(dir, config).await
     }
 
-    /// The same with a configuration of the test's own.
+    /// Starts a server with a custom configuration, without creating a tenant.
     pub async fn start_with(dir: TempDir, config: Config) -> Self {
         Self::start_as(dir, config, None).await
     }
 
-    /// The same for callers that have to show a key.
+    /// Starts a server that may require authentication. The rig authenticates with `key`.
     pub async fn start_as(dir: TempDir, config: Config, key: Option<ApiKey>) -> Self {
         Self::start_on(Arc::new(RealDisk), dir, config, key).await
     }
 
-    /// The same with its data on a disk of the test's own.
+    /// Starts a server that stores its data on `disk`, without creating a tenant.
     pub async fn start_on(
         disk: Arc<dyn Disk>,
         dir: TempDir,
@@ -111,7 +111,7 @@ impl Rig {
         let addr = app.client_addr();
         let (stop, stopped) = oneshot::channel::<()>();
         let running = tokio::spawn(app.run(async move {
-            // A dropped sender means the same.
+            // Dropping the sender also stops the server.
             let _ = stopped.await;
         }));
         let endpoint = Endpoint::from_shared(format!("http://{addr}")).expect("a good address");
@@ -123,7 +123,7 @@ impl Rig {
 
     async fn ready(&self) {
         let until = Instant::now() + PATIENCE;
-        // The level in force takes an entry, and some tests count them.
+        // Wait for the level to rise: that writes a log entry, and some tests count entries.
         let settled = |now: &admin::GetStatusResponse| now.ready && now.level == Level::KNOWN.0;
         while !self.try_status().await.is_ok_and(|now| settled(&now)) {
             assert!(Instant::now() < until, "the node never became ready");
@@ -131,7 +131,7 @@ impl Rig {
         }
     }
 
-    /// Another connection.
+    /// Opens a new connection to the server.
     pub async fn connect(&self) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.addr));
         endpoint.expect("a good address").connect().await.expect("a connection")
@@ -167,7 +167,7 @@ impl Rig {
         PipelineServiceClient::new(self.channel.clone())
     }
 
-    /// A family of [`TENANT`] with its first token.
+    /// Creates a family in [`TENANT`], and returns the holder of its first token.
     pub async fn family(&self, number: u8) -> Holder {
         let holder = Holder::first(number);
         let request = create(number, &holder);
@@ -185,7 +185,7 @@ impl Rig {
         }
     }
 
-    /// Stops the server; gives back its directory.
+    /// Stops the server, and returns its data directory.
     pub async fn stop(mut self) -> TempDir {
         self.request_stop();
         let ended = tokio::time::timeout(PATIENCE, self.running).await;
@@ -194,21 +194,21 @@ impl Rig {
     }
 }
 
-/// A request with a deadline.
+/// Wraps `message` in a request with the default test timeout.
 pub fn soon<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(PATIENCE);
     request
 }
 
-/// A request with this `grpc-timeout`, however odd.
+/// Wraps `message` in a request with a raw `grpc-timeout` header, which may be malformed.
 pub fn within<T>(message: T, timeout: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("grpc-timeout", timeout.parse().expect("a header value"));
     request
 }
 
-/// Sixteen bytes that a test can distinguish from others.
+/// Returns a 16-byte id that is unique to `number`.
 pub fn id(number: u8) -> Bytes {
     Bytes::from(vec![number; 16])
 }
@@ -217,7 +217,7 @@ pub fn name(number: u8) -> Option<v1::RequestName> {
     Some(v1::RequestName { id: id(number), age_ms: 0 })
 }
 
-/// Who holds a token.
+/// The client-side state of one refresh token.
 #[derive(Clone)]
 pub struct Holder {
     pub family: u8,
@@ -226,13 +226,13 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Who will hold the first token of a family that is yet to be made.
+    /// Returns the holder for the first token of a family that has not been created yet.
     pub fn first(family: u8) -> Self {
         let token = v1::PresentedToken { family_id: id(family), ..v1::PresentedToken::default() };
         Self { family, secret: 0, token }
     }
 
-    /// The token that the store made of this holder's secret.
+    /// Fills in the token that the server issued for this holder's secret.
     pub fn with(mut self, issued: &v1::IssuedToken) -> Self {
         self.token.kid = issued.kid;
         self.token.generation = issued.generation;
@@ -241,22 +241,22 @@ impl Holder {
         self
     }
 
-    /// Who holds the successor.
+    /// Returns the holder of the successor token.
     pub fn next(&self, issued: &v1::IssuedToken) -> Self {
         self.next_of(issued, self.secret + 1)
     }
 
-    /// The same, if the successor's secret is another one.
+    /// Returns the holder of a successor token with the given secret.
     pub fn next_of(&self, issued: &v1::IssuedToken, secret: u8) -> Self {
         Self { secret, ..self.clone() }.with(issued)
     }
 
-    /// A rotation under request `number`.
+    /// Builds a rotation request with request id `number`.
     pub fn rotate(&self, number: u8) -> v1::RotateRequest {
         self.rotate_to(number, self.secret + 1)
     }
 
-    /// A rotation to another secret.
+    /// Builds a rotation request whose successor has the given secret.
     pub fn rotate_to(&self, number: u8, secret: u8) -> v1::RotateRequest {
         v1::RotateRequest {
             tenant: TENANT.to_owned(),
@@ -291,7 +291,7 @@ fn digest(family: u8, secret: u8) -> Bytes {
     Bytes::copy_from_slice(&Secret::new(bytes).digest().0)
 }
 
-/// The creation of a family, under its own number as request.
+/// Builds a request that creates the holder's family, with request id `number`.
 pub fn create(number: u8, holder: &Holder) -> v1::CreateFamilyRequest {
     v1::CreateFamilyRequest {
         tenant: TENANT.to_owned(),
@@ -305,12 +305,12 @@ pub fn create(number: u8, holder: &Holder) -> v1::CreateFamilyRequest {
     }
 }
 
-/// A creation for tests that need no holder.
+/// Builds a `CreateFamily` request for tests that need no holder.
 pub fn creation(number: u8) -> v1::CreateFamilyRequest {
     create(number, &Holder::first(number))
 }
 
-/// The refusal of a rotation.
+/// Extracts the refusal from a rotation response. Panics on any other outcome.
 pub fn refused(response: v1::RotateResponse) -> v1::Refusal {
     match response.outcome {
         Some(v1::rotate_response::Outcome::Refusal(refusal)) => refusal,
@@ -318,7 +318,7 @@ pub fn refused(response: v1::RotateResponse) -> v1::Refusal {
     }
 }
 
-/// The token that a rotation issued.
+/// Extracts the issued token from a rotation response. Panics on any other outcome.
 pub fn rotated(response: v1::RotateResponse) -> v1::IssuedToken {
     match response.outcome {
         Some(v1::rotate_response::Outcome::Rotated(token)) => token,
@@ -326,7 +326,7 @@ pub fn rotated(response: v1::RotateResponse) -> v1::IssuedToken {
     }
 }
 
-/// A good tenant's name, checked.
+/// Returns [`TENANT`] as a validated id.
 pub fn tenant() -> TenantId {
     TenantId::new(TENANT).expect("a good name")
 }

@@ -1,4 +1,4 @@
-//! Standards that notify others of revocations: streams of Shared Signals, and status lists.
+//! Standard ways to publish revocations: Shared Signals streams and status lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
@@ -22,7 +22,7 @@ use crate::web::{self, Answer, call, get};
 pub const ISSUER: &str = "https://id.example/acme";
 pub const STREAM: &str = "/t/acme/ssf/stream";
 
-/// A node whose tenant has an issuer.
+/// Starts a node whose tenant has an issuer.
 pub async fn start() -> Rig {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
@@ -35,7 +35,7 @@ pub async fn start_in(dir: TempDir, config: Config) -> Rig {
     rig.create_tenant().await;
     let asked = json!({ "tenant": "acme", "url": ISSUER, "endpoints": "https://jeton.example" });
     let deadline = Instant::now() + PATIENCE;
-    // The level that it takes rises a moment after a node serves.
+    // The cluster reaches the level that issuers require shortly after the node starts serving.
     while call(rig.addr, "/admin/v1/SignalService/SetIssuer", &asked).await.status != 200 {
         assert!(Instant::now() < deadline, "issuers are known in time");
         sleep(Duration::from_millis(20)).await;
@@ -71,15 +71,15 @@ fn claims(token: &str) -> Value {
     part(token, 1)
 }
 
-/// The names of the keys that are published.
+/// Returns the key ids in the published JWKS.
 async fn published(rig: &Rig) -> Vec<String> {
     let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
     let keys = keys["keys"].as_array().expect("keys").iter();
     keys.map(|key| key["kid"].as_str().expect("a name").to_owned()).collect()
 }
 
-/// A receiver with an address of its own, which answers by the number of the call, as `answer`
-/// defines. It records its answer, `Authorization` and the body of each call.
+/// Starts a receiver whose response is `respond(call_index)`. Returns its URL and a log with the
+/// response status, `Authorization` header and body of each call.
 async fn receive(
     answer: impl Fn(usize) -> (u16, &'static str) + Send + 'static,
 ) -> (String, Arc<Mutex<Vec<String>>>) {
@@ -105,10 +105,10 @@ async fn receive(
 /// A call to a receiver.
 #[derive(Debug, Clone)]
 pub struct Got {
-    /// Its answer; 0: none yet.
+    /// The response status, or 0 if the receiver has not responded.
     pub status: u16,
     pub claims: Value,
-    /// The lines of the request, in lower case.
+    /// The request line and headers, in lower case.
     pub head: String,
     pub at: Instant,
 }
@@ -125,14 +125,15 @@ impl Got {
 
 pub type Calls = Arc<Mutex<Vec<Got>>>;
 
-/// Serves any number of calls at once, and answers as `answer` says; `None`: it never does.
+/// Starts a receiver that serves calls concurrently. `respond` returns the status for each event,
+/// or `None` to leave the call hanging.
 pub async fn receive_all(
     answer: impl Fn(&Value) -> Option<u16> + Send + Sync + 'static,
 ) -> (String, Calls) {
     receive_slowly(Duration::ZERO, answer).await
 }
 
-/// The same, with a pause before each answer.
+/// Starts a receiver like [`spawn_receiver`] that waits for `delay` before each response.
 async fn receive_slowly(
     pause: Duration,
     answer: impl Fn(&Value) -> Option<u16> + Send + Sync + 'static,
@@ -165,7 +166,7 @@ async fn receive_slowly(
     (url, calls)
 }
 
-/// Waits until the calls are as they should be.
+/// Waits until the received calls satisfy `condition`.
 pub async fn until(calls: &Calls, are_good: impl Fn(&[Got]) -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !are_good(&calls.lock().expect("nobody panics")) {
@@ -174,12 +175,12 @@ pub async fn until(calls: &Calls, are_good: impl Fn(&[Got]) -> bool) {
     }
 }
 
-/// The sessions whose end was accepted.
+/// Returns the sessions whose revocation event the receiver accepted.
 fn accepted(calls: &[Got]) -> BTreeSet<String> {
     calls.iter().filter(|got| got.is_accepted()).map(|got| got.session().to_owned()).collect()
 }
 
-/// Pushes events to this address.
+/// Creates a stream that pushes events to `url`, and returns its id.
 async fn push_to(rig: &Rig, url: &str) -> String {
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
     stream(rig, json!({ "delivery": delivery })).await
@@ -192,7 +193,7 @@ pub async fn end(rig: &Rig, user: &str, session: &str) {
     done(rig, "/v1/SessionService/EndSession", ended).await;
 }
 
-/// What operators see of the only stream, once it is as it should be.
+/// Polls `ListStreams` until the only stream's `problem` satisfies `condition`, and returns it.
 async fn listed(rig: &Rig, is_good: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -219,7 +220,7 @@ async fn a_receiver_that_hangs_for_one_user_gets_the_events_of_all_others() {
         end(&rig, "bob", session).await;
         until(&calls, |calls| calls.iter().any(|got| got.session() == session)).await;
     }
-    // All that came while the first call still had no answer.
+    // Bob's events arrived while the first call was still waiting for its response.
     let calls = calls.lock().expect("nobody panics").clone();
     let sessions: Vec<_> = calls.iter().map(Got::session).collect();
     assert_eq!(sessions, ["a1", "b1", "b2"]);
@@ -285,7 +286,7 @@ async fn whatever_a_receiver_does_all_others_get_each_event_within_a_second() {
     type Refuses = fn(&str) -> bool;
     let rig = start().await;
     let is_mended = Arc::new(AtomicBool::new(false));
-    // After which pause each one answers, and what it refuses with which status.
+    // For each receiver: its name, response delay, refusal status, and which events it refuses.
     let kinds: [(&str, u64, u16, Refuses); 5] = [
         ("good", 0, 202, |_| false),
         ("fails for one user", 0, 500, |claims| claims.contains("\"user7\"")),
@@ -375,7 +376,7 @@ async fn a_receiver_that_was_down_for_an_hour_gets_what_happened_meanwhile() {
     rig.stop().await;
 }
 
-/// Waits for this many calls, and returns them.
+/// Waits until the receiver has logged `times` calls, and returns them.
 async fn called(received: &Mutex<Vec<String>>, times: usize) -> Vec<String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -388,7 +389,7 @@ async fn called(received: &Mutex<Vec<String>>, times: usize) -> Vec<String> {
     }
 }
 
-/// The events of a poll: names and claims.
+/// Polls a stream. Returns the events' claims by `jti`, and whether more events are available.
 async fn poll(rig: &Rig, stream: &str, mut body: Value) -> (BTreeMap<String, Value>, bool) {
     if body.get("returnImmediately").is_none() {
         body["returnImmediately"] = true.into();
@@ -426,7 +427,7 @@ async fn a_receiver_finds_the_transmitter_by_its_issuer() {
     assert!(!keys.to_string().contains("\"d\""), "a private key is shown to nobody");
     assert_eq!(get(rig.addr, "/t/other/jwks.json").await.status, 404);
 
-    // Providers write their address with a slash or without, and clients compare it as it is.
+    // An issuer URL may end with a slash, and clients compare it verbatim.
     let slash = format!("{ISSUER}/");
     let renamed = json!({ "tenant": "acme", "url": slash });
     done(&rig, "/admin/v1/SignalService/SetIssuer", renamed).await;
@@ -448,7 +449,7 @@ async fn all_is_signed_with_the_key_whose_turn_it_is() {
         let poll = ask(&rig, "POST", &format!("/t/acme/ssf/poll/{id}"), &json!({})).await.json();
         let sets = poll["sets"].as_object().expect("events");
         let event = sets.values().next_back().and_then(Value::as_str).expect("an event");
-        // A list is not made again sooner.
+        // Wait out the minimum interval between rebuilds of the status list.
         sleep(Duration::from_millis(100)).await;
         let list = get(rig.addr, "/t/acme/status-lists/0").await.body;
         [event, &list].map(|token| part(token, 0)["kid"].as_str().expect("a name").to_owned())
@@ -461,7 +462,8 @@ async fn all_is_signed_with_the_key_whose_turn_it_is() {
     assert_eq!((both.len(), &both[0]), (2, &first[0]));
     assert_eq!(signed_by().await, [&*both[1], &*both[1]]);
 
-    // A tenant that gets a new issuer, after a key was lost or stolen, serves nothing from before.
+    // After the issuer is replaced because its key was lost or stolen, the tenant serves nothing
+    // signed with an old key.
     let gone = json!({ "tenant": "acme" });
     done(&rig, "/admin/v1/SignalService/RemoveIssuer", gone).await;
     sleep(Duration::from_millis(100)).await;
@@ -488,7 +490,7 @@ async fn a_receiver_that_refuses_the_caller_is_called_again_with_what_it_gave() 
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url,
                            "authorization_header": "Bearer one" });
     let id = stream(&rig, json!({ "delivery": delivery })).await;
-    // What was shown, and is sent back, lacks the header.
+    // The GET response omits the authorization header, so the PUT request omits it too.
     let path = format!("{STREAM}?stream_id={id}");
     let mut shown = ask(&rig, "GET", &path, &Value::Null).await.json();
     shown["description"] = "mail".into();
@@ -612,7 +614,7 @@ async fn a_logout_that_failed_is_sent_again_after_the_others() {
     let attempts: Vec<_> = calls.iter().map(attempt).collect();
     let want = [("400", "one"), ("200", "two"), ("200", "one")];
     assert_eq!(attempts, want.map(|(status, sid)| (status.to_owned(), sid.to_owned())));
-    // Clients refuse a name that they know.
+    // Clients reject a `jti` that they have seen, so the retry needs a new one.
     let named = |nth: usize| {
         let (_, token) = calls[nth].rsplit_once('=').expect("a form");
         claims(token)
@@ -766,7 +768,7 @@ async fn events_come_in_order_until_they_are_acknowledged() {
     let (again, more) = poll(&rig, &id, json!({ "ack": [names[1]] })).await;
     let sessions: Vec<_> = again.values().map(|it| &it["sub_id"]["session"]["id"]).collect();
     assert!(sessions == ["one", "three"] && !more, "{again:?}");
-    // It is signed anew, perhaps in the next second.
+    // The resent event is signed again, so its `iat` may differ.
     let mut resent = again[&names[0]].clone();
     resent["iat"] = first[&names[0]]["iat"].clone();
     assert_eq!(resent, first[&names[0]], "one name, one event");

@@ -13,7 +13,7 @@ use crate::oauth::{
 use crate::reference_tokens::keep;
 use crate::rig::{Rig, TENANT, config, creation, soon};
 
-/// A key of an authorization server.
+/// An authorization server's signing key.
 pub struct Signer {
     id: &'static str,
     algorithm: Algorithm,
@@ -36,12 +36,12 @@ impl Signer {
         serde_json::to_value(key).expect("JSON")
     }
 
-    /// A token with these claims, and the others that RFC 9068 requires.
+    /// Signs a token with `claims`, adding defaults for the other claims that RFC 9068 requires.
     pub fn sign(&self, claims: Value) -> String {
         self.sign_as("JWT", claims)
     }
 
-    /// The same with this `typ`.
+    /// Signs a token like [`Self::sign`], with `kind` as its `typ` header.
     pub fn sign_as(&self, kind: &str, claims: Value) -> String {
         let now = jsonwebtoken::get_current_timestamp();
         let mut all = json!({
@@ -58,12 +58,13 @@ impl Signer {
     }
 }
 
-/// A server that knows these keys, saved as an editor of Windows would.
+/// Starts a server that trusts the signers' keys. The key file has a BOM and CRLF, as if saved by a
+/// Windows editor.
 pub async fn start(signers: &[&Signer]) -> (Rig, TempDir) {
     start_for(signers, None).await
 }
 
-/// The setting that names a file with these keys, and the directory in which it lies.
+/// Writes the signers' keys to a JWKS file. Returns the setting for the file, and its directory.
 #[allow(clippy::disallowed_methods, reason = "an editor writes the file")]
 pub fn published(signers: &[&Signer], issuer: Option<&str>) -> (Vec<TokenKeys>, TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
@@ -76,7 +77,7 @@ pub fn published(signers: &[&Signer], issuer: Option<&str>) -> (Vec<TokenKeys>, 
     (vec![TokenKeys { tenant: TENANT.to_owned(), file, issuer }], dir)
 }
 
-/// The same, for what one issuer has signed.
+/// Starts a server that trusts the signers' keys, optionally for one issuer only.
 async fn start_for(signers: &[&Signer], issuer: Option<&str>) -> (Rig, TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = with_clients(config(dir.path()));
@@ -87,7 +88,7 @@ async fn start_for(signers: &[&Signer], issuer: Option<&str>) -> (Rig, TempDir) 
     (rig, beside)
 }
 
-/// The answer of CheckAccess for this `jti` and client.
+/// Returns whether `CheckAccess` reports the token with this `jti` and client as active.
 async fn is_active(rig: &Rig, jti: &str, client: &str) -> bool {
     let claims = v1::AccessClaims { jti: jti.into(), client: client.into(), ..Default::default() };
     let tenant = TENANT.to_owned();
@@ -214,7 +215,7 @@ async fn a_signed_token_is_active_as_long_as_it_and_the_store_say_so() {
         assert_eq!(ask(API, claims.clone()).await.json()["active"], true, "{claims}");
     }
     inactive(&ask(API, json!({ "iat": now + 300 })).await);
-    // It is older than the cluster.
+    // This token was issued before the cluster was created.
     inactive(&ask(API, json!({ "jpos": position, "iat": now - 300 })).await);
     let everywhere = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),

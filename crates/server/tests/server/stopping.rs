@@ -1,4 +1,4 @@
-//! A server that stops on request: it answers outstanding calls, and accepts no new ones.
+//! Graceful shutdown: the server completes in-flight calls and accepts no new ones.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ async fn what_was_sent_before_the_stop_is_answered_and_the_stream_ends() {
     assert!(answers.values().all(|answer| matches!(answer, Answer::CreateFamily(_))));
 
     rig.request_stop();
-    // The stream ends by itself; what is sent meanwhile is refused, not lost.
+    // The server ends the stream. Requests sent in the meantime are refused, not lost.
     let ended = timeout(PATIENCE, async { while let Ok(Some(_)) = pipeline.message().await {} });
     ended.await.expect("the stream ends");
     rig.stop().await;

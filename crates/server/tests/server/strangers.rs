@@ -1,4 +1,5 @@
-//! Connections whose callers never identify themselves: they have a deadline, and give way.
+//! Connections whose callers never authenticate time out, and are evicted in favour of
+//! authenticated callers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,9 +26,9 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 const PROBE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n";
 /// The preface of HTTP/2, with empty settings.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The beginning of the frame `GOAWAY`.
+/// The first bytes of a `GOAWAY` frame.
 const GOAWAY: &[u8] = b"\0\0\x08\x07";
-/// Beginnings that are no complete request.
+/// Incomplete requests in each protocol.
 const UNFINISHED: [&[u8]; 7] = [
     b"",
     b"*",
@@ -39,7 +40,7 @@ const UNFINISHED: [&[u8]; 7] = [
     HTTP2,
 ];
 
-/// A node with access control, and the API key of an authorization server.
+/// Starts a node with access control, and returns it with an authorization server's API key.
 async fn guarded(adjust: impl FnOnce(&mut Config)) -> (Rig, String) {
     let rig = Rig::start().await;
     let grant = admin::Grant { role: admin::Role::AuthServer.into(), tenant: TENANT.to_owned() };
@@ -59,7 +60,7 @@ async fn open(addr: SocketAddr, bytes: &[u8]) -> TcpStream {
     stream
 }
 
-/// Reads until these bytes have come, and returns all as text.
+/// Reads until `expected` has arrived, and returns everything read as text.
 async fn expect(stream: &mut (impl AsyncRead + Unpin), wanted: &[u8]) -> String {
     let mut got = Vec::new();
     while !got.windows(wanted.len()).any(|it| it == wanted) {
@@ -89,7 +90,7 @@ async fn log_out(addr: SocketAddr, key: &str) -> u16 {
     request(addr, "POST", "/v1/RevocationService/RevokeWhere", &headers, body).await.status
 }
 
-/// Lets time pass for the client port, which runs on the test's runtime.
+/// Advances the clock of the client port, which runs on the test's runtime.
 async fn pass(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
@@ -102,7 +103,7 @@ async fn callers_with_a_key_displace_strangers_of_every_protocol() {
     let guesses = auth("jkey_wrong").repeat(30);
     for begin in UNFINISHED.into_iter().chain([PING, PROBE, &guesses]) {
         let mut strangers = Vec::new();
-        // More than the node keeps sockets for.
+        // Open more connections than the node allows.
         for _ in 0..160 {
             strangers.push(open(rig.addr, begin).await);
         }
@@ -194,7 +195,7 @@ async fn strangers_are_closed_at_their_deadline_and_known_callers_stay() {
     let mut prober = open(rig.addr, PROBE).await;
     assert!(!expect(&mut prober, b"ok\n").await.contains("connection: close"));
     let mut silent_prober = open(rig.addr, b"").await;
-    // All of them have been accepted.
+    // This reply proves that the node has accepted all earlier connections.
     answers_ping(&mut open(rig.addr, b"").await).await;
 
     let early = Duration::from_secs(30);

@@ -73,7 +73,7 @@ impl Stage {
         self.operate("/v1/RevocationService/RevokeWhere", all).await;
     }
 
-    /// The events that `siem` gets by polling.
+    /// Polls the stream as `siem`, and returns the number of events.
     async fn poll(&self, id: &str) -> usize {
         let path = format!("/t/acme/ssf/poll/{id}");
         let now = json!({ "returnImmediately": true });
@@ -138,7 +138,8 @@ async fn an_identity_without_its_role_polls_only_what_an_operator_created() {
     stage.rig.stop().await;
 }
 
-/// Release 0.2.0 leaves such a stream, and so does a crash in the middle of a withdrawal.
+/// Release 0.2.0 leaves streams with an owner that has lost its role, and so does a crash while the
+/// role is being withdrawn.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_was_left_with_its_owner_delivers_nothing_and_is_not_inherited() {
     let stage = Stage::new().await;

@@ -1,4 +1,4 @@
-//! Operators who change one tenant at the same time, and repeat themselves.
+//! Concurrent and retried changes to a tenant's settings.
 
 use jeton_wire::Failure;
 use jeton_wire::pb::admin_v1 as admin;
@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use crate::rig::{Rig, TENANT, id, soon};
 
-/// A change of the tenant under request `number`.
+/// Changes the tenant's settings, with request id `number`.
 async fn set(
     rig: &Rig,
     number: u8,
@@ -44,7 +44,7 @@ async fn a_repeated_change_is_made_once_though_others_came_in_between() {
     assert_eq!(seen(&first), (2, Some(1_000), Some(16)));
     set(&rig, 2, None, burst(3)).await.expect("set by another");
     set(&rig, 3, None, grace(7_000)).await.expect("set by another");
-    // Applied a second time, it would undo the last change.
+    // If the retry were applied again, it would undo the last change.
     let again = set(&rig, 1, None, grace(1_000)).await.expect("the same request");
     assert_eq!(seen(&again), (4, Some(7_000), Some(3)), "the tenant as it is now");
     let other = set(&rig, 1, None, grace(2_000)).await.expect_err("another request");

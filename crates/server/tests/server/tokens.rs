@@ -1,4 +1,4 @@
-//! The life of tokens through the client port.
+//! The token lifecycle, tested through the client port.
 
 use jeton_wire::Failure;
 use jeton_wire::pb::admin_v1 as admin;
@@ -63,7 +63,7 @@ async fn a_retry_and_a_sibling_get_the_identical_successor() {
         assert_eq!(&replayed.seal[..], b"sealed 1", "{what}: the winner's, not its own");
         assert_eq!(again.position, won.position, "{what}");
     }
-    // The mac that was handed out is good for the winner's successor.
+    // The returned MAC is valid for the winner's successor.
     assert!(validate(&rig, &first.next(&token)).await.is_ok());
     rig.stop().await;
 }
@@ -92,7 +92,8 @@ async fn a_forged_token_is_refused_without_an_entry_and_hurts_nobody() {
     rig.stop().await;
 }
 
-/// RFC 7009 §2.2: the purpose of the call is achieved already.
+/// RFC 7009 §2.2: an invalid token is not an error, because the purpose of the revocation is
+/// already achieved.
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_a_token_that_is_none_is_a_success_that_hurts_nobody() {
     let rig = Rig::start().await;
@@ -167,7 +168,7 @@ async fn stale_requests_and_reused_names_are_refused_with_words() {
     assert_eq!(refusal.code(), Code::StaleRequest);
     assert!(refusal.message.contains("send a new one"), "{}", refusal.message);
 
-    // Request 1 created the family: it names that for ever.
+    // Request id 1 created the family, so it can never be used for a different request.
     let mut other = crate::rig::creation(1);
     other.subject = "mallory".into();
     let response = rig.tokens().create_family(soon(other)).await.expect("an answer");

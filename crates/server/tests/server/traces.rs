@@ -1,4 +1,4 @@
-//! Traces of calls, which a collector receives.
+//! Export of call traces to an OTLP collector.
 
 use jeton_client::{Client, NewFamily, RotateContext, Rotation};
 use jeton_harness::caller::Call;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::rig::{CLIENT, PATIENCE, Rig, TENANT, config};
 use crate::web;
 
-/// The spans of the next message, and the answer of the collector to it.
+/// Accepts the next export request, responds with `status`, and returns the exported spans.
 async fn next(collector: &TcpListener, status: u16) -> Vec<Value> {
     let (stream, _) = timeout(PATIENCE, collector.accept()).await.expect("a call").expect("one");
     let call = Call::take(stream).await.expect("it is HTTP").expect("a call");
@@ -25,7 +25,7 @@ async fn next(collector: &TcpListener, status: u16) -> Vec<Value> {
     of["scopeSpans"][0]["spans"].as_array().expect("spans").clone()
 }
 
-/// A collector, and a server that exports its traces there.
+/// Starts a collector, and a server that exports its traces to it.
 async fn traced() -> (TcpListener, Rig) {
     let collector = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = collector.local_addr().expect("an address");
@@ -40,7 +40,7 @@ async fn traced() -> (TcpListener, Rig) {
 #[tokio::test]
 async fn a_sampled_call_is_one_trace_down_to_the_disk() {
     let (collector, rig) = traced().await;
-    // A collector that refuses spans harms nothing.
+    // A collector that rejects spans does not affect the server.
     for (status, session) in [(400, "s-1"), (200, "s-2")] {
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
         let parent = "00f067aa0ba902b7";
@@ -95,7 +95,7 @@ async fn a_refresh_through_the_client_is_one_trace_from_its_caller_to_the_disk()
 
         let spans = next(&collector, 200).await;
         let names: Vec<_> = spans.iter().map(|span| span["name"].as_str().unwrap()).collect();
-        // The family was made outside the span.
+        // The family was created outside the span, so `CreateFamily` is not traced.
         assert_eq!(names, ["jeton.v1.TokenService/Rotate", "write the log", "apply"]);
         assert!(spans.iter().all(|span| span["traceId"] == trace.to_string()), "{spans:?}");
         assert_eq!(spans[0]["parentSpanId"], parent.to_string());

@@ -1,4 +1,4 @@
-//! Transactions through the client port: they issue tokens, and name the reason of a refusal.
+//! Transactions through the client port: the tokens they issue, and the refusals they report.
 
 use bytes::Bytes;
 use jeton_wire::Failure;
@@ -102,7 +102,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
         assert!(is_active(&rig, holder).await, "family {}", holder.family);
     }
     assert!(!is_active(&rig, &old).await, "it was rotated away");
-    // A retry gets the identical tokens, macs and all.
+    // A retry gets identical tokens, including their MACs.
     assert_eq!(transact(&rig, request).await.expect("an answer"), first);
     rig.stop().await;
 }
@@ -161,7 +161,7 @@ async fn a_stolen_token_kills_its_family_and_nothing_else_of_it_happens() {
     };
     assert_eq!(crate::rig::refused(answer).code(), Code::Reused);
     assert!(!is_active(&rig, &second).await, "the family is dead");
-    // Nothing was put: it is absent still.
+    // The aborted transaction did not write the record.
     let mut after = asked(13, vec![put(1, b"good")]);
     after.compare = vec![absent(1)];
     let after = transact(&rig, after).await.expect("an answer");

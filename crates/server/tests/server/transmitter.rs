@@ -23,11 +23,11 @@ const VERIFY: &str = "/t/acme/ssf/verify";
 const CAEP: &str = "https://schemas.openid.net/secevent/caep/event-type/";
 const VERIFICATION: &str = "https://schemas.openid.net/secevent/ssf/event-type/verification";
 
-/// A node that believes only OAuth tokens of receivers, and keys of others.
+/// A node that authenticates receivers by OAuth token, and all other callers by API key.
 struct Transmitter {
     rig: Rig,
     signer: Signer,
-    /// What its authorization server and its operator show.
+    /// The `Authorization` header of the authorization server, which is also the operator.
     server: String,
     _beside: TempDir,
 }
@@ -56,7 +56,7 @@ impl Transmitter {
         format!("Bearer {}", self.signer.sign(claims))
     }
 
-    /// What the suite asks with a token that suffices.
+    /// Sends a request as the conformance suite, with a token that has the `ssf.manage` scope.
     async fn ask(&self, method: &str, path: &str, body: &Value) -> Answer {
         show(&self.rig, &self.token("ssf.manage"), method, path, body).await
     }
@@ -67,7 +67,7 @@ impl Transmitter {
         made.json()
     }
 
-    /// The authorization server does something.
+    /// Calls the API as the authorization server, and asserts that the call succeeds.
     async fn happens(&self, path: &str, mut body: Value) {
         body["tenant"] = "acme".into();
         let answer = show(&self.rig, &self.server, "POST", path, &body).await;
@@ -75,7 +75,7 @@ impl Transmitter {
         assert!(answer.json().get("refusal").is_none_or(Value::is_null), "{path}: {answer:?}");
     }
 
-    /// The claims of the events that a poll returns, each checked as the suite does.
+    /// Polls the stream, validates each event as the suite does, and returns the events' claims.
     async fn poll(&self, stream: &Value, mut body: Value) -> Vec<Value> {
         body["returnImmediately"] = true.into();
         let answer = self.ask("POST", &path_of(&stream["delivery"]["endpoint_url"]), &body).await;
@@ -91,7 +91,7 @@ impl Transmitter {
         all
     }
 
-    /// Checks what all events have in common, also the signature.
+    /// Verifies an event's signature and the claims common to all events, and returns its claims.
     async fn check(&self, token: &str, stream: &Value) -> Value {
         let keys: JwkSet =
             serde_json::from_value(get(self.rig.addr, "/t/acme/jwks.json").await.json())
@@ -122,7 +122,7 @@ fn texts(all: &Value) -> BTreeSet<&str> {
     all.as_array().expect("a list").iter().filter_map(Value::as_str).collect()
 }
 
-/// Whether these are the claims of the answer to a verification with this state.
+/// Returns whether `claims` is the stream's verification event for `state`.
 fn verifies(claims: &Value, stream: &Value, state: &str) -> bool {
     let subject = json!({ "format": "opaque", "id": stream["stream_id"] });
     claims["sub_id"] == subject && claims["events"][VERIFICATION]["state"] == state
@@ -233,7 +233,7 @@ async fn wrong_requests_get_the_status_that_the_text_demands() {
         (answer.status, header)
     };
     for (method, path, body) in calls(id).into_iter().chain(more) {
-        // No error is named to a caller without a token.
+        // A caller without a token gets no error code.
         let bare = show(&node.rig, "", method, &path, &body).await;
         assert_eq!(challenge(&bare).0, 401, "{method} {path}: {bare:?}");
         for token in ["Bearer invalid", "Bearer e30.e30.e30"] {
@@ -352,7 +352,7 @@ async fn a_stream_is_verified_by_a_push() {
         for line in ["content-type: application/secevent+jwt", "accept: application/json"] {
             assert!(head.iter().any(|it| it == line), "{line} in {head:?}");
         }
-        // Some firewalls refuse calls without it.
+        // Some firewalls reject requests without a `User-Agent`.
         assert!(head.iter().any(|it| it.starts_with("user-agent: jeton/")), "{head:?}");
     }
     node.rig.stop().await;
@@ -363,7 +363,7 @@ fn head_of(calls: &Calls) -> Vec<String> {
     calls[0].head.lines().map(str::to_owned).collect()
 }
 
-/// Whether this is a user, or a complex subject of simple ones.
+/// Returns whether `subject` is a user, or a complex subject whose members are all simple.
 fn is_known_subject(subject: &Value) -> bool {
     let is_simple = |it: &Value| match it["format"].as_str() {
         Some("iss_sub") => it["iss"].is_string() && it["sub"].is_string(),

@@ -1,4 +1,4 @@
-//! A node without a cluster: its port is open, and answers with the reason.
+//! A node that has no cluster yet accepts connections, and reports why it can't serve.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ struct Alone {
     _dir: tempfile::TempDir,
 }
 
-/// Adds a learner to a server's cluster, and stops it.
+/// Adds a learner to the rig's cluster, then stops the learner.
 pub async fn add_silent_learner(rig: &Rig) {
     let peer = jeton_harness::ports::free_address().expect("a free port");
     let Alone { stop, running, _dir, .. } = Alone::start_with(|it| it.peer_listen = peer).await;
@@ -156,7 +156,7 @@ async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection()
     alone.stop().await;
 }
 
-/// Nothing may happen unseen, and the first thing that happens is that there is a cluster.
+/// With `audit_log_required`, every action must be audited, including the first: `InitCluster`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_must_write_everything_down_can_form_a_cluster() {
     let logs = tempfile::tempdir().expect("a directory");

@@ -151,7 +151,7 @@ async fn who_comes_back_goes_on_where_it_was_and_only_there() {
     rig.stop().await;
 }
 
-/// One start that is wrong in all ways at once, and is put right one by one.
+/// Starts with a request that is invalid in every way, and fixes one error at a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn of_several_faults_of_a_start_the_first_of_the_page_is_reported() {
     let rig = Rig::start().await;
@@ -182,7 +182,7 @@ async fn of_several_faults_of_a_start_the_first_of_the_page_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_what_is_in_force_and_where_to_go_on() {
     let rig = Rig::start().await;
-    // More than one part holds.
+    // Write more revocations than fit into one snapshot part.
     let mut revoked = Vec::new();
     for number in 0..130_u8 {
         revoked.push(cut(&rig, &format!("subject {number}"), number + 10).await);
@@ -216,7 +216,8 @@ async fn a_server_that_stops_notifies_its_watchers() {
     rig.stop().await;
 }
 
-/// Many revocations at once, with names as long as they may be.
+/// Runs `count` concurrent revocations with maximum-length names, and returns their sorted
+/// positions.
 async fn cut_many(rig: &Rig, many: usize) -> Vec<u64> {
     let cuts = (0..many).map(|number| async move {
         let mut id = [7; 16];
@@ -237,7 +238,7 @@ async fn cut_many(rig: &Rig, many: usize) -> Vec<u64> {
     positions
 }
 
-/// The value of a metric that has no labels.
+/// Returns the value of a metric that has no labels.
 async fn metric(rig: &Rig, name: &str) -> u64 {
     let page = get(rig.addr, "/metrics").await.body;
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -252,9 +253,9 @@ async fn a_watcher_that_takes_nothing_is_cut_off_and_loses_nothing() {
     let mut idle = try_watch_over(channel, TENANT, None).await.expect("watching");
     let place = idle.started.clone();
     let mut eager = try_watch(&rig, None).await.expect("watching");
-    // Far more than what fits into buffers between it and the node.
+    // Far more events than the buffers between the node and the idle watcher can hold.
     const CUTS: usize = 6_000;
-    // It reads meanwhile. On a slow machine, it would otherwise be cut off, too.
+    // The eager watcher reads concurrently. Otherwise a slow machine would disconnect it too.
     let read_all = async {
         let mut positions = Vec::new();
         for _ in 0..CUTS {
@@ -270,7 +271,7 @@ async fn a_watcher_that_takes_nothing_is_cut_off_and_loses_nothing() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(metric(&rig, "jeton_watchers").await, 1);
-    // It receives what had been sent, in order and without gaps, and then the reason for the end.
+    // The idle watcher receives the buffered events in order and without gaps, and then the error.
     let mut received = Vec::new();
     let mut last = place;
     let cut_off = loop {
@@ -294,7 +295,7 @@ async fn a_watcher_that_takes_nothing_is_cut_off_and_loses_nothing() {
         revoked.len()
     );
     assert_eq!(received[..], revoked[..received.len()]);
-    // And the rest, from the last received place.
+    // Resuming from the last received position yields the remaining events.
     let mut again = try_watch(&rig, Some(last)).await.expect("known");
     for want in &revoked[received.len()..] {
         assert_eq!(position(&again.event().await), *want);
@@ -321,7 +322,7 @@ async fn a_thousand_watchers_receive_one_revocation_for_one_look() {
     for watching in &mut watchers {
         assert_eq!(position_of(watching.event().await), want);
     }
-    // One look shows it to all of them. A second one comes if it fell in between.
+    // One feed read serves all watchers. A race with the revocation can add a second read.
     let looks = metric(&rig, "jeton_feed_reads_total").await - before;
     assert!((1..=2).contains(&looks), "{looks} looks at the rows");
     drop(watchers);

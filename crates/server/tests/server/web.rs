@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::rig::PATIENCE;
 
-/// The response.
+/// A parsed HTTP response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -18,7 +18,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// A header's value.
+    /// Returns the value of the header with this lower-case name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
@@ -41,7 +41,7 @@ impl Answer {
     }
 }
 
-/// Sends bytes, closes, and reads until the server closes.
+/// Sends raw bytes, and reads the response until the server closes the connection.
 pub async fn send(addr: SocketAddr, bytes: &[u8]) -> Answer {
     Answer::parse(&exchange(addr, bytes).await)
 }
@@ -49,7 +49,7 @@ pub async fn send(addr: SocketAddr, bytes: &[u8]) -> Answer {
 async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let exchange = async {
         let mut stream = TcpStream::connect(addr).await.expect("a connection");
-        // The server may answer and close before it has read all.
+        // The server may respond and close the connection before it has read the whole request.
         let _ = stream.write_all(bytes).await;
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer).await;
@@ -58,7 +58,7 @@ async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     timeout(PATIENCE, exchange).await.expect("an answer in time")
 }
 
-/// A request with these headers.
+/// Sends a request on a new connection, and returns the response.
 pub async fn request(
     addr: SocketAddr,
     method: &str,
@@ -69,7 +69,7 @@ pub async fn request(
     send(addr, &written(method, path, headers, body)).await
 }
 
-/// The bytes of a request.
+/// Encodes an HTTP/1.1 request.
 pub fn written(method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     let mut head = format!("{method} {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n");
     for (name, value) in headers {
@@ -79,7 +79,8 @@ pub fn written(method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) 
     [head.as_bytes(), body].concat()
 }
 
-/// The lines before the body of an answer, in lower case. The body may be no text.
+/// Sends a request, and returns the status line and headers in lower case. Ignores the body, which
+/// may be binary.
 pub async fn head(addr: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)]) -> String {
     let answer = exchange(addr, &written(method, path, headers, b"")).await;
     let end = answer.windows(4).position(|it| it == b"\r\n\r\n").expect("a head and a body");
@@ -90,7 +91,7 @@ pub async fn get(addr: SocketAddr, path: &str) -> Answer {
     request(addr, "GET", path, &[], b"").await
 }
 
-/// A call of the API in JSON.
+/// Calls an API method with a JSON body.
 pub async fn call(addr: SocketAddr, path: &str, body: &Value) -> Answer {
     let headers = [("Content-Type", "application/json")];
     request(addr, "POST", path, &headers, body.to_string().as_bytes()).await

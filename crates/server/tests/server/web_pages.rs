@@ -1,4 +1,4 @@
-//! Requests as browsers send them to a node without access control.
+//! Browser requests to a node without access control.
 
 use jeton_server::config::Layers;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -86,7 +86,7 @@ async fn programs_proxies_and_the_console_are_served() {
     rig.stop().await;
 }
 
-/// A page chooses the method, which may begin like a command of Redis.
+/// A web page can choose an HTTP method that looks like the start of a Redis command.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_body_of_a_page_never_runs_as_commands_of_redis() {
     let rig = start().await;

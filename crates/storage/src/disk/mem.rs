@@ -1,4 +1,4 @@
-//! A disk in memory that keeps synced and unsynced content apart.
+//! An in-memory disk that tracks synced and unsynced content separately.
 //!
 //! It fails as badly as a real disk may. A crash keeps any part of the unsynced changes, sector by
 //! sector, file names included. A failed sync drops what it could not write, so a later successful
@@ -16,7 +16,7 @@ use super::{Disk, DiskFile, Lock};
 
 const SECTOR_BYTES: usize = 512;
 
-/// What a crash loses.
+/// The data that a simulated crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
     /// Nothing: only the process was killed. Unsynced changes are still there and still unsynced,
@@ -28,7 +28,7 @@ pub enum Loss {
     Some(u64),
 }
 
-/// A disk in memory. Clones share it.
+/// An in-memory disk. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
@@ -36,7 +36,7 @@ pub struct MemDisk {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Grows at each crash. Handles and locks of earlier epochs are invalid.
+    /// Incremented at each crash. Handles and locks from earlier epochs are invalid.
     epoch: u64,
     inodes: Vec<Inode>,
     names: BTreeMap<PathBuf, Node>,
@@ -45,7 +45,7 @@ struct State {
     names_pending: Vec<NameChange>,
     locks: BTreeSet<PathBuf>,
     syncs: u64,
-    /// Number of syncs that still succeed; `None`: all of them.
+    /// Number of fsyncs left before they start to fail; `None` if they never fail.
     syncs_left: Option<u64>,
     bytes_max: Option<u64>,
     copies_on_write: bool,
@@ -62,7 +62,7 @@ enum Node {
 #[derive(Debug)]
 struct NameChange {
     dir: PathBuf,
-    /// New meaning of each name. A rename changes two names at once.
+    /// The new target of each path, or `None` if it is removed. A rename changes two paths at once.
     names: Vec<(PathBuf, Option<Node>)>,
 }
 
@@ -93,7 +93,7 @@ struct MemLock {
 }
 
 impl MemDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -118,7 +118,7 @@ impl MemDisk {
         state.stopped = false;
     }
 
-    /// Lets `calls` more changing calls succeed. The next one fails, perhaps after taking effect,
+    /// Lets `calls` more mutating calls succeed. The next call fails, possibly after taking effect,
     /// and so does every later call until [`MemDisk::crash`].
     pub fn stop_after(&self, calls: u64) {
         self.state.lock().calls_left = Some(calls);
@@ -130,12 +130,12 @@ impl MemDisk {
         self.state.lock().stopped
     }
 
-    /// Makes syncs fail from now on, and lose what they should have made durable.
+    /// Makes every fsync fail from now on, and drop the writes that it should have made durable.
     pub fn fail_syncs(&self, fail: bool) {
         self.state.lock().syncs_left = fail.then_some(0);
     }
 
-    /// Does the same after this many more syncs.
+    /// Lets `syncs` more fsyncs succeed, then fails them like [`MemDisk::fail_syncs`].
     pub fn fail_syncs_after(&self, syncs: u64) {
         self.state.lock().syncs_left = Some(syncs);
     }
@@ -145,18 +145,18 @@ impl MemDisk {
         self.state.lock().bytes_max = bytes_max;
     }
 
-    /// Makes overwritten bytes need room like new ones, as btrfs and ZFS do.
+    /// Makes overwrites require free space, as on btrfs and ZFS.
     pub fn copy_on_write(&self) {
         self.state.lock().copies_on_write = true;
     }
 
-    /// Bytes in all files.
+    /// Returns the total size of all files, in bytes.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.state.lock().used()
     }
 
-    /// How many times a file was synced.
+    /// Returns the number of file fsyncs so far.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.state.lock().syncs
@@ -178,14 +178,14 @@ impl MemDisk {
         change(&mut state.inodes[inode].synced);
     }
 
-    /// The content of a file, synced or not; `None` if there is no such file.
+    /// Returns a file's content including unsynced writes, or `None` if the file doesn't exist.
     #[must_use]
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.state.lock();
         state.file(path).map(|inode| state.inodes[inode].content.clone())
     }
 
-    /// A copy of this disk as it is now, with everything in it synced.
+    /// Returns an independent copy of this disk, with all of its content synced.
     #[must_use]
     pub fn fork(&self) -> Self {
         let copy = Self::new();
@@ -314,8 +314,8 @@ impl Drop for MemLock {
 }
 
 impl State {
-    /// Keeps the unsynced changes for which `kept` returns true, and of those only files that have
-    /// a name.
+    /// Simulates a power loss: keeps each unsynced change for which `survives` returns true, then
+    /// drops the paths that are no longer reachable.
     fn lose(&mut self, mut kept: impl FnMut() -> bool) {
         for change in std::mem::take(&mut self.names_pending) {
             if kept() {
@@ -347,7 +347,7 @@ impl State {
         self.names_synced = self.names.clone();
     }
 
-    /// The inode of a file; `None` if there is no file of that name.
+    /// Returns the inode of the file at `path`, if there is one.
     fn file(&self, path: &Path) -> Option<usize> {
         match self.names.get(path) {
             Some(Node::File(inode)) => Some(*inode),
@@ -355,8 +355,8 @@ impl State {
         }
     }
 
-    /// Counts a changing call. Returns an error if the disk has stopped. Otherwise returns whether
-    /// the call succeeds; if not, it takes effect and then fails.
+    /// Counts a mutating call, and fails if the disk has already stopped. Returns `false` if this
+    /// call stops the disk: it must then take effect and fail.
     fn call(&mut self) -> io::Result<bool> {
         if self.stopped {
             return Err(stopped());
@@ -369,7 +369,7 @@ impl State {
         Ok(!self.stopped)
     }
 
-    /// Changes the meaning of names in one directory.
+    /// Atomically adds, replaces or removes entries of one directory.
     fn rename(&mut self, names: Vec<(PathBuf, Option<Node>)>) -> io::Result<()> {
         let works = self.call()?;
         let dir = names.first().map_or(Path::new(""), |(path, _)| parent(path)).to_owned();
@@ -437,7 +437,7 @@ impl DiskFile for MemFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        // Writing nothing makes no file longer, wherever that is.
+        // An empty write never extends the file, whatever its offset.
         let at = if bytes.is_empty() { 0 } else { offset as usize };
         self.change(Change::Write { at, bytes: bytes.to_vec() })
     }
@@ -496,7 +496,7 @@ fn write(content: &mut Vec<u8>, at: usize, bytes: &[u8]) {
     content[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// Splits a write into pieces that lie in one sector each.
+/// Splits a write at sector boundaries.
 fn sectors(at: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let mut done = 0;
     std::iter::from_fn(move || {

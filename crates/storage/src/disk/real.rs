@@ -1,4 +1,4 @@
-//! The operating system's file system: the only place in Jeton that names `std::fs`.
+//! The operating system's file system. This is the only module in Jeton that uses `std::fs`.
 //!
 //! Files contain keys, names and payloads of tenants. So only their owner may read them, whatever
 //! the umask allows.
@@ -18,18 +18,18 @@ use super::{Disk, DiskFile, Lock};
 const PRIVATE: u32 = 0o600;
 const PRIVATE_DIR: u32 = 0o700;
 
-/// Zeros are written in pieces of this size.
+/// The buffer from which preallocation writes zeros.
 static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
-/// Time between attempts to open a file while too many are open.
+/// Retry interval for opening a file while file descriptors are exhausted.
 const FILES_PAUSE: Duration = Duration::from_millis(20);
 
-/// A discarded file is freed in pieces of this size, with a pause after each.
+/// A discarded file is truncated in steps of this size, with a delay after each step.
 const FREED_BYTES: u64 = 4 << 20;
 const FREED_PAUSE: Duration = Duration::from_millis(2);
 
-/// Opens a file or directory, and waits while the process or the machine has too many open files.
-/// This is temporary, not a failure of the disk.
+/// Calls `open`, and retries while the process or the machine is out of file descriptors. That
+/// condition is temporary, and not a disk failure.
 fn patiently<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut waits = false;
     loop {
@@ -65,21 +65,21 @@ pub struct RealDisk;
 struct RealFile(File);
 
 impl RealFile {
-    /// A shared lock keeps [`Disk::discard`] from emptying the file while it is open. Where locks
-    /// fail, they fail there, too.
+    /// Wraps `file` and takes a shared lock, so that [`Disk::discard`] doesn't truncate it while it
+    /// is open. Errors are ignored: without lock support, `discard` can't lock the file either.
     fn in_use(file: File) -> Arc<dyn DiskFile> {
         let _ = file.try_lock_shared();
         Arc::new(Self(file))
     }
 }
 
-/// Empties a removed file from its end, unless it is still open elsewhere or has another name.
+/// Truncates an unlinked file step by step, unless it is open elsewhere or has another hard link.
 fn free_in_steps(file: &File, dir: &Path) -> io::Result<()> {
     let found = file.metadata()?;
     if found.len() <= FREED_BYTES || found.nlink() > 0 || file.try_lock().is_err() {
         return Ok(());
     }
-    // Otherwise a power cut could bring the name back, with half of the content.
+    // Make the unlink durable first, or a power loss could bring back a half-truncated file.
     RealDisk.sync_dir(dir)?;
     for pieces in (0..found.len().div_ceil(FREED_BYTES)).rev() {
         if file.set_len(pieces * FREED_BYTES).and_then(|()| file.sync_data()).is_err() {
@@ -115,8 +115,8 @@ impl Disk for RealDisk {
     fn make_private(&self, path: &Path) -> io::Result<()> {
         let mode = if path.is_dir() { PRIVATE_DIR } else { PRIVATE };
         match std::fs::set_permissions(path, Permissions::from_mode(mode)) {
-            // The directory belongs to another user, as volumes of containers do. Its owner
-            // decides.
+            // The directory belongs to another user, as is common for container volumes. Leave its
+            // permissions to that user.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             other => other,
         }

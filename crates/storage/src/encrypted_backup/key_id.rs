@@ -1,4 +1,4 @@
-//! The id by which a backup names the node's key that has encrypted it. It is a part of the salt:
+//! The id of the node key that encrypted a backup. The id is stored in the salt:
 //!
 //! ```text
 //!   "key:" ‖ id 4 ‖ random 24
@@ -13,10 +13,10 @@ use jeton_core::text::hex;
 use super::{BOUND_BYTES, Passphrase, cipher_error, starts_sealed};
 
 const MARK: &[u8] = b"key:";
-/// Guessing a key by its id costs as much as guessing it by a file.
+/// The scrypt cost, chosen so that brute-forcing a key from its id is as slow as from a file.
 const COST: u8 = 14;
 
-/// Names a key, without revealing it.
+/// Identifies a key without revealing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId([u8; 4]);
 
@@ -32,7 +32,7 @@ impl KeyId {
         Ok(Self(id))
     }
 
-    /// The id in the first bytes of a file, if it has one.
+    /// Extracts the key id from an encrypted file's header, if it has one.
     #[must_use]
     pub fn named_in(begin: &[u8]) -> Option<Self> {
         let salt = begin.get(BOUND_BYTES - 32..).filter(|_| starts_sealed(begin))?;

@@ -1,5 +1,5 @@
-//! Follows a change of keys, and completes it when the last outdated file has gone. The module
-//! above lists what a crash leaves.
+//! Tracks a key change, and completes it once the last outdated file is gone. The parent module
+//! describes crash recovery.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,12 +13,12 @@ use super::keys_file::KeysFile;
 use crate::data_dir::{DataDir, KEYS, LOGINS, LOGINS_KEY, LOGINS_REKEYING};
 use crate::encrypted_backup::Passphrase;
 
-/// How far the files of a directory are encrypted as its operator wants.
+/// The progress of migrating a directory's files to the configured encryption.
 pub struct Change {
     dir: Arc<DataDir>,
     operator: OperatorKeys,
     keyring: Arc<Keyring>,
-    /// Files that are not encrypted as new ones are, at the last count.
+    /// Number of files that did not use the current encryption at the last count.
     outdated: AtomicUsize,
     is_complete: AtomicBool,
 }
@@ -30,7 +30,8 @@ impl fmt::Debug for Change {
 }
 
 impl Change {
-    /// Counts the files. `is_settled`: `KEYS` is as a complete change leaves it.
+    /// Starts tracking, and counts the outdated files. `keys_are_final` means that `KEYS` already
+    /// has the content that a completed change would write.
     pub(super) fn begin(
         dir: Arc<DataDir>,
         operator: OperatorKeys,
@@ -44,26 +45,26 @@ impl Change {
         Ok(change)
     }
 
-    /// The operator's key that protects new files; `None` if they are in clear.
+    /// Returns the operator's key that protects new files, or `None` if they are plaintext.
     #[must_use]
     pub fn operator_key(&self) -> Option<&Arc<Passphrase>> {
         self.operator.current.as_ref()
     }
 
-    /// Number of files that are not encrypted as new ones are, at the last count.
+    /// Returns the number of files that did not use the current encryption at the last count.
     #[must_use]
     pub fn outdated(&self) -> usize {
         self.outdated.load(Ordering::Acquire)
     }
 
-    /// Whether no file needs an earlier key any more, or none a key at all if encryption is off.
+    /// Returns whether the change is complete: no file needs an earlier key or, if encryption is
+    /// off, any key.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.is_complete.load(Ordering::Acquire)
     }
 
-    /// Counts the files again. After the last outdated one has gone, removes the keys that only
-    /// such files needed, and returns `true`.
+    /// Recounts the outdated files. If none are left, removes the obsolete keys and returns `true`.
     ///
     /// # Errors
     /// [`EncryptionError`]. A later call tries again.
@@ -74,7 +75,7 @@ impl Change {
         if self.count()? > 0 {
             return Ok(false);
         }
-        // Otherwise a power failure could bring back removed files, and their key would be gone.
+        // Fsync the directories, or a power loss could bring back removed files without their key.
         for part in parts(&self.dir)? {
             self.dir.disk().sync_dir(&part).map_err(io_error("sync", &part))?;
         }
@@ -104,11 +105,12 @@ impl Change {
         Ok(outdated)
     }
 
-    /// Whether the history of logins still has to replace its key. It does that by itself.
+    /// Returns whether the history of logins, which rotates its own key, has yet to finish doing
+    /// so.
     fn history_is_outdated(&self) -> Result<bool, EncryptionError> {
         let disk = self.dir.disk().as_ref();
         let logins = self.dir.path().join(LOGINS);
-        // In this order: the mark is there before the new key is.
+        // The order matters: the marker file is created before the new key is written.
         let look = || -> io::Result<bool> {
             Ok(is_outdated(disk, &logins.join(LOGINS_KEY), &self.keyring)?
                 || disk.exists(&logins.join(LOGINS_REKEYING))?)

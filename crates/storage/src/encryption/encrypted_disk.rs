@@ -1,21 +1,21 @@
-//! A disk whose files are encrypted: nothing that is written to it reaches the disk below in clear.
+//! A disk wrapper that encrypts files, so that no plaintext reaches the underlying disk.
 //!
 //! ```text
-//!   magic 8 ‖ version u32 ‖ 0 20 ‖ id 28 ‖ crc u32       the head, little endian
+//!   magic 8 ‖ version u32 ‖ 0 20 ‖ id 28 ‖ crc u32       the header, little endian
 //!   chunks of 4 KiB, the last one 1 byte to 4 KiB, each encrypted with its number
 //! ```
 //!
-//! Reads decrypt only the chunks that they need, and fail with `InvalidData` if one has changed.
-//! The formats above notice a missing end. Files can only be appended to, or emptied. An append
-//! encrypts the last chunk anew, so a crash before the next sync may damage up to 4 KiB that were
-//! synced before. That is harmless for files that have their final name only when they are whole,
-//! as all of the state have.
+//! Reads decrypt only the chunks that they need, and fail with `InvalidData` if a chunk was
+//! altered. Detecting truncation is left to the file formats on top. Files can only be appended to
+//! or emptied. An append re-encrypts the last chunk, so a crash before the next fsync may corrupt
+//! up to 4 KiB of synced data. That is harmless for state files, which get their final name only
+//! when they are complete.
 //!
-//! The log can't afford that. It takes the disk below and the keys from [`EncryptedDisk`], and
-//! encrypts its records one by one: what was synced never changes.
+//! The write-ahead log must never rewrite synced data. It takes the underlying disk and the keys
+//! from [`EncryptedDisk`], and encrypts each record separately.
 //!
-//! Files that were written in clear are read as they are, until the keyring refuses them. Nothing
-//! is added to them while new files are encrypted.
+//! Plaintext files remain readable until the keyring refuses them. They can't be written while
+//! encryption is on.
 
 use std::any::Any;
 use std::path::Path;
@@ -31,7 +31,7 @@ use crate::encryption::{
 
 const MAGIC: [u8; 8] = *b"JETONCRY";
 const VERSION: u32 = 1;
-/// Content of a full chunk.
+/// Plaintext size of a full chunk.
 const CHUNK_BYTES: usize = 4096;
 const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + SEAL_BYTES;
 
@@ -49,7 +49,7 @@ impl fmt::Debug for EncryptedDisk {
 }
 
 impl EncryptedDisk {
-    /// Encrypts files on the disk `below`.
+    /// Creates a disk that stores encrypted files on `inner`.
     #[must_use]
     pub fn new(below: Arc<dyn Disk>, keyring: Arc<Keyring>) -> Self {
         Self { below, keyring, change: None }
@@ -59,7 +59,7 @@ impl EncryptedDisk {
         Self { change: Some(change), ..self }
     }
 
-    /// The disk that contains the encrypted files.
+    /// Returns the underlying disk, which holds the encrypted files.
     pub(crate) fn below(&self) -> &dyn Disk {
         self.below.as_ref()
     }
@@ -68,7 +68,7 @@ impl EncryptedDisk {
         &self.keyring
     }
 
-    /// How far a data directory is encrypted as its operator wants. `None` for copies.
+    /// Returns the progress of the directory's key change, or `None` if the disk is for copies.
     #[must_use]
     pub fn change(&self) -> Option<&Change> {
         self.change.as_ref()
@@ -80,7 +80,8 @@ impl EncryptedDisk {
         self.keyring.encrypts
     }
 
-    /// Whether a file is encrypted otherwise than new ones. A missing or empty one is not.
+    /// Returns whether a file's encryption differs from that of new files. Missing and empty files
+    /// are never outdated.
     ///
     /// # Errors
     /// The operating system's error.
@@ -95,7 +96,7 @@ impl EncryptedDisk {
 }
 
 impl dyn Disk {
-    /// Returns this disk if it encrypts files, for the log, which does that by itself.
+    /// Downcasts to an [`EncryptedDisk`]. The log uses this to encrypt its records itself.
     #[must_use]
     pub fn encryption(&self) -> Option<&EncryptedDisk> {
         (self as &dyn Any).downcast_ref()
@@ -174,9 +175,9 @@ struct EncryptedFile {
 /// How the bytes of a file are stored.
 #[derive(Debug)]
 enum Form {
-    /// Without bytes yet.
+    /// Nothing has been written yet.
     Empty,
-    /// As they are.
+    /// The file is not encrypted.
     Clear,
     Encrypted(Chunks),
 }
@@ -191,7 +192,7 @@ impl Form {
         if end >= HEAD_BYTES as u64 {
             file.read_exact_at(&mut head, 0)?;
         }
-        // Another beginning, or a damaged one, is for the formats above to judge.
+        // Treat an unknown or corrupt header as plaintext, which the file's reader validates.
         let id = id_of(&head).filter(|_| head.starts_with(&MAGIC));
         let Some(id) = id else { return Ok(Self::Clear) };
         if head[8..12] != VERSION.to_le_bytes() {
@@ -215,21 +216,21 @@ impl Form {
 struct Chunks {
     id: FileId,
     cipher: FileCipher,
-    /// Length of the content.
+    /// Length of the plaintext.
     len: u64,
-    /// Length of the file.
+    /// Length of the encrypted file.
     end: u64,
-    /// Content of the last chunk if it is not full; `None`: not read yet.
+    /// Cached plaintext of the trailing partial chunk; `None` if it has not been read yet.
     last: Option<Vec<u8>>,
 }
 
-/// Where a chunk begins in the file.
+/// Returns the file offset of a chunk.
 fn place(chunk: u64) -> u64 {
     HEAD_BYTES as u64 + chunk * SEALED_CHUNK_BYTES as u64
 }
 
 impl Chunks {
-    /// Decrypts the content from `from` to `to`, which must not be empty.
+    /// Decrypts the plaintext range `from..to`, which must not be empty.
     fn read(&self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<Vec<u8>> {
         let chunk_bytes = CHUNK_BYTES as u64;
         let first = from / chunk_bytes;
@@ -313,7 +314,7 @@ impl DiskFile for EncryptedFile {
         Ok(content.len())
     }
 
-    /// Only at the end, unless the file is in clear.
+    /// Writes `bytes` at `offset`. Encrypted files support only appends.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -350,7 +351,7 @@ impl DiskFile for EncryptedFile {
         }
     }
 
-    /// Only to 0, unless the file is in clear.
+    /// Sets the file's length. Encrypted files can only be truncated to zero.
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut form = self.form.write();
         match *form {

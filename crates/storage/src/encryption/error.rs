@@ -20,7 +20,7 @@ pub enum EncryptionError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// No given key is the right one.
+    /// None of the configured keys decrypts the data keys.
     #[error(
         "no key in encryption_keys opens {}: it was written with another one. Add that one at the \
          end of the list; if it is lost, replace this node by a new one with an empty directory",
@@ -30,7 +30,7 @@ pub enum EncryptionError {
         /// The file with the data keys.
         file: PathBuf,
     },
-    /// The data keys are gone.
+    /// The file with the data keys is missing.
     #[error(
         "{} is missing, without which nothing in this directory can be decrypted: put it back, or \
          replace this node by a new one with an empty directory",
@@ -49,34 +49,34 @@ pub enum EncryptionError {
     Damaged {
         /// The file with the data keys.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The decryption error.
         source: SealedError,
     },
-    /// A file is in clear, although the directory's keys prove that all were encrypted.
+    /// A file is in plaintext, although `KEYS` proves that all files were encrypted.
     #[error(
         "{} is not encrypted, although all files of its directory were: it was put there without \
          the key, and may be forged. Replace this node by a new one with an empty directory",
         file.display()
     )]
     Clear {
-        /// One of the files.
+        /// The first plaintext file that was found.
         file: PathBuf,
     },
-    /// A file is in clear, and the operator has forbidden that.
+    /// A file is in plaintext, although `encryption_required` is set.
     #[error(
         "{} is not encrypted, but encryption_required is set. If it was never encrypted, omit \
          that setting. Otherwise it was put there without the key, and may be forged: don't use it",
         file.display()
     )]
     Required {
-        /// One of the files.
+        /// The first plaintext file that was found.
         file: PathBuf,
     },
     /// The stamp can't be written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// An operation on the disk failed.
-    #[error("can't {what} {}", path.display())]
+    #[error("can't {operation} {}", path.display())]
     Io {
         /// The operation.
         what: &'static str,
@@ -88,13 +88,13 @@ pub enum EncryptionError {
 }
 
 impl EncryptionError {
-    /// Whether another key, or one at all, would help.
+    /// Returns whether the operator's key is missing or wrong.
     #[must_use]
     pub fn is_about_the_key(&self) -> bool {
         matches!(self, Self::NoKey { .. } | Self::WrongKey { .. })
     }
 
-    /// Whether a file was refused because it is in clear.
+    /// Returns whether a file was refused because it is not encrypted.
     #[must_use]
     pub fn is_clear_file(&self) -> bool {
         matches!(self, Self::Clear { .. } | Self::Required { .. })

@@ -1,4 +1,4 @@
-//! Finds the files of a directory that are in clear, or encrypted otherwise than new ones.
+//! Finds the files of a data directory that are in plaintext or use outdated encryption.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use super::keyring::{HEAD_BYTES, Keyring, finish_head, id_of};
 use crate::data_dir::{AUDIT, DataDir};
 use crate::disk::Disk;
 
-/// How files of the state begin if they are in clear.
+/// The magic bytes of unencrypted state files.
 const CLEAR_STATE: [&[u8]; 2] = [b"jetonbas", b"jetonred"];
 
-/// The directories of log and state, if they exist.
+/// Returns the log and state directories that exist.
 pub(super) fn parts(dir: &DataDir) -> Result<Vec<PathBuf>, EncryptionError> {
     let mut parts = Vec::new();
     for part in ["log", "state"].map(|part| dir.path().join(part)) {
@@ -22,8 +22,8 @@ pub(super) fn parts(dir: &DataDir) -> Result<Vec<PathBuf>, EncryptionError> {
     Ok(parts)
 }
 
-/// One of the files that a start would read, and that was written in clear. An encrypted file with
-/// a damaged head is none: log and state deal with damage.
+/// Returns a plaintext file that the node would read at startup, if there is one. An encrypted file
+/// with a corrupt header doesn't count: the log and the state handle corruption.
 ///
 /// # Errors
 /// [`EncryptionError::Io`].
@@ -55,7 +55,7 @@ pub fn clear_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionError> {
     Ok(head.is_some_and(|head| head.is_ascii()).then_some(audit))
 }
 
-/// The files in a part of a data directory that are not encrypted as new ones are.
+/// Returns the data files in `subdir` that don't use the current encryption.
 pub(crate) fn outdated_files(
     below: &dyn Disk,
     part: &Path,
@@ -74,15 +74,15 @@ pub(crate) fn outdated_files(
 }
 
 pub(super) fn is_outdated(below: &dyn Disk, path: &Path, keyring: &Keyring) -> io::Result<bool> {
-    // Rows of early releases are a directory. The state takes them over when it opens.
+    // Early releases stored rows in a directory, which the state migrates when it opens.
     if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"rows-")) {
         return Ok(keyring.encrypts);
     }
-    // A shorter file gives no id, and is in clear.
+    // A file shorter than a header has no id, and counts as plaintext.
     Ok(head(below, path)?.is_some_and(|head| keyring.is_outdated(id_of(&head).as_ref())))
 }
 
-/// The beginning of a file, filled with zeros; `None` if the file is missing or empty.
+/// Reads a file's header, padded with zeros. Returns `None` if the file is missing or empty.
 fn head(below: &dyn Disk, path: &Path) -> io::Result<Option<[u8; HEAD_BYTES]>> {
     let file = match below.open_to_read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

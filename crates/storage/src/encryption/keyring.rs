@@ -3,9 +3,9 @@
 //! A directory has one data key, or more while its operator's key is being replaced. No data key
 //! encrypts anything itself: HKDF-SHA256 derives one key for each file from it and a random salt.
 //!
-//! Pieces of a file are encrypted with AES-256-GCM: `nonce 12 ‖ ciphertext ‖ tag 16`. A nonce
-//! consists of 8 random bytes, drawn each time that the file is opened, and a counter. So none is
-//! used twice, even if a crash takes back what was written and something else takes its place.
+//! Each chunk of a file is encrypted with AES-256-GCM: `nonce 12 ‖ ciphertext ‖ tag 16`. A nonce
+//! consists of a counter and 8 random bytes that are drawn whenever the file is opened. So no nonce
+//! is reused, even if a crash loses a write and different data is then written at its offset.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,24 +16,24 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-/// Bytes that encrypting adds to a piece.
+/// Encryption overhead per chunk: the nonce and the tag.
 pub(crate) const SEAL_BYTES: usize = NONCE_LEN + 16;
-/// Bytes of the head that files of the log and encrypted files of the state begin with. Its last 32
-/// bytes are the [`FileId`], zeros in files that are not encrypted, and a checksum.
+/// Header size of log segments and encrypted state files. The last 32 bytes are the [`FileId`]
+/// (zeros if the file is not encrypted) and a checksum.
 pub(crate) const HEAD_BYTES: usize = 64;
 const ID_AT: usize = 32;
 
-/// Names a file's key: the data key (8 bytes), then the file's own salt.
+/// Identifies a file's key: the id of the data key (8 bytes), then the file's salt.
 pub(crate) type FileId = [u8; 28];
 
-/// The [`FileId`] in a file's head; `None` if it is not encrypted, or its head is damaged.
+/// Returns the [`FileId`] in a header, or `None` if the file is plaintext or the header is corrupt.
 pub(crate) fn id_of(head: &[u8]) -> Option<FileId> {
     let (body, crc) = head.first_chunk::<HEAD_BYTES>()?.split_last_chunk::<4>()?;
     let id = *body[ID_AT..].first_chunk()?;
     (crc32fast::hash(body).to_le_bytes() == *crc && id != FileId::default()).then_some(id)
 }
 
-/// Completes a head: adds the id, if there is one, and the checksum.
+/// Writes the optional file id and the checksum into a header.
 pub(crate) fn finish_head(head: &mut [u8; HEAD_BYTES], id: Option<&FileId>) {
     head[ID_AT..HEAD_BYTES - 4].copy_from_slice(id.unwrap_or(&FileId::default()));
     let crc = crc32fast::hash(&head[..HEAD_BYTES - 4]);
@@ -62,19 +62,19 @@ impl DataKey {
         &self.0
     }
 
-    /// What follows this key in `KEYS` once no file is in clear any more. Release 0.2.0 treats it
-    /// as an earlier data key, which no file uses.
+    /// Derives the proof that follows this key in `KEYS` once all files are encrypted. Release
+    /// 0.2.0 reads the proof as an unused earlier data key.
     pub(super) fn proof(&self) -> Self {
         Self::new(derive(&self.0, b"jeton/no-clear-files/1", &[]))
     }
 
-    /// Names the key, and reveals nothing about it.
+    /// Returns an id that reveals nothing about the key.
     fn id(&self) -> [u8; 8] {
         derive(&self.0, b"jeton/data-key-id/1", &[])
     }
 }
 
-/// Random bytes from a random seed, so that a simulation can repeat them.
+/// A seeded random generator, so that simulations are reproducible.
 pub(super) struct Random {
     seed: Zeroizing<[u8; 32]>,
     drawn: AtomicU64,
@@ -93,7 +93,7 @@ impl Random {
 
 /// The data keys of a directory.
 pub struct Keyring {
-    /// The newest first.
+    /// The data keys, newest first.
     pub(super) keys: Vec<DataKey>,
     ids: Vec<[u8; 8]>,
     /// Whether new files are encrypted, with the first key.
@@ -114,15 +114,15 @@ impl Keyring {
         Self { keys, ids, encrypts, refuses_clear: AtomicBool::new(false), random }
     }
 
-    /// From now on, no file in clear is read.
+    /// Refuses to read plaintext files from now on.
     pub(super) fn refuse_clear(&self) {
         self.refuses_clear.store(true, Ordering::Release);
     }
 
-    /// Checks that a file in clear may be read.
+    /// Checks that plaintext files may be read.
     ///
     /// # Errors
-    /// `InvalidData`, as for an altered file: anyone who can write to the disk can make one.
+    /// `InvalidData`, as for a tampered file: anyone with write access can create a plaintext file.
     pub(crate) fn admit_clear(&self) -> io::Result<()> {
         if self.refuses_clear.load(Ordering::Acquire) {
             let words = "it is not encrypted, as all files of this directory must be";
@@ -131,14 +131,14 @@ impl Keyring {
         Ok(())
     }
 
-    /// Data keys that are not stored anywhere, the newest first, for tests of what lies above.
-    /// `seed` must be random.
+    /// Creates an in-memory keyring for tests of higher layers. `keys` are ordered newest first,
+    /// and `seed` must be random.
     #[must_use]
     pub fn fixed(keys: &[[u8; 32]], encrypts: bool, seed: [u8; 32]) -> Self {
         Self::new(keys.iter().copied().map(DataKey::new).collect(), encrypts, Random::new(seed))
     }
 
-    /// Draws the key of a new file; `None` if it stays in clear.
+    /// Generates the id and cipher for a new file. Returns `None` if encryption is off.
     pub(crate) fn new_file(&self) -> Option<(FileId, FileCipher)> {
         let (key, id) = self.keys.first().zip(self.ids.first()).filter(|_| self.encrypts)?;
         let mut file = FileId::default();
@@ -147,7 +147,7 @@ impl Keyring {
         Some((file, self.cipher_of(key, &file)))
     }
 
-    /// The cipher of an existing file.
+    /// Returns the cipher of an existing file.
     ///
     /// # Errors
     /// `InvalidData` if the file was encrypted with a data key that is not in the ring.
@@ -170,18 +170,19 @@ impl Keyring {
         }
     }
 
-    /// Whether new files are protected otherwise than this one; `None`: it is in clear.
+    /// Returns whether a file's data key differs from that of new files. Pass `None` for a
+    /// plaintext file.
     pub(crate) fn is_outdated(&self, file: Option<&FileId>) -> bool {
         let current = self.ids.first().filter(|_| self.encrypts);
         current.map(|id| &id[..]) != file.map(|file| &file[..8])
     }
 }
 
-/// Encrypts and decrypts the pieces of one file.
+/// Encrypts and decrypts the chunks of one file.
 pub(crate) struct FileCipher {
     key: LessSafeKey,
     prefix: [u8; 8],
-    /// Number of pieces encrypted so far.
+    /// Number of chunks encrypted so far.
     sealed: AtomicU64,
 }
 
@@ -192,7 +193,8 @@ impl fmt::Debug for FileCipher {
 }
 
 impl FileCipher {
-    /// Encrypts a piece and appends it to `out`. It can only be decrypted with the same `place`.
+    /// Encrypts `plaintext` and appends it to `out`. Decryption requires the same `aad`, which
+    /// encodes the chunk's location.
     pub(crate) fn seal(&self, place: &[u8], piece: &[u8], out: &mut Vec<u8>) {
         let nth = u32::try_from(self.sealed.fetch_add(1, Ordering::Relaxed));
         let nth = nth.expect("no process writes 4 billion pieces to one file");
@@ -207,8 +209,8 @@ impl FileCipher {
         out.extend_from_slice(sealed.expect("a piece is far below 64 GiB").as_ref());
     }
 
-    /// Decrypts a piece in place, and returns where in `sealed` it is; `None` if any byte of it has
-    /// changed, or it has another place.
+    /// Decrypts `sealed` in place, and returns the range of the plaintext. Returns `None` if the
+    /// chunk was altered or `aad` doesn't match.
     pub(crate) fn open(&self, place: &[u8], sealed: &mut [u8]) -> Option<Range<usize>> {
         let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);

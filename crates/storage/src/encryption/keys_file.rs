@@ -1,4 +1,4 @@
-//! The file `KEYS`: a directory's data keys, under a key of its operator.
+//! The `KEYS` file: a directory's data keys, encrypted with the operator's key.
 //!
 //! ```text
 //!   version 1 ‖ data keys of 32 bytes, the newest first ‖ perhaps a proof of 32 bytes
@@ -18,15 +18,15 @@ use crate::data_dir::{DataDir, KEYS};
 use crate::disk::{DiskFile as _, tmp_path};
 use crate::encrypted_backup::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
 
-/// First byte of its content.
+/// The format version, stored as the first plaintext byte.
 const VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;
 
 /// The content of `KEYS`.
 pub(super) struct KeysFile {
-    /// The newest first; at least one.
+    /// The data keys, newest first. Never empty.
     pub(super) keys: Vec<DataKey>,
-    /// No file in clear belongs to the directory.
+    /// Whether all files were encrypted, so that any plaintext file must be foreign.
     pub(super) has_proof: bool,
 }
 

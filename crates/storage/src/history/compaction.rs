@@ -1,8 +1,8 @@
-//! Takes replaced values out of a day's files. sled only appends, so the day is copied, in steps
-//! between which it is read and written as usual.
+//! Compaction removes overwritten values from a day's files. sled only appends, so the database is
+//! copied in batches, and serves reads and writes between them.
 //!
-//! A day without such values has the file `COMPACT`, which is removed durably before one is
-//! replaced. Days of release 0.2.0 lack it, so they are copied once.
+//! A day without overwritten values has the marker file `COMPACT`, which is durably removed before
+//! the first overwrite. Days written by release 0.2.0 lack the marker, so they are compacted once.
 //!
 //! | after the step | a crash leaves | [`History::recover`] |
 //! |---|---|---|
@@ -18,14 +18,14 @@ use super::{BEGUN, Entry, History, Name, apply};
 use crate::disk::{self, Disk as _, RealDisk};
 
 const COMPACT: &str = "COMPACT";
-/// Entries that one step copies. Most have far less than 4 KiB.
+/// Number of entries copied per batch. Most entries are far smaller than 4 KiB.
 const STEP_ENTRIES: usize = 1_024;
 
-/// The unfinished copy of a day.
+/// The partial copy of a day that is being compacted.
 pub(super) struct DayCopy {
     of: Name,
     db: Database,
-    /// Entries before this key are copied.
+    /// All entries before this key have been copied.
     next: Vec<u8>,
     /// No value has been replaced in the copy.
     is_compact: bool,
@@ -55,8 +55,8 @@ impl History {
         RealDisk.sync_dir(&self.dir)
     }
 
-    /// Chooses the days that [`History::compact`] copies: those with replaced values, or `all`.
-    /// Returns whether there are any. A copy that has begun continues.
+    /// Queues the days with overwritten values, or `all` days, for [`History::compact`]. Returns
+    /// whether any day is queued. A copy in progress continues.
     ///
     /// # Errors
     /// The operating system's error.
@@ -73,12 +73,12 @@ impl History {
         Ok(!self.planned.is_empty())
     }
 
-    /// Copies the next entries of the planned days, each as `recode` returns it. Returns whether
-    /// more steps are needed.
+    /// Copies the next batch of the queued days, mapping each entry through `recode`. Returns
+    /// whether more calls are needed.
     ///
     /// # Errors
-    /// Those of the files; the remaining days must then be planned again. If the copy has no room,
-    /// the day is removed: what was replaced must not stay.
+    /// Any I/O error, after which the remaining days must be queued again. If the disk is too full
+    /// for the copy, the day is removed, because overwritten values must not stay on disk.
     pub fn compact(&mut self, recode: impl Fn(Entry) -> Option<Entry>) -> io::Result<bool> {
         let Some(&name) = self.planned.front() else { return Ok(false) };
         match self.copy_some(name, recode) {
@@ -95,7 +95,7 @@ impl History {
         Ok(!self.planned.is_empty())
     }
 
-    /// Returns whether entries are left.
+    /// Copies one batch of a day. Returns whether more entries may remain.
     fn copy_some(
         &mut self,
         name: Name,
@@ -133,7 +133,7 @@ impl History {
         copied.map(|()| true)
     }
 
-    /// Puts a finished copy in the place of its day.
+    /// Replaces a day's database with its finished copy.
     fn replace_by(&mut self, mut copy: DayCopy) -> io::Result<()> {
         let day = self.path(copy.of);
         let new = self.copy_path(copy.of);
@@ -154,13 +154,13 @@ impl History {
         replaced.and(self.recover())
     }
 
-    /// Begins a day, which has nothing to compact.
+    /// Creates a day's directory, and marks it as compact.
     pub(super) fn create(&self, name: Name) -> io::Result<()> {
         RealDisk.create_dir_all(&self.path(name))?;
         RealDisk.open_or_create(&self.path(name).join(COMPACT)).map(drop)
     }
 
-    /// Records, durably, that a day will have replaced values.
+    /// Durably records that values of a day are about to be overwritten.
     pub(super) fn mark_for_compaction(&mut self, name: Name) -> io::Result<()> {
         if let Some(copy) = self.copy.as_mut().filter(|copy| copy.of == name) {
             copy.is_compact = false;
@@ -169,7 +169,7 @@ impl History {
         RealDisk.sync_dir(&self.path(name))
     }
 
-    /// Repeats a change of a day in its copy. If that fails, the copy begins again.
+    /// Mirrors a write to the day's copy, if there is one. If that fails, the copy starts over.
     pub(super) fn write_copy(&mut self, name: Name, entries: &[Entry], removed: &[Vec<u8>]) {
         let Some(copy) = self.copy.as_mut().filter(|copy| copy.of == name) else { return };
         let entries = entries.to_vec();
@@ -194,7 +194,7 @@ impl History {
 
     fn abandon_copy(&mut self) {
         let Some(name) = self.copy.take().map(|copy| copy.of) else { return };
-        // Else the next plan removes it.
+        // If this fails, the next `plan_compaction` removes the directory.
         let _ = RealDisk.remove_dir_all(&self.copy_path(name));
     }
 

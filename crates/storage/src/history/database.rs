@@ -1,7 +1,7 @@
-//! One database of sled, which may fail in any way without harming the process.
+//! Isolates a sled database, so that its failures can't harm the process.
 //!
-//! sled panics on damaged files, its threads may keep a failed database open, and it may wait for
-//! ever. So each call has a thread of its own and a time limit, and panics end only that thread.
+//! sled panics on corrupt files, its threads may keep a failed database open, and it may hang. So
+//! each call runs on its own thread with a timeout, and a panic ends only that thread.
 
 use std::io;
 use std::mem::{ManuallyDrop, forget};
@@ -12,24 +12,24 @@ use std::time::Duration;
 use crate::background;
 use crate::disk::{Disk as _, RealDisk};
 
-/// The cache of the day that is written. sled takes several times as much memory.
+/// Cache size for the day that is being written. sled uses several times this much memory.
 const CACHE_BYTES: u64 = 2 << 20;
-/// Memory for each older day, while it is read.
+/// Cache size for an older day while it is being read.
 const OLD_CACHE_BYTES: u64 = 1 << 20;
-/// How often sled writes what is new in the day that is written.
+/// sled's flush interval for the day that is being written.
 const FLUSH_EVERY_MS: u64 = 500;
-/// How often, and after which pause, a day is opened that is still being closed.
+/// Maximum attempts to open a database that is still locked because it is being closed.
 const OPENED_TIMES: u32 = 100;
 const OPEN_PAUSE: Duration = Duration::from_millis(10);
 
-/// A database, which is opened by the first call.
+/// A sled database that is opened lazily by the first call.
 pub(super) struct Database {
     path: PathBuf,
-    /// Whether it gets many writes.
+    /// Whether the database gets frequent writes.
     is_written: bool,
     patience: Duration,
     db: Option<sled::Db>,
-    /// It is damaged, has panicked or did not answer. Its files must be removed.
+    /// The database is corrupt, has panicked or timed out. Its files must be removed.
     pub(super) has_failed: bool,
 }
 
@@ -38,7 +38,7 @@ impl Database {
         Self { path, is_written, patience, db: None, has_failed: false }
     }
 
-    /// Calls the database. After an error it is closed, or has failed.
+    /// Runs `call` on the database. An error closes the database or marks it as failed.
     pub(super) fn call<T: Send + 'static>(
         &mut self,
         patience: Duration,
@@ -52,7 +52,7 @@ impl Database {
                 Some(db) => db,
                 None => open_at(&path, is_written)?,
             };
-            // Dropping one that panics could wait for its own threads for ever.
+            // Don't drop the database during a panic: it could wait for its own threads forever.
             let db = ManuallyDrop::new(db);
             let answer = call(&db);
             Ok::<_, sled::Error>((ManuallyDrop::into_inner(db), answer))
@@ -74,7 +74,7 @@ impl Database {
         if is_damage(&error) {
             self.fail();
         } else {
-            // sled refuses all writes after one that failed.
+            // After a failed write, sled refuses all writes until it is reopened.
             self.close();
         }
         Err(error.into())
@@ -82,12 +82,12 @@ impl Database {
 
     pub(super) fn close(&mut self) {
         let Some(db) = self.db.take() else { return };
-        // A damaged one may panic, or wait for ever. Then it can't be opened again.
+        // Closing a corrupt database may panic or hang, and then it can't be reopened.
         self.has_failed |= matches!(limited(self.patience, move || drop(db)), Ok(Err(_)));
     }
 
     fn fail(&mut self) {
-        // Dropping it could wait for its own threads for ever.
+        // Leak the database: dropping it could wait for its own threads forever.
         forget(self.db.take());
         self.has_failed = true;
     }
@@ -99,14 +99,14 @@ impl Drop for Database {
     }
 }
 
-/// Does this on a thread of its own, which is left alone if it takes too long. Then, or if it
-/// panics, the inner result is an error. The outer one is an error if no thread can be started.
+/// Runs `work` on a new thread, which is abandoned after `timeout`. The inner result is an error
+/// after a timeout or panic. The outer result is an error if the thread can't be started.
 pub(crate) fn limited<T: Send + 'static>(
     patience: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Result<T, &'static str>> {
     let (sender, done) = sync_channel(1);
-    // Nobody waits any more if it took too long.
+    // The receiver is gone if the call has timed out.
     background::start("jeton-sled", move || drop(sender.send(work())))?;
     Ok(done.recv_timeout(patience).map_err(|error| match error {
         RecvTimeoutError::Timeout => "sled did not answer",
@@ -114,11 +114,12 @@ pub(crate) fn limited<T: Send + 'static>(
     }))
 }
 
-/// Whether the files are damaged. Otherwise the system lacks something, as space or open files.
+/// Returns whether `error` indicates corruption, rather than a lack of disk space, file descriptors
+/// or another resource.
 fn is_damage(error: &sled::Error) -> bool {
     use io::ErrorKind::{InvalidData, InvalidInput, Other, UnexpectedEof};
     match error {
-        // sled returns these, or causes them, where it reads nonsense.
+        // sled produces these error kinds when it reads corrupt data.
         sled::Error::Io(error) => {
             matches!(error.kind(), InvalidData | InvalidInput | Other | UnexpectedEof)
         }
@@ -127,7 +128,7 @@ fn is_damage(error: &sled::Error) -> bool {
 }
 
 fn open_at(path: &Path, is_written: bool) -> sled::Result<sled::Db> {
-    // Days that are only read have nothing to write: sled would sync their files all the same.
+    // Disable periodic flushes for days that are only read, or sled would fsync them anyway.
     let (cache_bytes, flush_every_ms) =
         if is_written { (CACHE_BYTES, Some(FLUSH_EVERY_MS)) } else { (OLD_CACHE_BYTES, None) };
     let config = sled::Config::new().path(path).cache_capacity(cache_bytes);
@@ -140,8 +141,8 @@ fn open_at(path: &Path, is_written: bool) -> sled::Result<sled::Db> {
             }
             opened => {
                 let db = opened?;
-                // sled creates its files for all users whom the umask allows, and may remove some
-                // meanwhile.
+                // sled creates files with the umask's permissions. It may also remove files
+                // concurrently, so errors for single files are ignored.
                 RealDisk.make_private(path)?;
                 for file in RealDisk.list(path)? {
                     let _ = RealDisk.make_private(&path.join(file));

@@ -1,4 +1,4 @@
-//! Days, their failures, and their compaction.
+//! Tests of the history's retention, failure handling and compaction.
 
 #![allow(clippy::disallowed_methods, reason = "the tests damage files themselves")]
 
@@ -26,7 +26,7 @@ fn put(history: &mut History, at: UnixMs, key: &[u8], value: &[u8]) -> io::Resul
     history.put(at, vec![(key.to_vec(), value.to_vec())], Vec::new())
 }
 
-/// The values under this prefix, those of the newest day first, and since when the history is
+/// Returns the values under `prefix`, newest day first, and the time since which the history is
 /// complete.
 fn found(history: &mut History, prefix: &[u8]) -> (Vec<Vec<u8>>, Option<UnixMs>) {
     let mut found = Vec::new();
@@ -169,7 +169,7 @@ fn a_day_that_does_not_answer_is_begun_anew() {
     assert_eq!((values, since), (vec![b"3".to_vec(), b"0".to_vec()], Some(later(2))));
 }
 
-/// A crash may interrupt the change from one day to the next at any step.
+/// A crash may interrupt the rollover to a new day at any step.
 #[test]
 fn a_crash_at_any_step_of_the_change_harms_no_other_day() {
     for step in 0..3 {
@@ -205,7 +205,7 @@ fn a_damaged_day_is_begun_anew() {
         bytes[written * flip / 60] ^= 1 << (flip % 8);
         fs::write(&file, bytes).expect("it is damaged");
         let mut history = opened(&dir, 2);
-        // This may be the call that fails.
+        // The corruption may surface in these calls, so ignore their results.
         let _ = put(&mut history, NOON, b"a", b"first");
         let _ = found(&mut history, b"a");
         let again = NOON.plus(PAUSE);
@@ -236,7 +236,8 @@ fn compact(history: &mut History) {
     while history.compact(Some).expect("a step") {}
 }
 
-/// Two days, with more entries than one step copies. Alice is in the first, and erased.
+/// Builds a history of two days, each larger than one compaction batch. Alice's entry is in the
+/// first day, and has been erased.
 fn erased(dir: &TempDir) -> History {
     let mut history = opened(dir, 3);
     for day in 0..2 {

@@ -1,13 +1,14 @@
 //! The newest entries in memory, up to a limit in bytes, plus all entries that are not synced yet.
 //!
-//! The cache holds every entry from `first` to the end of the log. So entries below `first` are
-//! synced and in the files. Each entry has the ticket of its write, which shows when it is synced.
+//! The cache holds every entry from `first` to the end of the log, so earlier entries are synced
+//! and on disk. Each entry carries its write's sequence number (its *ticket*), which shows whether
+//! the entry is synced.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Memory of an entry in addition to its bytes.
+/// Memory overhead of a cached entry.
 const OVERHEAD_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
@@ -18,12 +19,12 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// An empty cache for a log whose next entry is `next`.
+    /// Creates an empty cache for a log whose next index is `next`.
     pub fn new(next: u64) -> Self {
         Self { first: next, ..Self::default() }
     }
 
-    /// The first cached entry, or the next one of the log.
+    /// Returns the index of the first cached entry, or the log's next index if the cache is empty.
     pub fn first(&self) -> u64 {
         self.first
     }
@@ -54,19 +55,19 @@ impl Cache {
         self.first = self.first.max(index + 1);
     }
 
-    /// Drops the oldest entries until the cache is small enough, but only those synced with this
-    /// ticket or an earlier one.
+    /// Evicts the oldest entries until the cache fits into `bytes_max`. Entries with a ticket above
+    /// `synced_ticket` are not durable yet, and stay.
     pub fn evict(&mut self, synced: u64, bytes_max: usize) {
         while self.bytes > bytes_max && self.pop_front_if(|ticket| ticket <= synced) {}
     }
 
-    /// The ticket of an entry; `None` if it is no longer cached.
+    /// Returns an entry's ticket, or `None` if the entry is not cached.
     pub fn ticket(&self, index: u64) -> Option<u64> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.entries.get(at).map(|(ticket, _)| *ticket)
     }
 
-    /// The entries from `from` on. `from` must not be below `first`.
+    /// Iterates over the entries starting at index `from`, which must not be below `first`.
     pub fn from(&self, from: u64) -> impl Iterator<Item = &Bytes> {
         let skip = (from - self.first) as usize;
         self.entries.range(skip.min(self.entries.len())..).map(|(_, entry)| entry)

@@ -13,7 +13,7 @@ use crate::disk;
 #[non_exhaustive]
 pub enum LogError {
     /// An operation on the disk failed.
-    #[error("can't {what} {}", file.display())]
+    #[error("can't {operation} {}", file.display())]
     Io {
         /// The operation.
         what: &'static str,
@@ -22,8 +22,8 @@ pub enum LogError {
         /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// The written bytes may or may not be on the disk, and this can't be found out: the system
-    /// drops what it failed to write, so a second sync proves nothing.
+    /// An fsync failed, so it is unknown whether the written bytes are on disk. The kernel drops
+    /// the pages that it failed to write, so a second fsync proves nothing.
     #[error(
         "can't sync {}: the log accepts no more writes; check the disk, then start again",
         file.display()
@@ -34,23 +34,23 @@ pub enum LogError {
         /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// Synced bytes have changed.
+    /// Data that was already synced is corrupt.
     #[error(
-        "{} is damaged at offset {offset}: {why}; nothing was changed: the disk may be failing, so \
-         replace this node by a new one with an empty directory, or restore its directory",
+        "{} is damaged at offset {offset}: {reason}; nothing was changed: the disk may be failing, \
+         so replace this node by a new one with an empty directory, or restore its directory",
         file.display()
     )]
     Damaged {
         /// The segment.
         file: PathBuf,
-        /// Offset of the first wrong record, in bytes.
+        /// Byte offset of the first corrupt record.
         offset: u64,
-        /// What is wrong with it.
+        /// A description of the corruption.
         why: String,
     },
     /// A required segment is missing.
     #[error(
-        "{} is missing: {why}; restore this node's directory, or replace it by a new one",
+        "{} is missing: {reason}; restore this node's directory, or replace it by a new one",
         file.display()
     )]
     Missing {
@@ -59,7 +59,7 @@ pub enum LogError {
         /// Why the segment must exist.
         why: &'static str,
     },
-    /// Written by a later version.
+    /// A newer release wrote the segment.
     #[error(
         "{} has format {found}, but this release reads formats up to {known}: start the newer \
          release that wrote it",
@@ -68,18 +68,18 @@ pub enum LogError {
     NewerFormat {
         /// The segment.
         file: PathBuf,
-        /// Its format.
+        /// The segment's format version.
         found: u32,
-        /// The newest one this binary reads.
+        /// The newest format version that this binary can read.
         known: u32,
     },
-    /// There is no room for the next segment.
+    /// The disk is too full for the next segment.
     #[error("no room for the next segment of the log in {}: free some disk space", dir.display())]
     Full {
         /// The log's directory.
         dir: PathBuf,
     },
-    /// The entries don't follow the last one. Nothing was written.
+    /// The entries are not contiguous with the end of the log. Nothing was written.
     #[error("entry {got} can't be written: the next one must be {expected}")]
     Gap {
         /// The index that must come next.
@@ -90,7 +90,7 @@ pub enum LogError {
     /// A record does not fit into a segment. Nothing was written.
     #[error("a record of {bytes} bytes: the limit is {bytes_max}")]
     TooLarge {
-        /// Length of its payload.
+        /// The length of the record's payload.
         bytes: usize,
         /// The highest allowed length.
         bytes_max: usize,
@@ -129,7 +129,7 @@ impl LogError {
         Self::Damaged { file: file.to_owned(), offset: offset as u64, why: why.into() }
     }
 
-    /// Whether the disk is only full, so that a later attempt may succeed.
+    /// Returns whether the error is a full disk, so that a retry may succeed.
     pub(super) fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if disk::is_full(source))
     }

@@ -1,4 +1,5 @@
-//! The queue between callers and the disk, and the thread that writes its items to disk.
+//! Group commit: the queue of pending writes, and the thread that writes and fsyncs them in
+//! batches.
 //!
 //! Lock order: writer, then core, then index. Callbacks run without any of these locks.
 
@@ -23,18 +24,18 @@ use super::{Done, LogOptions, LogState, LogStats, read_run, record};
 use crate::background;
 use crate::disk::Disk;
 
-/// On a full disk, one part in 16 of a segment is reserved: entries can't use it.
+/// When the disk is full, 1/16 of a segment is reserved for records other than entries.
 const KEPT_PART: u64 = 16;
-/// Time without writes after which the log notes that everything is synced: the next batch would
-/// say so, too.
+/// Idle time after which the log writes a sync marker. A busy log needs none, because each batch
+/// records the previous fsync.
 const QUIET: Duration = Duration::from_millis(5);
 
 pub struct Shared {
     pub dir: PathBuf,
     options: LogOptions,
-    /// The largest entry.
+    /// The maximum size of an entry.
     entry_bytes_max: usize,
-    /// No flusher waits for writes: a simulation runs [`Shared::turn`] when there are some.
+    /// In a simulation there is no flusher thread: writes schedule [`Shared::run_once`] instead.
     in_turns: bool,
     core: Mutex<Core>,
     /// Signals that a write was queued, or that the log is closing.
@@ -56,14 +57,15 @@ struct Core {
     unwritten_bytes: usize,
     /// The latest committed log id has not been passed to the writer yet.
     committed_new: bool,
-    /// Ticket of the last queued item, then of the last synced one.
+    /// Sequence number of the last queued write.
     ticket: u64,
+    /// Sequence number of the last durable write.
     ticket_synced: u64,
     /// Number of truncations so far.
     truncations: u64,
     failed: Option<LogError>,
     closing: bool,
-    /// The flusher sleeps.
+    /// The flusher is waiting for writes, and must be woken.
     idle: bool,
     stats: LogStats,
 }
@@ -85,7 +87,7 @@ impl Shared {
         let is_encrypted = disk.encryption().is_some();
         let reserved = if is_encrypted { SEALED_RESERVED_BYTES } else { RESERVED_BYTES };
         let in_turns = !options.inline && background::is_simulated();
-        // One that is encrypted otherwise is replaced by a new one of the same name.
+        // Ignore a blank segment with outdated encryption: a new one will replace its file.
         let blank = found.blank.filter(|(_, file)| !file.outdated);
         let spare = Spare::new(disk, dir.into(), segment_bytes, options.inline, blank);
         let spare = Arc::new(spare);
@@ -171,7 +173,7 @@ impl Shared {
         background::start("jeton-log", move || shared.turn()).expect("it starts no thread");
     }
 
-    /// What [`Shared::run`] does each time that it wakes.
+    /// Runs one iteration of [`Shared::run`], for simulations.
     fn turn(self: &Arc<Self>) {
         self.flush();
         let mut core = self.core.lock();
@@ -366,7 +368,7 @@ impl Shared {
         more
     }
 
-    /// Records the result of a batch and wakes those waiting for it.
+    /// Records the result of a batch and wakes its waiters. Returns whether more writes are queued.
     fn settle(&self, writer: &Writer, batch: &[Item], failed: Option<&LogError>) -> bool {
         let mut core = self.core.lock();
         if let Some(error) = failed {
@@ -391,7 +393,7 @@ impl Shared {
         more
     }
 
-    /// Called when the queue is empty: records that everything is synced.
+    /// Writes a sync marker. Called when the queue is empty.
     fn mark(&self) {
         let mut writer = self.writer.lock();
         if self.failure().is_none()
@@ -401,7 +403,7 @@ impl Shared {
         }
     }
 
-    /// Writes the last batch: the committed log id, and the note that everything is synced.
+    /// Drains the queue at shutdown, then syncs the committed log id and a final sync marker.
     fn finish(&self) {
         while self.flush() {}
         self.mark();

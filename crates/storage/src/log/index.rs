@@ -1,4 +1,4 @@
-//! The position of each entry on disk: four bytes an entry, listed by segment.
+//! An in-memory index of each entry's file offset, by segment. It takes four bytes per entry.
 //!
 //! Entries are only appended at the end and only dropped from either end. So the remaining entries
 //! of one segment have consecutive indexes and ascending offsets. A segment needs only the index of
@@ -18,7 +18,7 @@ pub struct Index {
 struct Segment {
     sequence: u64,
     file: SegmentFile,
-    /// Bytes in use.
+    /// Offset of the end of the segment's last record.
     end: u32,
     first: u64,
     offsets: Vec<u32>,
@@ -100,14 +100,14 @@ impl Index {
         removed
     }
 
-    /// The oldest segment, and the first entry in any segment.
+    /// Returns the oldest segment's sequence number, and the index of the first stored entry.
     pub fn oldest(&self) -> Option<(u64, Option<u64>)> {
         let first = self.segments.iter().find(|segment| !segment.offsets.is_empty());
         Some((self.segments.front()?.sequence, first.map(|segment| segment.first)))
     }
 
-    /// Finds entries from `from` on, before `to`, in one segment. Returns at least one entry, and
-    /// more while they take at most `bytes_max`. Returns `None` if `from` is not in the index.
+    /// Locates the leading entries of `from..to` that lie in one segment: at most `bytes_max`
+    /// bytes, but at least one entry. Returns `None` if `from` is not in the index.
     pub fn run(&self, from: u64, to: u64, bytes_max: usize) -> Option<Run> {
         let at = self.segments.partition_point(|segment| segment.next() <= from);
         let segment = self.segments.get(at).filter(|segment| segment.first <= from)?;
@@ -128,7 +128,7 @@ impl Index {
         })
     }
 
-    /// Bytes of all segments from the entry `index` on.
+    /// Returns the bytes that the log occupies from entry `index` on.
     pub fn bytes_since(&self, index: u64) -> u64 {
         let newer = self.segments.iter().filter(|segment| segment.next() > index);
         let bytes = newer.map(|segment| {
@@ -138,20 +138,19 @@ impl Index {
         bytes.sum()
     }
 
-    /// The first entry of the oldest segment such that it and all later segments take at most
-    /// `bytes`.
+    /// Returns the index of the first entry in the newest segments that together fit into `bytes`.
     pub fn first_within(&self, bytes: u64) -> u64 {
         let mut left = bytes;
         let mut first = self.segments.back().map_or(0, Segment::next);
         for segment in self.segments.iter().rev() {
             let Some(rest) = left.checked_sub(u64::from(segment.end)) else { break };
-            (left, first) = (rest, segment.first);
+            left = rest;
+            first = segment.first;
         }
         first
     }
 
-    /// The last entry in any full segment that is encrypted otherwise than new ones; `None` if
-    /// there is no such segment.
+    /// Returns the last index in any sealed segment with outdated encryption, if there is one.
     pub fn outdated_upto(&self) -> Option<u64> {
         let full = self.segments.iter().rev().skip(1);
         let outdated = full.filter(|segment| segment.file.outdated);

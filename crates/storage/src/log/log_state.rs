@@ -1,4 +1,4 @@
-//! The state that a log's records add up to, apart from the positions of entries.
+//! The metadata that results from applying a log's records. File offsets are in the index instead.
 //!
 //! There are three instances: the log as callers see it, the log as the flusher has written it
 //! (copied into each new segment), and the log as recovery reads it. All three follow the same
@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::error::LogError;
 
-/// The entries `first..next`, and the latest value of everything else.
+/// The log's index range `first..next`, and its latest purge, vote, committed log id and owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Kept {
     /// Index of the first entry, if there are any.

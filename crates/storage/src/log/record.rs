@@ -5,12 +5,12 @@
 //!  | length | kind | 0 | index    | previous | synced to | payload crc | header crc | payload …
 //! ```
 //!
-//! *previous* is the header crc of the record before, also across segments. So a record that is
-//! removed, moved or left over is noticed.
+//! *previous* is the header CRC of the preceding record, even across segments. This chain detects
+//! removed, moved and stale records.
 //!
-//! *synced to* is an offset in the same segment. Everything below it had been synced before this
-//! record was written. An unreadable record below that offset is damage; above it, a crash may have
-//! cut the write short.
+//! *synced to* is an offset in the same segment, below which everything had been fsynced when this
+//! record was written. An unreadable record below that offset is corruption; above it, it may be a
+//! torn write.
 //!
 //! The payload's crc covers the padding too, so every bit is covered by a checksum.
 
@@ -21,9 +21,9 @@ pub const HEADER_BYTES: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// First in each segment. Index: the next entry's. Payload: the index of the first entry.
+    /// Starts a segment. Its index is the log's next index, and its payload the log's first index.
     Begin = 1,
-    /// An entry.
+    /// A Raft log entry.
     Entry = 2,
     /// The latest vote.
     Vote = 3,
@@ -33,9 +33,9 @@ pub enum Kind {
     Truncate = 5,
     /// Drops the entries up to this index. Payload: the log id of the last one.
     Purge = 6,
-    /// Last in a segment: the log continues in the next one, which exists.
+    /// Ends a segment. The next segment already exists when this record is written.
     Seal = 7,
-    /// Contains only its header's *synced to*.
+    /// A sync marker: it has no payload, and only carries the header's *synced to* offset.
     Synced = 8,
     /// The owner of the log.
     Owner = 9,
@@ -63,7 +63,7 @@ impl Kind {
     }
 }
 
-/// Size of a record with a payload of this length, in bytes.
+/// Returns the encoded size of a record with a payload of this length.
 pub fn size(payload_bytes: usize) -> usize {
     HEADER_BYTES + payload_bytes.next_multiple_of(8)
 }
@@ -116,7 +116,8 @@ pub fn header(bytes: &[u8]) -> Option<Header> {
 }
 
 impl Header {
-    /// The payload of the record at the start of `bytes`; `None` if its checksum is wrong.
+    /// Returns the payload of the record at the start of `bytes`, or `None` if its checksum is
+    /// wrong.
     pub fn payload<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let padded = bytes.get(HEADER_BYTES..size(self.payload_bytes))?;
         (crc32fast::hash(padded) == self.payload_crc).then(|| &padded[..self.payload_bytes])

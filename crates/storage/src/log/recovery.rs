@@ -1,9 +1,9 @@
-//! Reads the log's files at start, and distinguishes torn batches from damage.
+//! Replays the log's segments at startup, and distinguishes torn writes from corruption.
 //!
 //! Recovery follows the records from the oldest segment on. Each record contains the crc of the one
 //! before. Where this chain ends, at offset *T* of some segment, there are these cases:
 //!
-//! | behind *T* | result |
+//! | after *T* | result |
 //! |---|---|
 //! | only zeros, also in later segments | the end of the log |
 //! | a record that reports *T* as synced, or anything in a later segment | refused: damage |
@@ -12,10 +12,10 @@
 //!
 //! A crash while zeroing leaves a shorter torn batch, which the next start zeroes again.
 //!
-//! The bytes read here may exist only in the system's memory, if the last process ended or stopped
-//! after a failed sync. The system then treats the pages that it could not write as clean, and does
-//! not write them again. So recovery rewrites all records that no later record reports as synced,
-//! and syncs them and the directory. Only then does it report anything as being in the log.
+//! If the previous process was killed or stopped after a failed fsync, the bytes read here may
+//! exist only in the page cache. The kernel marks pages that it failed to write as clean, and never
+//! retries them. So recovery rewrites all records that no later record reports as synced, and
+//! fsyncs them and the directory before it returns the log's content.
 
 use std::path::{Path, PathBuf};
 
@@ -36,23 +36,23 @@ pub struct LogReport {
     pub segments: usize,
     /// Number of entries.
     pub entries: u64,
-    /// A batch that a crash cut short and that was removed.
+    /// The torn batch that recovery discarded, if any.
     pub torn: Option<Torn>,
-    /// The last record is the note that everything before it was synced, so no acknowledged write
-    /// is missing. Without the note, as after a power cut, damage to the very last batch looks like
-    /// a torn batch; then `torn` is set.
+    /// The last record is a sync marker, so no acknowledged write is missing. Without the marker,
+    /// as after a power loss, corruption of the very last batch looks like a torn write and sets
+    /// `torn`.
     pub marked: bool,
 }
 
-/// A batch that a crash cut short. It was never reported as durable, with one exception: its bytes
-/// were damaged after the sync, and the note of that sync is lost too. See [`LogReport::marked`].
+/// A batch that was only partly written before a crash. It was never acknowledged, unless it was
+/// corrupted after its fsync and the sync marker was lost too. See [`LogReport::marked`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Torn {
     /// The segment.
     pub file: PathBuf,
     /// New end of the log.
     pub offset: u64,
-    /// Bytes after it that were not zero, and are now.
+    /// The number of bytes after `offset` that recovery zeroed.
     pub bytes: u64,
 }
 
@@ -188,7 +188,7 @@ impl Replay {
             }
             let Some(payload) = header.payload(rest) else { break };
             let content = match header.kind {
-                // Only its place matters here. It is decrypted when it is read.
+                // Recovery needs only an entry's offset. Entries are decrypted when they are read.
                 Kind::Entry => Some(Bytes::new()),
                 _ => file.open(&header, Bytes::copy_from_slice(payload)),
             };
@@ -226,7 +226,8 @@ impl Replay {
                     return Err(format!("the log begins at {first}, but continues at {index}"));
                 }
                 if self.crc.is_none() {
-                    (kept.first, kept.next) = (first, index);
+                    kept.first = first;
+                    kept.next = index;
                 } else if (kept.first, kept.next) != (first, index) {
                     return Err(format!(
                         "the segment continues with entry {index}, not {}",
@@ -254,8 +255,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Decides what the bytes from `at` on are, where no record follows: nothing, a torn batch or
-    /// damage.
+    /// Classifies the bytes after the last valid record. Returns `None` if they are all zeros, the
+    /// torn batch if they were never synced, and an error if they are corrupt.
     fn judge_tail(
         &self,
         sequence: u64,
@@ -335,7 +336,7 @@ impl Replay {
     }
 }
 
-/// Offset of the zeros that reach to the end of the segment.
+/// Returns the length of a segment without its trailing zeros.
 fn used(content: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = content.len();
@@ -354,7 +355,7 @@ mod tests {
     use super::*;
     use crate::disk::MemDisk;
 
-    /// Recovers a log with one segment, which begins with entry `next` and names `first`.
+    /// Recovers a one-segment log whose `Begin` record has these first and next indexes.
     fn recovered(first: u64, next: u64) -> Result<Recovered, LogError> {
         let disk = MemDisk::new();
         let dir = Path::new("/log");

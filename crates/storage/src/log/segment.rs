@@ -5,10 +5,11 @@
 //! header:                magic 8 | format 4 | 0 4 | sequence 8 | file's bytes 8 | id 28 | crc 4
 //! ```
 //!
-//! In format 2, payloads are encrypted, each with its record's kind, index and predecessor. So a
-//! record can't be altered, exchanged or moved. The id names the key ([`crate::encryption`]). In
-//! format 1 it is zero. Records without a payload, and all checksums, are the same in both. So torn
-//! batches and damage are found without the key, and an append never changes what was synced.
+//! In format 2, payloads are encrypted, with the record's kind, index and previous CRC as
+//! associated data. So a record can't be altered, swapped or moved. The id identifies the key
+//! ([`crate::encryption`]), and is zero in format 1. Checksums and records without a payload are
+//! the same in both formats. So torn writes and corruption are detected without the key, and an
+//! append never rewrites synced data.
 //!
 //! Creating a segment writes the header and zeros to a temporary file, syncs it, renames it and
 //! syncs the directory. A crash leaves a temporary file, which the next start removes, or a blank
@@ -29,16 +30,16 @@ use super::record::{Header, Kind};
 use crate::disk::{Disk, DiskFile};
 use crate::encryption::{FileCipher, FileId, HEAD_BYTES, SEAL_BYTES, finish_head, id_of};
 
-/// Where the first record starts.
+/// Offset of a segment's first record.
 pub const FIRST_RECORD: usize = HEAD_BYTES;
 /// Bytes of each segment that entries can't use: its header, the summary of earlier segments, the
 /// seal.
 pub const RESERVED_BYTES: usize = 1152;
-/// The same where records are encrypted.
+/// Bytes of each encrypted segment that entries can't use.
 pub const SEALED_RESERVED_BYTES: usize = 1344;
 /// Limit for a vote or a log id, so that they always fit into the reserved bytes.
 pub const SMALL_BYTES_MAX: usize = 256;
-/// Limit for the owner, for the same reason.
+/// Maximum size of the owner record's payload, so that it fits into the reserved bytes.
 pub const OWNER_BYTES_MAX: usize = 64;
 /// Name of a segment that is being created.
 pub const TMP: &str = "next.tmp";
@@ -52,7 +53,7 @@ const ENCRYPTED_FORMAT: u32 = 2;
 pub struct SegmentFile {
     file: Arc<dyn DiskFile>,
     cipher: Option<Arc<FileCipher>>,
-    /// New segments are encrypted otherwise.
+    /// The segment's encryption differs from that of new segments.
     pub outdated: bool,
 }
 
@@ -64,7 +65,7 @@ impl Deref for SegmentFile {
     }
 }
 
-/// What an encrypted payload belongs to.
+/// Builds the associated data that binds an encrypted payload to its record.
 fn place(kind: Kind, index: u64, previous: u32) -> [u8; 13] {
     let mut place = [0; 13];
     place[0] = kind as u8;
@@ -74,7 +75,7 @@ fn place(kind: Kind, index: u64, previous: u32) -> [u8; 13] {
 }
 
 impl SegmentFile {
-    /// Length of a payload in this segment.
+    /// Returns the stored length of `payload`, including any encryption overhead.
     pub fn stored_bytes(&self, payload: &[u8]) -> usize {
         let sealed = self.cipher.is_some() && !payload.is_empty();
         payload.len() + if sealed { SEAL_BYTES } else { 0 }
@@ -108,12 +109,12 @@ impl SegmentFile {
     }
 }
 
-/// The file of a segment.
+/// Returns the path of a segment file.
 pub fn path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("log-{sequence:016}"))
 }
 
-/// The sequence number in a file's name; `None` if it is not a segment.
+/// Parses the sequence number from a file name. Returns `None` if the file is not a segment.
 pub fn sequence(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-").filter(|digits| digits.len() == 16)?;
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
@@ -148,13 +149,12 @@ pub fn create(
     Ok(SegmentFile { file: made?, cipher: cipher.map(Arc::new), outdated: false })
 }
 
-/// The disk on which segments are: they encrypt their records themselves.
+/// Returns the disk without its encryption wrapper, because segments encrypt their own records.
 fn below(disk: &dyn Disk) -> &dyn Disk {
     disk.encryption().map_or(disk, |encrypted| encrypted.below())
 }
 
-/// Opens a segment, and returns all bytes of its file. Refuses one that is damaged at its beginning
-/// or has another length.
+/// Opens a segment and reads the whole file. Fails if its header is corrupt or its length is wrong.
 pub fn open(
     disk: &dyn Disk,
     path: &Path,

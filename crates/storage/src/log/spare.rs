@@ -3,10 +3,10 @@
 //! Writing 64 MiB of zeros takes a tenth of a second or more. So a thread creates the next segment
 //! as soon as the one before is in use.
 //!
-//! If the disk is full, the thread keeps trying. The flusher continues until its segment is full,
-//! then waits for space: no write is lost or half done, and the log recovers by itself.
-//! [`Spare::full`] lets the layers above reject writes long before that. About a segment's worth of
-//! space then remains for urgent writes, and for purges, which free space.
+//! If the disk is full, the thread keeps retrying. The flusher fills its segment and then waits for
+//! space, so no write is lost or partial, and the log recovers automatically.
+//! [`SegmentAllocator::full`] lets higher layers reject writes long before that. About one segment
+//! of space then remains for urgent writes, and for purges, which free space.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -24,14 +24,14 @@ use crate::disk::{self, Disk};
 /// Time between checks whether a full disk has space again.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Shared by the flusher and the thread that runs [`Spare::run`].
+/// Preallocates and removes segments. Shared by the flusher and the thread that runs [`Self::run`].
 pub struct Spare {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
-    /// No thread runs [`Spare::run`]: each call does its work itself.
+    /// There is no background thread: each call does its work inline.
     inline: bool,
-    /// In a simulation: it runs [`Spare::turn`] for each segment to create.
+    /// In a simulation, each requested segment schedules [`Self::run_once`].
     in_turns: bool,
     /// Bytes of the disk that are reserved for other files.
     left_free: OnceLock<Arc<AtomicU64>>,
@@ -114,7 +114,7 @@ impl Spare {
         background::start("jeton-log-spare", move || spare.turn()).expect("it starts no thread");
     }
 
-    /// What [`Spare::run`] does when a segment is requested.
+    /// Creates the requested segment as [`Self::run`] would, for simulations.
     fn turn(self: &Arc<Self>) {
         let mut work = self.work.lock();
         let Some(sequence) = work.wanted.take().filter(|_| !work.stop && !work.closing) else {
@@ -153,8 +153,8 @@ impl Spare {
         }
     }
 
-    /// Called when the disk was too full for a write to the live segment. Returns when it is time
-    /// to try again.
+    /// Waits before the retry of a write to the live segment that found the disk full. Fails
+    /// instead if the log is closing or has no threads.
     pub fn wait_for_space(&self) -> Result<(), LogError> {
         let mut work = self.work.lock();
         self.set_full(true);
@@ -167,24 +167,24 @@ impl Spare {
         Ok(())
     }
 
-    /// Called when such a write has succeeded.
+    /// Reports that a write succeeded after [`Self::wait_for_space`].
     pub fn found_space(&self) {
-        // While the next segment is being made, [`Spare::run`] finds out whether the disk is full.
+        // While the next segment is being created, `run` determines whether the disk is full.
         let work = self.work.lock();
         if work.ready.is_some() || work.failed.is_some() {
             self.set_full(false);
         }
     }
 
-    /// Makes the next segment at once. Returns whether [`Spare::take`] has it then. Must not run
-    /// beside [`Spare::run`].
+    /// Creates the next segment synchronously, and returns whether that succeeded. Must not run
+    /// concurrently with [`Self::run`].
     pub fn make(&self, sequence: u64) -> bool {
         let made = self.create(sequence).inspect_err(|error| {
             let cause: &dyn std::error::Error = error;
             tracing::warn!(cause, "the log can't continue in a new segment yet");
         });
         let mut work = self.work.lock();
-        // If this failed, [`Spare::run`] tries again. Otherwise [`Spare::take`] would wait forever.
+        // After a failure, `run` must retry, or `take` would wait forever.
         work.wanted = made.is_err().then_some(sequence);
         work.ready = made.ok().map(|file| (sequence, file));
         work.ready.is_some()
@@ -200,7 +200,7 @@ impl Spare {
         self.changed.notify_all();
     }
 
-    /// Whether the disk has no room for the next segment.
+    /// Returns whether the disk is too full for the next segment.
     pub fn full(&self) -> bool {
         self.full.load(Ordering::Acquire)
     }
@@ -221,7 +221,7 @@ impl Spare {
     pub fn run(&self) {
         let mut work = self.work.lock();
         loop {
-            // Removals take a while, and writes may wait for the next segment.
+            // Prefer creation: removals are slow, and writes may be waiting for the next segment.
             let creates_first =
                 work.wanted.is_some() && !work.stop && self.check_room().is_ok() && !self.full();
             if let Some(sequence) = work.unneeded.pop_front_if(|_| !creates_first) {
@@ -244,11 +244,12 @@ impl Spare {
         }
     }
 
-    /// Records what became of a requested segment. Returns whether to try again: the disk is full.
+    /// Records the result of creating a segment. Returns `true` if the disk is full, so that the
+    /// caller should retry.
     fn note(&self, work: &mut Work, sequence: u64, made: Result<SegmentFile, LogError>) -> bool {
         match made {
             Ok(file) => {
-                // Only a debug line: the caller of `full` notifies the operator if the disk stays
+                // Log at debug level: the caller of `full` alerts the operator if the disk stays
                 // full.
                 if self.set_full(false) {
                     tracing::debug!(dir = %self.dir.display(), "the log has room again");

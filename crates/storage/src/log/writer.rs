@@ -14,7 +14,7 @@ use super::record::{self, Kind};
 use super::segment::{self, FIRST_RECORD, SegmentFile};
 use super::spare::Spare;
 
-/// The unit in which the system caches files.
+/// The page size of the kernel's page cache.
 const PAGE_BYTES: usize = 4096;
 
 /// One write requested by a caller.
@@ -44,13 +44,13 @@ pub struct Tail {
 pub struct Writer {
     dir: PathBuf,
     tail: Tail,
-    /// Records that follow `tail.at` and are not written yet.
+    /// Buffered records that will be written at `tail.offset`.
     buffer: Vec<u8>,
     /// Everything below this offset is synced.
     synced_to: usize,
     /// Whether there are written or buffered records since the last sync.
     dirty: bool,
-    /// Whether a record notes that everything before it is synced.
+    /// Whether a sync marker follows the last fsync.
     marked: bool,
     purged: bool,
     kept: Kept,
@@ -147,7 +147,8 @@ impl Writer {
             }
             self.syncs += 1;
             self.synced_to = self.tail.at;
-            (self.dirty, self.marked) = (false, false);
+            self.dirty = false;
+            self.marked = false;
         }
         if std::mem::take(&mut self.purged) {
             let unneeded = self.index.lock().remove_unneeded();
@@ -156,8 +157,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes a note that everything up to here is synced, without syncing the note itself. Once
-    /// the note is on disk, damage to the last batch can't be mistaken for a torn batch.
+    /// Appends a sync marker, without an fsync. Once the marker is on disk, corruption of the last
+    /// batch can't be mistaken for a torn write.
     pub fn mark(&mut self) -> Result<(), LogError> {
         if self.marked || self.end() + 2 * record::HEADER_BYTES > self.tail.bytes {
             return Ok(());
@@ -167,7 +168,7 @@ impl Writer {
         self.write_out()
     }
 
-    /// Bytes left for entries in the live segment.
+    /// Returns the bytes left for entries in the live segment.
     pub fn room(&self) -> u64 {
         self.tail.bytes.saturating_sub(self.end() + record::HEADER_BYTES) as u64
     }
@@ -202,8 +203,8 @@ impl Writer {
         let offset = self.tail.at as u64;
         let mut waited = false;
         let end = self.end();
-        // A new page is written whole, with the zeros that it has anyway. If the system no longer
-        // has it in memory, it would otherwise read it from the disk first.
+        // Pad a write that starts a new page with zeros to the page's end. A partial write would
+        // make the kernel read the page first if it is no longer cached.
         let padded = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
         if padded > end.max(self.tail.at.next_multiple_of(PAGE_BYTES)) {
             self.buffer.resize(padded - self.tail.at, 0);
@@ -214,8 +215,8 @@ impl Writer {
             if !error.is_full() {
                 return Err(error);
             }
-            // File systems that copy on write need new blocks to overwrite old ones. Nothing of
-            // this has been synced, so all of it is written again.
+            // Copy-on-write file systems need free blocks even for overwrites. None of the buffer
+            // has been synced, so the retry writes all of it again.
             self.spare.wait_for_space()?;
             waited = true;
         }
@@ -229,14 +230,14 @@ impl Writer {
         Ok(())
     }
 
-    /// Continues in a new segment if the live one is encrypted otherwise than new ones. Without
-    /// room for it, the live one is used until it is full.
+    /// Switches to a new segment if the live one uses outdated encryption. If the disk is too full
+    /// for that, the live segment stays in use until it is full.
     pub fn renew(&mut self) -> Result<(), LogError> {
         if !self.tail.file.outdated || !self.spare.make(self.tail.sequence + 1) {
             return Ok(());
         }
         self.rotate()?;
-        // Removes what has no entries, once the new segment is durable.
+        // Make `sync` remove the segments without entries once the new segment is durable.
         self.purged = true;
         self.sync()
     }

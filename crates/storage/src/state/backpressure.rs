@@ -15,9 +15,9 @@ struct GateState {
     due: bool,
     /// The error that stopped the store.
     stopped: Option<String>,
-    /// The last checkpoint found no room on the disk.
+    /// The last checkpoint failed because the disk was full.
     disk_full: bool,
-    /// The checkpointer must run at once, or end.
+    /// The checkpointer was asked to wake up, either to run or to exit.
     nudged: bool,
 }
 
@@ -50,7 +50,8 @@ impl Gate {
     pub(super) fn set(&self, bytes: usize, due: bool) {
         let mut now = self.now.lock();
         let shrunk = bytes < now.bytes;
-        (now.bytes, now.due) = (bytes, due);
+        now.bytes = bytes;
+        now.due = due;
         if shrunk || due {
             self.changed.notify_all();
         }
@@ -91,14 +92,14 @@ impl Gate {
         now.check()
     }
 
-    /// Blocks until a checkpoint is due, [`Gate::nudge`] is called, the store stops, or `at_most`
-    /// has passed.
+    /// Blocks until a checkpoint is due, [`Gate::wake`] is called, the store stops, or `timeout`
+    /// expires.
     pub(super) fn wait_due(&self, at_most: Duration) {
         self.wait_once(at_most, |now| !now.due && !now.disk_full);
     }
 
-    /// Blocks until anything changes, or `at_most` has passed. On a full disk, each new entry is a
-    /// reason to retry: the more changes collect, the more disk space they need at once.
+    /// Blocks until the gate is notified or `timeout` expires. On a full disk, retrying after each
+    /// new entry pays off: the more changes accumulate, the more disk space a checkpoint needs.
     pub(super) fn pause(&self, at_most: Duration) {
         self.wait_once(at_most, |_| true);
     }
@@ -117,7 +118,7 @@ impl Gate {
         now.nudged = false;
     }
 
-    /// Wakes [`Gate::wait_due`] and [`Gate::pause`].
+    /// Interrupts [`Gate::wait_due`] and [`Gate::wait_for_change`].
     pub(super) fn nudge(&self) {
         self.now.lock().nudged = true;
         self.changed.notify_all();

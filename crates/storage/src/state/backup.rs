@@ -24,7 +24,7 @@ use super::marker::Marker;
 use super::row_file::{Head, Kind, Reader, Writer, disk_error, publish};
 use crate::disk::{Disk, DiskFile};
 
-/// Decides about a row: returns the value to store, or `None` to omit the row.
+/// Filters a row for a backup: returns the value to store, or `None` to omit the row.
 pub type Strip<'s> = &'s dyn Fn(&[u8], &Bytes) -> Result<Option<Bytes>, TablesError>;
 
 /// Reads the rows of a backup in order of key.
@@ -33,8 +33,8 @@ pub struct BackupReader {
 }
 
 impl BackupReader {
-    /// Reads an open file; errors call it `path`. The head is checked here, the rest while it is
-    /// read.
+    /// Creates a reader for an open file; `path` is used in errors. The header is verified here,
+    /// and the rows as they are read.
     ///
     /// # Errors
     /// [`StateError`] if the file can't be read, is damaged or is not a backup.
@@ -49,7 +49,7 @@ impl BackupReader {
         &self.reader.head().marker
     }
 
-    /// Returns the next rows; `None` after the last, and only if the whole file was intact.
+    /// Returns the next page of rows. Returns `None` at the end, once the whole file is verified.
     ///
     /// # Errors
     /// [`StateError`] if it can't be read, or is damaged.
@@ -59,8 +59,8 @@ impl BackupReader {
 }
 
 /// Writes the rows of a base, filtered by `strip`, to a backup at `path`. `header` receives the
-/// base's marker and the number of rows. The file is opened and its name removed, so it disappears
-/// with its last reader.
+/// base's marker and the row count. Returns the open file and its length. The file is already
+/// unlinked, so it disappears with its last reader.
 ///
 /// # Errors
 /// [`StateError`] if the base can't be read, a row is invalid, or the disk is full.
@@ -73,7 +73,7 @@ pub fn write_backup(
 ) -> Result<(Arc<dyn DiskFile>, u64), StateError> {
     let mut digest = 0_u128;
     let mut rows = 0_u64;
-    // Open both before any slow work: a newer base may remove this one's name.
+    // Open both readers before any slow work: a newer base may unlink this file.
     let first = BaseReader::open(disk, base)?;
     let second = BaseReader::open(disk, base)?;
     let marker = first.marker().clone();
@@ -97,7 +97,7 @@ pub fn write_backup(
     Ok((file?, bytes))
 }
 
-/// Passes every row that `strip` keeps to `take`.
+/// Calls `visit` with every row that `strip` keeps.
 fn each(
     mut reader: BaseReader,
     base: &Path,

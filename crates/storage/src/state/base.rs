@@ -1,4 +1,5 @@
-//! Base files: the whole state at one index, compressed and checksummed, in order of key.
+//! Base files: snapshots of the whole state at one index, sorted by key, compressed and
+//! checksummed.
 //!
 //! Reads use the base file for rows that are not in memory. Followers receive it, and backups are
 //! made from it. A new base is built from the last one and the redo files since, so it needs no
@@ -46,7 +47,7 @@ pub struct BaseReader {
 }
 
 impl BaseReader {
-    /// Opens a base file and checks its head. The rest is checked while it is read.
+    /// Opens a base file and verifies its header. The rows are verified as they are read.
     ///
     /// # Errors
     /// [`StateError`] if it can't be read, or is damaged.
@@ -60,7 +61,7 @@ impl BaseReader {
         &self.reader.head().marker
     }
 
-    /// Returns the next rows; `None` after the last, and only if the whole file was intact.
+    /// Returns the next page of rows. Returns `None` at the end, once the whole file is verified.
     ///
     /// # Errors
     /// [`StateError`] if it can't be read, or is damaged.
@@ -88,13 +89,13 @@ impl BaseReader {
     }
 }
 
-/// Reads the description of a base from its head.
+/// Reads a base file's metadata from its header.
 pub(super) fn info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateError> {
     Ok(BaseInfo::of(&Reader::open(disk, path, Kind::Base)?))
 }
 
-/// Writes the base at `marker`, from an older base and the changes since. Calls `go_on` for each
-/// frame, and returns `None` if it returned false.
+/// Writes the base at `marker` by merging an older base with later changes. Calls `should_continue`
+/// for each frame, and aborts with `None` if that returns false.
 pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
@@ -115,8 +116,8 @@ pub(super) fn write(
     }
 }
 
-/// Writes the base at `marker` from pages of rows, with newer changes above them. An empty page is
-/// the last one.
+/// Writes the base at `marker` by merging pages of rows with later changes. An empty page ends the
+/// input.
 pub(super) fn write_pages(
     disk: &dyn Disk,
     dir: &Path,
@@ -158,7 +159,7 @@ impl<'d> BaseBuilder<'d> {
         Ok(Frames::of(file, info, self.frames))
     }
 
-    /// Writes all rows. Returns false if `go_on` stopped it.
+    /// Writes all rows. Returns false if `should_continue` aborted the build.
     fn write(
         &mut self,
         older: &Frames,
@@ -191,7 +192,7 @@ impl<'d> BaseBuilder<'d> {
         Ok(true)
     }
 
-    /// Writes older rows, and the changes before the last of them.
+    /// Merges `old_rows` with the changes that sort before the last of those rows.
     fn merge<'r>(
         &mut self,
         olds: impl Iterator<Item = BaseRow<'r>>,
@@ -205,7 +206,7 @@ impl<'d> BaseBuilder<'d> {
         Ok(())
     }
 
-    /// Writes the changes before a key. Returns whether the next change has that key.
+    /// Writes the changes that sort before `end`. Returns whether the next change's key is `end`.
     fn push_changes(
         &mut self,
         changes: &mut RedoFiles<'_>,

@@ -1,4 +1,4 @@
-//! Index files: what a start would otherwise learn by reading a whole base file.
+//! Index files cache a base file's frame summaries, so that startup need not read the whole base.
 //!
 //! An index is a [file of rows](super::row_file) with one row for each frame of its base:
 //!
@@ -7,8 +7,8 @@
 //!   row     first key → offset u64 ‖ stored u32 ‖ raw u32 ‖ rows u64 ‖ digest u128 ‖ filter
 //! ```
 //!
-//! No row depends on an index. If it is missing, damaged or made for other bytes, the start reads
-//! the whole base. So it is written after its base, and may be removed at any time:
+//! An index holds no data of its own. If it is missing, corrupt or belongs to another base, startup
+//! reads the whole base. So it is written after its base, and may be removed at any time:
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
@@ -16,8 +16,8 @@
 //! | write the index, sync | an unfinished file | removes it, and reads the base |
 //! | rename it, sync the directory | the index | uses it |
 //!
-//! After a start from the index, the node checks the base's frames in steps. Whoever finds damage
-//! removes the index, so that the next start finds it, too, and rebuilds the state.
+//! After starting from an index, the node verifies the base's frames incrementally. Any reader that
+//! finds corruption removes the index, so that the next start finds it too and rebuilds the state.
 
 use std::sync::Arc;
 
@@ -37,22 +37,23 @@ use crate::disk::check_room;
 
 /// Bytes of a row's value before its filter.
 const FIXED_BYTES: usize = 8 + 4 + 4 + 8 + 16;
-/// One step checks this many bytes of a base.
+/// Bytes of a base file that one maintenance step verifies.
 const CHECKED_BYTES: usize = 32 << 20;
 
 impl State {
-    /// Whether [`State::tend_base`] has work to do.
+    /// Returns whether [`State::maintain_base`] has work to do.
     #[must_use]
     pub fn base_needs_tending(&self) -> bool {
         let base = self.layers().base();
         base.is_unchecked() || self.lacks_index(&base) || self.uses_sled()
     }
 
-    /// Writes the index of a large base, or checks the next part of a base that the start has not
-    /// read. Also rebuilds the sled database step by step. Does nothing while a base is built.
+    /// Runs one maintenance step: writes the index of a large base, or verifies the next part of a
+    /// base that startup skipped. Also advances the rebuild of the sled database. Does nothing
+    /// while a base is being built.
     ///
     /// # Errors
-    /// Damage and errors of the disk stop the store, except a full disk.
+    /// Corruption and I/O errors stop the store. A full disk does not.
     pub fn tend_base(&self) -> Result<(), StateError> {
         let Some(_building) = self.inner.building.try_lock() else { return Ok(()) };
         let base = self.layers().base();
@@ -75,7 +76,7 @@ impl State {
     }
 }
 
-/// The head of the index that belongs to exactly the bytes of this base.
+/// Returns the index header that identifies exactly this base file.
 fn head_for(base: &Reader) -> Result<Head, StateError> {
     let marker = Marker { opaque: base.last_frame()?, ..base.head().marker };
     Ok(Head { marker, previous: None })
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
     use crate::state::filter::hash;
 
-    /// Golden bytes: if a stored filter meant something else one day, rows would seem absent.
+    /// Golden bytes: if the meaning of a stored filter changed, existing rows would appear absent.
     #[test]
     fn stored_summaries_keep_their_meaning() {
         let hashes: Vec<_> = (0..6).map(|key| hash(&[key])).collect();

@@ -1,4 +1,4 @@
-//! The writes of one log entry, kept apart until the entry is complete.
+//! Buffers the writes of one log entry until the entry is committed to the state.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::marker::Marker;
 use super::rows::Reach;
 use super::view::tables_error;
 
-/// All values of one byte, allocated once.
+/// Static storage for every one-byte value, so that such values need no allocation.
 static SINGLE: [u8; 256] = {
     let mut all = [0; 256];
     let mut byte = 0;
@@ -24,10 +24,10 @@ static SINGLE: [u8; 256] = {
     all
 };
 
-/// Rows that an entry may read if it must not take long: a few milliseconds' work.
+/// Row budget of a non-blocking entry, which amounts to a few milliseconds of work.
 const SHORT_ROWS_MAX: usize = 1_000;
 
-/// How long [`Changes::try_commit`] waits for readers: longer than they take without the disk.
+/// How long [`Changes::try_commit`] waits for readers. In-memory reads finish sooner.
 const READERS_WAIT: Duration = Duration::from_micros(100);
 
 /// The reads and writes of one entry. Its reads include its own writes. Other readers see the
@@ -35,8 +35,8 @@ const READERS_WAIT: Duration = Duration::from_micros(100);
 pub struct Changes {
     state: State,
     writes: Writes,
-    /// `Some` if the entry must not take long: how many rows it may still read. 0 after a read that
-    /// would have had to wait.
+    /// The remaining row budget of a non-blocking entry, or `None` if the entry may block. Set to 0
+    /// after a read that would have blocked.
     rows_left: Option<Cell<usize>>,
 }
 
@@ -46,13 +46,13 @@ impl Changes {
         Self { state, writes: Writes::new(), rows_left }
     }
 
-    /// Whether a read of this entry failed because the entry would have taken long.
+    /// Returns whether a read failed because it would have blocked or exceeded the row budget.
     #[must_use]
     pub fn takes_long(&self) -> bool {
         self.rows_left.as_ref().is_some_and(|left| left.get() == 0)
     }
 
-    /// Reads at most `rows_max` rows, and counts them.
+    /// Reads at most `rows_max` rows, and charges them to the row budget.
     fn read<T>(
         &self,
         rows_max: usize,
@@ -62,12 +62,12 @@ impl Changes {
         let Some(rows_left) = &self.rows_left else {
             return read(&self.state.layers(), rows_max, Reach::Disk).map_err(tables_error);
         };
-        // Stays 0 if the read fails.
+        // `take` leaves the budget at 0 if the read fails.
         let left = rows_left.take();
         let layers = self.state.inner.layers.try_read().ok_or(RowsError::Waits);
         let found = layers.and_then(|layers| read(&layers, rows_max.min(left), Reach::Memory));
         let found = found.map_err(tables_error)?;
-        // The search for an absent row takes as long.
+        // Looking up an absent row costs as much as reading one.
         rows_left.set(left.saturating_sub(count(&found).max(1)));
         if self.takes_long() { Err(tables_error(RowsError::Waits)) } else { Ok(found) }
     }
@@ -81,11 +81,11 @@ impl Changes {
         self.state.merge(self.state.inner.layers.write(), writes, marker);
     }
 
-    /// As [`Changes::commit`], but discards the writes and returns `false` if readers are in the
-    /// way.
+    /// Publishes the entry's writes like [`Changes::commit`], unless readers hold the lock for too
+    /// long. In that case, discards the writes and returns `false`.
     ///
     /// # Panics
-    /// As [`Changes::commit`].
+    /// If `marker` is not ahead of the state's marker.
     #[must_use]
     pub fn try_commit(mut self, marker: Marker) -> bool {
         let writes = std::mem::take(&mut self.writes);
@@ -123,7 +123,7 @@ impl ReadTables for Changes {
 impl Tables for Changes {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         let value = match value[..] {
-            // Entries of indexes have this one byte as value, so share it instead of allocating.
+            // Index rows have one-byte values, so use static storage instead of allocating.
             [byte] => Bytes::from_static(std::slice::from_ref(&SINGLE[usize::from(byte)])),
             _ => value.into(),
         };
@@ -152,7 +152,7 @@ mod tests {
         Marker { index, rows, opaque: Bytes::new() }
     }
 
-    /// A state with this many rows, and the sum of their digests.
+    /// Returns a state with `rows` rows, and the sum of their digests.
     fn filled(options: StateOptions, rows: u64) -> (State, u128) {
         let (state, _) = State::open(Arc::new(MemDisk::new()), Path::new("/s"), options).unwrap();
         let mut changes = state.begin().unwrap();

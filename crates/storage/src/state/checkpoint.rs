@@ -1,5 +1,5 @@
 //! Checkpoints write an overlay to a redo file. Base files are built from the redo files of many
-//! checkpoints. The module above lists what a crash leaves at each step.
+//! checkpoints. The parent module lists what a crash leaves at each step.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -16,22 +16,23 @@ use super::row_file::disk_error;
 use super::{State, base_bytes, files, redo};
 use crate::{background, disk};
 
-/// Returns once the log is durable up to an index.
+/// A callback that blocks until the log is durable up to the given index.
 pub type Synced<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>>;
 
-/// A base that is this overdue no longer waits for anything.
+/// From this value of [`State::base_due_percent`] on, a base build is neither delayed nor
+/// throttled.
 pub const OVERDUE_PERCENT: usize = 140;
-/// Cold changes may take one part in this many of the base's uncompressed size, and always this
-/// many bytes.
+/// A new base is due when cold changes reach the base's uncompressed size divided by this, but not
+/// before [`COLD_BYTES_MIN`].
 const COLD_PART: usize = 6;
 const COLD_BYTES_MIN: usize = 48 << 20;
-/// Redo files may grow to the uncompressed size of their base, within these bounds. The upper one
-/// keeps a start short.
+/// A new base is due when the redo files reach the base's uncompressed size, clamped to this range.
+/// The upper bound keeps startup fast.
 const REDO_BYTES: (usize, usize) = (256 << 20, 768 << 20);
-/// They may always reach one part in this many of the base. Otherwise each write would cost more
-/// with every row that the state gains.
+/// Redo files may always grow to the base's size divided by this. Otherwise write amplification
+/// would grow with the state.
 const REDO_PART_MIN: usize = 8;
-/// A base is built with a frame of each redo file in memory, so their number has a limit, too.
+/// Memory budgeted per redo file, which limits their number: a base build holds one frame of each.
 const MEMORY_FOR_EACH_REDO: usize = 1 << 20;
 
 impl State {
@@ -48,15 +49,14 @@ impl State {
         let mut durable = self.inner.durable.lock();
         self.inner.gate.check()?;
         let Some(mut frozen) = self.freeze(durable.as_ref()) else {
-            // Another node's base may have replaced the changes that had no room on the disk.
+            // An installed base may have replaced the changes that didn't fit on the disk.
             self.inner.gate.set_disk_full(false);
             return Ok(durable.clone());
         };
         let previous = durable.as_ref().map(|marker| marker.index);
         let written = self.write_redo(previous, &frozen, synced);
         let full = written.as_ref().is_err_and(|error| error.is_disk_full());
-        // Only a debug line: the caller of `disk_full` notifies the operator if the disk stays
-        // full.
+        // Log at debug level: the caller of `disk_full` alerts the operator if the disk stays full.
         if self.inner.gate.set_disk_full(full) {
             tracing::debug!(full, "the disk has no room for checkpoints, or has it again");
         }
@@ -70,9 +70,8 @@ impl State {
         Ok(durable.clone())
     }
 
-    /// Whether a new base should be built. This is so if enough has changed to save memory and time
-    /// at the next start, if the last base is the node's only copy, or if files are encrypted
-    /// otherwise than new ones.
+    /// Returns whether a new base should be built: enough has changed to save memory and startup
+    /// time, the current base is the node's only copy, or some files use outdated encryption.
     #[must_use]
     pub fn wants_base(&self) -> bool {
         if self.inner.outdated.load(Ordering::Acquire) {
@@ -87,7 +86,7 @@ impl State {
         self.base_due_percent() >= 100 || self.inner.lonely.load(Ordering::Acquire)
     }
 
-    /// How much has changed since the last base, in percent of what is worth a new one.
+    /// Returns the changes since the last base as a percentage of the threshold for a new base.
     #[must_use]
     pub fn base_due_percent(&self) -> usize {
         let layers = self.layers();
@@ -102,8 +101,9 @@ impl State {
             .max(percent(redo, raw.clamp(REDO_BYTES.0, REDO_BYTES.1).max(raw / REDO_PART_MIN)))
     }
 
-    /// Whether changes come faster than checkpoints and base files take them out of memory. Then
-    /// large writes should wait: otherwise all writes will, or the changes outgrow the memory.
+    /// Returns whether changes accumulate faster than checkpoints and base builds flush them. Large
+    /// writes should then wait, or else all writes will stall or the changes will exceed the memory
+    /// limit.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         let options = &self.inner.options;
@@ -111,7 +111,8 @@ impl State {
             || self.inner.changes_bytes.load(Ordering::Relaxed) > options.memory_bytes / 2
     }
 
-    /// Whether the last checkpoint found no room on the disk. The checkpointer retries by itself.
+    /// Returns whether the last checkpoint found the disk full. The checkpointer retries
+    /// automatically.
     #[must_use]
     pub fn disk_full(&self) -> bool {
         self.inner.gate.disk_full()
@@ -152,11 +153,11 @@ impl State {
         self.measure_files()
     }
 
-    /// Removes the files with rows from before the newest base, durably. Until the next base, the
-    /// state can't be rebuilt if that one is damaged.
+    /// Durably removes the files that hold rows from before the newest base. Until the next base is
+    /// built, there is no fallback if the newest one is corrupt.
     ///
     /// # Errors
-    /// Those of the disk. The store continues, unless the newest base can't be read.
+    /// Any I/O error. The store keeps running unless the newest base can't be read.
     pub fn remove_older_files(&self) -> Result<(), StateError> {
         let _building = self.inner.building.lock();
         let disk = self.inner.place.disk.as_ref();
@@ -171,8 +172,7 @@ impl State {
         self.measure_files()
     }
 
-    /// Removes all files that the newest base makes unnecessary, and with them the second way to
-    /// the state.
+    /// Removes the fallback: all files that the newest base supersedes.
     fn remove_second_way(&self) -> Result<(), StateError> {
         self.check_rest_of_base()?;
         self.inner.lonely.store(true, Ordering::Release);
@@ -182,7 +182,7 @@ impl State {
         Ok(())
     }
 
-    /// A base must have been read whole before it becomes the only way to the state.
+    /// Verifies the unread rest of the base, which is required before it becomes the only copy.
     fn check_rest_of_base(&self) -> Result<(), StateError> {
         let base = self.layers().base();
         Ok(base.check_next(usize::MAX)?)
@@ -194,8 +194,7 @@ impl State {
         files::second_way(place.disk.as_ref(), &place.dir, newest.marker.index)
     }
 
-    /// Records how many bytes could be freed by deleting the second way to the state, and how many
-    /// a start would read beside the base.
+    /// Updates the total sizes of the fallback files and of the redo files that startup would read.
     pub(super) fn measure_files(&self) -> Result<(), StateError> {
         let bytes = self.second_way()?.iter().map(|(_, bytes)| bytes).sum();
         self.inner.spared_bytes.store(bytes, Ordering::Release);
@@ -211,7 +210,8 @@ impl State {
         self.make_room()?;
         let (marker, based, rows) = {
             let durable = self.inner.durable.lock();
-            let (Some(marker), layers) = (durable.clone(), self.layers()) else { return Ok(false) };
+            let Some(marker) = durable.clone() else { return Ok(false) };
+            let layers = self.layers();
             (marker, layers.checkpointed(), Arc::clone(layers.rows()))
         };
         let disk = self.inner.place.disk.as_ref();

@@ -1,5 +1,5 @@
-//! Runs checkpoints when they are due: on a thread of its own, or on the writer's thread where
-//! there are no others (in simulation).
+//! Runs checkpoints when they are due: on a dedicated thread or, in a simulation, on the writer's
+//! thread.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use super::State;
 use super::error::StateError;
 use crate::background::{self, let_others_first};
 
-/// Time between attempts while the disk is full.
+/// Retry interval for checkpoints while the disk is full.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
-/// Longest sleep of the thread. Nothing depends on it, because work wakes the thread.
+/// Timeout of the idle thread's wait. The value is arbitrary, because new work wakes the thread.
 const IDLE: Duration = Duration::from_secs(3600);
 
-/// Returns once the log is durable up to an index.
+/// A shared callback that blocks until the log is durable up to the given index.
 pub type SyncLog = Arc<dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync>;
 
 /// Runs checkpoints until it is dropped.
@@ -51,7 +51,7 @@ impl Checkpointer {
         Ok(Self { state: state.clone(), stop, thread: Mutex::new(Some(thread)) })
     }
 
-    /// Makes checkpoints on the writer's own thread from now on, before an entry.
+    /// Makes the writer run any due checkpoint on its own thread, before it begins an entry.
     #[must_use]
     pub fn inline(state: &State, sync_log: SyncLog) -> Self {
         *state.inner.inline.lock() = Some(sync_log);
@@ -74,15 +74,15 @@ impl Drop for Checkpointer {
 }
 
 impl State {
-    /// Makes the inline checkpoint if one is due.
+    /// Runs a checkpoint if one is due and checkpoints are inline.
     pub(super) fn run_inline(&self) -> Result<(), StateError> {
         let Some(sync_log) = self.inner.inline.lock().clone() else { return Ok(()) };
         if !self.inner.gate.due() {
             return Ok(());
         }
         match self.checkpoint(sync_log.as_ref()) {
-            // The overlays still have room in memory. Before it runs out, the disk may have space
-            // again.
+            // The overlays are still below their limit, and the disk may have space again before
+            // they reach it.
             Err(error)
                 if error.is_disk_full()
                     && self.overlay_bytes() < self.inner.options.overlay_bytes_max =>

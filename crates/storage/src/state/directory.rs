@@ -1,16 +1,17 @@
-//! Finds the part of a large table in which a key belongs, and touches little memory for that.
+//! A cache-friendly index that maps a key to the part (key range) of a large table that contains
+//! it.
 //!
-//! Parts are kept in groups, so a new part moves only its neighbours. A search compares numbers
-//! that stand for the keys, and reads a key itself only if they are equal.
+//! Parts are stored in groups, so an insertion shifts only its neighbours. A search compares
+//! integer key prefixes, and reads a full key only to break a tie.
 
 use std::ops::{Index, IndexMut};
 
 use super::packed::{common_prefix, sort_hint};
 
-/// A group with more parts is split.
+/// A group is split when it has more parts than this.
 const GROUP_PARTS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// The first bytes of a key as numbers. Kind, tenant and the beginning of an identifier fit.
+/// The first 32 bytes of a key as integers: enough for the kind, the tenant and the start of an id.
 pub(super) type KeyStart = [u64; 4];
 
 pub(super) fn key_start(key: &[u8]) -> KeyStart {
@@ -20,25 +21,25 @@ pub(super) fn key_start(key: &[u8]) -> KeyStart {
     std::array::from_fn(|nth| u64::from_be_bytes(bytes.as_chunks().0[nth]))
 }
 
-/// Where a part is, until another one is inserted or removed. The default is the first part.
+/// The location of a part, valid until the next insertion or removal. Defaults to the first part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     group: usize,
     nth: usize,
 }
 
-/// Parts in order of key. Each has the keys from its *edge* up to the next one's. The first part
-/// also has those below its edge.
+/// Parts sorted by key. Each covers the keys from its lower bound up to the next part's. The first
+/// part also covers all smaller keys.
 pub(super) struct Directory<T> {
-    /// Of each group's first edge.
+    /// The key prefix of each group's first lower bound.
     starts: Vec<KeyStart>,
     groups: Vec<Group<T>>,
 }
 
 struct Group<T> {
-    /// All keys that belong in this group begin with the same this many bytes.
+    /// Length of the prefix that all keys in this group share.
     shared: usize,
-    /// Of each edge, after those bytes.
+    /// The sort hint of each lower bound, taken after the shared prefix.
     hints: Vec<u32>,
     edges: Vec<Box<[u8]>>,
     parts: Vec<T>,
@@ -50,8 +51,8 @@ impl<T> Default for Directory<T> {
     }
 }
 
-/// The last item that is at or before a key, or else the first. `is_before` decides for the items
-/// whose hint equals the key's.
+/// Returns the index of the last item at or before a key, or 0 if there is none. `is_before` breaks
+/// ties for items whose hint equals the key's.
 fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool) -> usize {
     let mut from = 0;
     let mut to = hints.len();
@@ -68,7 +69,7 @@ fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool)
 }
 
 impl<T> Directory<T> {
-    /// The part in which a key belongs; `None` if there are no parts.
+    /// Returns the slot of the part that covers `key`, or `None` if there are no parts.
     pub(super) fn find(&self, key: &[u8]) -> Option<Place> {
         let group =
             last_before(&self.starts, &key_start(key), |at| *self.groups[at].edges[0] <= *key);
@@ -77,7 +78,7 @@ impl<T> Directory<T> {
         Some(Place { group, nth })
     }
 
-    /// The part in which a key belongs, and all later ones.
+    /// Iterates over the slots of the part that covers `key` and of all later parts.
     pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = Place> + use<'_, T> {
         std::iter::successors(self.find(key), |place| self.after(*place))
     }
@@ -97,12 +98,12 @@ impl<T> Directory<T> {
         &self.groups[place.group].edges[place.nth]
     }
 
-    /// The next part's edge, if there is one.
+    /// Returns a part's exclusive upper bound, or `None` for the last part.
     pub(super) fn end(&self, place: Place) -> Option<&[u8]> {
         self.after(place).map(|next| self.edge(next))
     }
 
-    /// Adds a part. Its edge must be new, and above that of the first part.
+    /// Adds a part. Its lower bound must be unique, and greater than that of the first part.
     pub(super) fn insert(&mut self, edge: Box<[u8]>, part: T) {
         let Some(before) = self.find(&edge) else {
             return self.insert_group(0, vec![edge], vec![part]);
@@ -197,7 +198,7 @@ mod tests {
         #[test]
         fn a_key_belongs_to_the_last_part_that_begins_at_or_before_it(
             mut edges in btree_set(key(), 1..60).prop_map(Vec::from_iter).prop_shuffle(),
-            asked in vec(key(), 30),
+            queries in vec(key(), 30),
             removed in 0_usize..40,
         ) {
             let least = (0..edges.len()).min_by_key(|at| &edges[*at]).unwrap();
@@ -208,9 +209,9 @@ mod tests {
                 prop_assert_eq!(directory.remove(directory.find(&edge).unwrap()), edge);
             }
             edges.sort();
-            for key in asked.iter().chain(&edges) {
+            for key in queries.iter().chain(&edges) {
                 let first = edges.partition_point(|edge| edge <= key).saturating_sub(1);
-                prop_assert!(directory.from(key).map(|at| &directory[at]).eq(&edges[first..]));
+                prop_assert!(directory.iter_from(key).map(|i| &directory[i]).eq(&edges[first..]));
             }
         }
     }

@@ -12,10 +12,10 @@ pub enum RowsError {
     /// The file system returned an error.
     #[error("the operating system refused to read rows")]
     Disk(#[source] std::io::Error),
-    /// The bytes of a row are not those that were written.
+    /// A stored row is corrupt.
     #[error("a row is damaged: {0}")]
     Damaged(&'static str),
-    /// The caller must not wait, and the rows are not in memory or are locked.
+    /// A non-blocking read found the rows locked or not in memory.
     #[error("the rows can't be read without waiting")]
     Waits,
     /// sled, which stored rows in earlier releases, failed.
@@ -31,7 +31,7 @@ pub enum StateError {
     #[error("the state's rows could not be read")]
     Rows(#[from] RowsError),
     /// The file system returned an error.
-    #[error("could not {what} {}", path.display())]
+    #[error("could not {operation} {}", path.display())]
     Disk {
         /// The operation.
         what: &'static str,
@@ -40,12 +40,12 @@ pub enum StateError {
         /// The file system's error.
         source: std::io::Error,
     },
-    /// A file is not as it was written.
-    #[error("{} is damaged: {why}", path.display())]
+    /// A file is corrupt.
+    #[error("{} is damaged: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         why: String,
     },
     /// A newer release wrote the file.
@@ -53,7 +53,7 @@ pub enum StateError {
     Newer {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         version: u16,
     },
     /// The stored marker can't be read.
@@ -79,16 +79,16 @@ pub enum StateError {
          nodes hold everything that was acknowledged"
     )]
     Lost {
-        /// What is wrong with the rows.
+        /// The reason why the rows are unusable.
         rows: String,
-        /// What is wrong with the newest base.
+        /// The error from opening the newest base.
         #[source]
         base: Box<StateError>,
     },
     /// The log could not make an entry durable.
     #[error("the log could not be synced up to index {index}")]
     Log {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
         /// The log's error.
         source: Box<dyn std::error::Error + Send + Sync>,

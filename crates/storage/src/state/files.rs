@@ -1,9 +1,9 @@
 //! Names of the files in the state's directory.
 //!
 //! ```text
-//!   base-<index>         a whole state; the highest counts, the one before it is kept for damage
-//!   redo-<index>         what changed between two checkpoints; those since the older base are kept
-//!   index-<index>.tmp    where the frames of the newest base are, if that is large
+//!   base-<index>         a snapshot; the newest is used, and the previous one is the fallback
+//!   redo-<index>         the changes between two checkpoints; those since the older base are kept
+//!   index-<index>.tmp    the frame index of the newest base, if the base is large
 //!   incoming-<index>     a base that is being received
 //!   other *.tmp          unfinished; removed at open
 //!   rows-000001/         sled, of releases up to format 2: see `import`
@@ -41,8 +41,9 @@ pub(super) fn base_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("base-{index:020}"))
 }
 
-/// Release 0.2.0 removes a file with this ending at its start. With another, it would leave the
-/// names in an index on the disk, even after an erasure or a change of keys.
+/// Returns the path of a base's index. The `.tmp` suffix makes release 0.2.0 remove the file at
+/// startup. Otherwise the row keys in the index would stay on disk after an erasure or key
+/// rotation.
 pub(super) fn index_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("index-{index:020}.tmp"))
 }
@@ -79,8 +80,8 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found, StateError> {
     Ok(found)
 }
 
-/// Removes the files that no start needs after a new base: earlier indexes, all bases but the
-/// newest two, and the redo files that lead to the older of them.
+/// Removes the files that a new base makes obsolete: earlier indexes, all bases but the newest two,
+/// and the redo files up to the older of those two.
 pub(super) fn remove_outdated(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
     let found = find(disk, dir)?;
     found.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
@@ -93,8 +94,8 @@ pub(super) fn remove_outdated(disk: &dyn Disk, dir: &Path) -> Result<(), StateEr
     Ok(())
 }
 
-/// The files that are kept only in case the newest base is damaged, with their lengths: the base
-/// before it, and the redo files that continue from there.
+/// Returns the paths and sizes of the fallback for a corrupt newest base: the previous base, and
+/// the redo files between the two.
 pub(super) fn second_way(
     disk: &dyn Disk,
     dir: &Path,
@@ -107,7 +108,7 @@ pub(super) fn second_way(
     paths.map(|path| length(disk, &path).map(|bytes| (path, bytes))).collect()
 }
 
-/// Bytes of the redo files that a start reads after this base.
+/// Returns the total size of the redo files after `base`.
 pub(super) fn redo_bytes(
     disk: &dyn Disk,
     dir: &Path,
@@ -121,8 +122,8 @@ fn length(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
     disk.open(path).and_then(|file| file.len()).map_err(disk_error("measure", path))
 }
 
-/// Whether files of this state are encrypted otherwise than new ones. Removes received bases and
-/// parts of them that are: they can't be continued, and the next transfer sends them again.
+/// Returns whether any state file uses outdated encryption. Outdated incoming bases are removed
+/// instead: their transfers can't be resumed, and will start over.
 pub(super) fn are_outdated(disk: &dyn Disk, dir: &Path) -> Result<bool, StateError> {
     let Some(encrypted) = disk.encryption() else { return Ok(false) };
     let mut outdated = outdated_files(encrypted.below(), dir, encrypted.keyring())

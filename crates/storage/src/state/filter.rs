@@ -1,13 +1,13 @@
-//! A filter that shows which keys may exist. It stores a few bits of each key in one word, so a
-//! lookup of a missing key usually costs one memory access instead of a search or a disk read.
-//! Index files store filters, so the choice of bits must never change.
+//! A blocked Bloom filter. All bits of a key are in one word, so looking up a missing key usually
+//! costs one memory access instead of a search or a disk read. Index files store filters, so the
+//! choice of bits must never change.
 
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// 16 words for this many keys: 12 bits each, of which 4 are set. One in thirty missing keys passes
-/// the filter.
+/// The filter's density: 12 bits per key, of which 4 are set. The false positive rate is about 1 in
+/// 30.
 const KEYS_PER_16_WORDS: usize = 85;
 
 /// A Bloom filter of keys, with all bits of a key in one word.
@@ -16,7 +16,7 @@ pub(super) struct Filter {
     words: Arc<[u64]>,
 }
 
-/// The hash of a key that the filter uses.
+/// Hashes a key for the filter.
 pub(super) fn hash(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
@@ -47,7 +47,7 @@ impl Filter {
     }
 }
 
-/// The upper half of the hash selects one of the words, the lower half its bits.
+/// Returns the word index, from the upper half of `hash`, and the bit mask, from its lower half.
 fn place(hash: u64, words: usize) -> (usize, u64) {
     let word = ((hash >> 32) as usize * words) >> 32;
     let bits = (0..4).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));

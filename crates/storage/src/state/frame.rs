@@ -1,4 +1,4 @@
-//! One frame of a base file: what is known about it without reading it.
+//! The in-memory metadata of one frame of a base file.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -8,15 +8,16 @@ use jeton_core::tables::{COLD_KINDS, PINNED_END};
 use super::filter::{Filter, hash};
 use super::row_file::{BASE_FRAME_BYTES, FramePlace};
 
-/// A frame with no more rows is not split, however large they are.
+/// A frame with at most this many rows is never split, however large the rows are.
 const FEW_ROWS: u64 = 64;
 
-/// Whether the table should have this row only while it is in use. Pinned rows are read elsewhere.
+/// Returns whether a row should be cached in the table only while it is in use. This includes
+/// pinned rows, which are served from elsewhere.
 pub(super) fn is_cold(key: &[u8]) -> bool {
     key.first().is_none_or(|kind| *kind < PINNED_END || COLD_KINDS.contains(kind))
 }
 
-/// What is known about a frame without reading it.
+/// A frame's location, row count, digest and key filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FrameSummary {
     pub(super) place: FramePlace,
@@ -28,9 +29,9 @@ pub(super) struct FrameSummary {
 }
 
 impl FrameSummary {
-    /// Whether the frame has a normal size, so that it can be copied unchanged. Frames of other
-    /// releases may have another size, and so may frames that lost many rows. A frame that is large
-    /// because one of its few rows is would only get the same size again.
+    /// Returns whether the frame's size allows copying it unchanged into the next base. Frames
+    /// written by other releases, or that lost many rows, may not qualify. A frame of a few large
+    /// rows does, because rewriting it would yield the same size.
     pub(super) fn is_well_sized(&self) -> bool {
         let is_small_enough = self.place.raw <= BASE_FRAME_BYTES * 4 || self.rows <= FEW_ROWS;
         self.place.raw >= BASE_FRAME_BYTES / 4 && is_small_enough
@@ -72,7 +73,7 @@ impl FrameRows {
 /// Whether the table in memory has all rows in the span of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// It has what the base before left there.
+    /// The table still holds whichever rows were loaded under the previous base.
     New,
     Loaded,
     Unloaded,
@@ -81,7 +82,7 @@ pub(super) enum Presence {
 /// A frame of the base that is in use.
 pub(super) struct Frame {
     pub(super) summary: FrameSummary,
-    /// The table's lock orders all changes.
+    /// A [`Presence`]. Relaxed ordering suffices, because the table's lock orders all changes.
     presence: AtomicU8,
 }
 

@@ -1,8 +1,7 @@
 //! The rows of a base file, read frame by frame on demand.
 //!
-//! A base never changes. Every frame has a checksum, which is compared at each read. In addition,
-//! the whole file is read at open, or [soon after](super::base_index). So damage is found then, or
-//! by the first read that meets it.
+//! A base is immutable. Every read verifies its frame's checksum. The whole file is also verified
+//! when it is opened, or [soon after](super::base_index).
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,25 +25,26 @@ pub(super) struct Frames {
     file: Option<(Arc<dyn DiskFile>, BaseInfo)>,
     frames: Directory<Frame>,
     raw_bytes: usize,
-    /// The first frame that has not been read since the start, or that a read found damaged.
+    /// The verification cursor: the first frame not verified since startup, or a frame that a read
+    /// found corrupt.
     unchecked: Mutex<Option<Place>>,
     index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
     is_distrusted: AtomicBool,
 }
 
-/// Wrapping sum of the digests of all rows in these frames.
+/// Returns the wrapping sum of the digests of all rows in `frames`.
 pub(super) fn digest(frames: &Directory<Frame>) -> u128 {
     frames.parts().fold(0, |sum, frame| sum.wrapping_add(frame.summary.digest))
 }
 
 impl Frames {
-    /// The frames of a base that was just written.
+    /// Wraps a base file whose frames are already known.
     pub(super) fn of(file: Arc<dyn DiskFile>, info: BaseInfo, frames: Directory<Frame>) -> Self {
         let raw_bytes = frames.parts().map(|frame| frame.summary.place.raw).sum();
         Self { file: Some((file, info)), frames, raw_bytes, ..Self::default() }
     }
 
-    /// The frames of an open base, if they have its digest.
+    /// Wraps an open base file. Fails if the digest of `frames` doesn't match the file's marker.
     pub(super) fn of_file(reader: &Reader, frames: Directory<Frame>) -> Result<Self, StateError> {
         reader.head().marker.check(digest(&frames))?;
         Ok(Self::of(Arc::clone(reader.file()), BaseInfo::of(reader), frames))
@@ -69,10 +69,11 @@ impl Frames {
         Self::of_file(&reader, frames)
     }
 
-    /// The same base after its file was renamed.
+    /// Updates the file handle and path after the base file was renamed.
     pub(super) fn moved(mut self, file: Arc<dyn DiskFile>, path: PathBuf) -> Self {
         if let Some((old, info)) = &mut self.file {
-            (*old, info.path) = (file, path);
+            *old = file;
+            info.path = path;
         }
         self
     }
@@ -85,12 +86,12 @@ impl Frames {
         &self.frames
     }
 
-    /// Uncompressed size of its rows, in bytes.
+    /// Returns the uncompressed size of all rows, in bytes.
     pub(super) fn raw_bytes(&self) -> usize {
         self.raw_bytes
     }
 
-    /// The same base, whose frames [`Frames::check_next`] has yet to read.
+    /// Marks all frames as unverified, so that [`Frames::check_next`] reads them.
     pub(super) fn unchecked(self) -> Self {
         Self { unchecked: Mutex::new(self.frames.find(b"")), ..self }
     }
@@ -99,7 +100,7 @@ impl Frames {
         self.unchecked.lock().is_some()
     }
 
-    /// Compares the checksums of about this many more bytes.
+    /// Verifies the checksums of the next unverified frames, about `bytes` in total.
     pub(super) fn check_next(&self, mut bytes: usize) -> Result<(), RowsError> {
         let Some(first) = *self.unchecked.lock() else { return Ok(()) };
         let mut rest = self.frames.from(self.frames.edge(first));
@@ -123,7 +124,7 @@ impl Frames {
         }
     }
 
-    /// Makes the next start read and check all rows.
+    /// Removes the index file, so that the next start reads and verifies all rows.
     pub(super) fn distrust(&self) {
         self.is_distrusted.store(true, Ordering::SeqCst);
         if let Some((disk, path)) = self.index_file.get() {
@@ -131,7 +132,7 @@ impl Frames {
         }
     }
 
-    /// Reads a frame from the file. `open` must check it.
+    /// Reads a frame from the file and passes it to `decode`, which must verify its checksum.
     fn fetch<T>(
         &self,
         frame: &Frame,
@@ -142,19 +143,20 @@ impl Frames {
         stored.and_then(open).inspect_err(|_| self.distrust())
     }
 
-    /// The frame's bytes as stored in the file.
+    /// Reads and verifies a frame's bytes as they are stored in the file.
     pub(super) fn stored(&self, frame: &Frame) -> Result<Bytes, RowsError> {
         self.fetch(frame, |stored| check_frame(&stored).map(|()| stored))
     }
 
-    /// The frame's rows, uncompressed. If that fails, [`Frames::check_next`] tries again.
+    /// Reads and decompresses a frame's rows. After a failure, [`Frames::check_next`] rechecks the
+    /// frame.
     pub(super) fn payload(&self, at: Place) -> Result<Bytes, RowsError> {
         self.fetch(&self.frames[at], |stored| rows_in_frame(&stored)).inspect_err(|_| {
             self.unchecked.lock().get_or_insert(at);
         })
     }
 
-    /// The keys that belong in a frame. Every key belongs in one.
+    /// Returns the key range of a frame. The frames' ranges cover the whole key space.
     pub(super) fn span(&self, at: Place) -> Span<'_> {
         (if at == Place::default() { &[] } else { self.frames.edge(at) }, self.frames.end(at))
     }

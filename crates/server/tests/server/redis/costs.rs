@@ -1,4 +1,4 @@
-//! Requests that cost too much are refused, counted, and leave the node to others.
+//! Requests that exceed their budget are refused and counted, and don't block other callers.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::{Redis, command};
 use crate::rig::{Rig, TENANT};
 use crate::web;
 
-/// Sends a transaction of these commands, and returns the answer to its `EXEC`.
+/// Runs the commands in `lines` as one transaction, and returns the reply to `EXEC`.
 async fn transaction(redis: &mut Redis, lines: impl Iterator<Item = String>) -> String {
     let mut commands = vec![command(&["MULTI"])];
     commands.extend(lines.map(|line| command(&line.split(' ').collect::<Vec<_>>())));
@@ -17,7 +17,7 @@ async fn transaction(redis: &mut Redis, lines: impl Iterator<Item = String>) -> 
     redis.ask(&["EXEC"]).await
 }
 
-/// How often a limit has refused requests of a tenant, according to the metrics.
+/// Returns how many of a tenant's requests `limit` has refused, according to the metrics.
 async fn refusals(rig: &Rig, tenant: &str, limit: &str) -> u64 {
     let page = web::get(rig.addr, "/metrics").await;
     let series = format!(r#"jeton_over_limit_total{{tenant="{tenant}",limit="{limit}"}} "#);

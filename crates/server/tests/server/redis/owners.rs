@@ -1,4 +1,5 @@
-//! Sessions in Redis keys end with their user, through pipelines, transactions and scripts.
+//! Revoking a user ends their sessions in Redis keys, whether a pipeline, a transaction or a script
+//! wrote them.
 
 use jeton_wire::pb::v1;
 

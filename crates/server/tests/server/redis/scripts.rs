@@ -1,4 +1,4 @@
-//! What scripts may cost, and how tenants share a node's threads and its cache of scripts.
+//! Script budgets, and how tenants share a node's threads and script cache.
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -54,13 +54,13 @@ async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
         redis.talk(&[("DBSIZE", "0")]).await;
     }
 
-    // Each of these would pass alone.
+    // Each of these scripts alone would be within the budget.
     let megabyte = "redis.call('INCR', 'a') return ('x'):rep(1000):rep(1000)";
     queue(&mut redis, &["EVAL", megabyte, "0"], 20).await;
     redis.talk(&[("SET b 1", "QUEUED"), ("EXEC", "-ERR the script returns more than")]).await;
     redis.talk(&[("DBSIZE", "0")]).await;
 
-    // As in Redis, what a script has done before an error of its own stays.
+    // As in Redis, writes are not rolled back when the script itself raises an error.
     let failed = redis.ask(&["EVAL", "redis.call('SET', 'a', 1) error('no')", "0"]).await;
     assert_eq!(failed, "-ERR user_script:1: no");
     redis.talk(&[("GET a", "1")]).await;
@@ -147,7 +147,7 @@ async fn what_connections_keep_in_memory_is_limited_by_tenant() {
         assert!(mine.ask(words).await.starts_with("-ERR a client's name has at most"));
     }
 
-    // An open transaction keeps the texts of its scripts, whatever becomes of the cache.
+    // An open transaction pins the source of its scripts, even if the cache evicts them.
     let text = format!("return 1 --{}", "-".repeat(450_000));
     let digest = mine.ask(&["SCRIPT", "LOAD", &text]).await;
     let mut open = Vec::new();
@@ -163,7 +163,7 @@ async fn what_connections_keep_in_memory_is_limited_by_tenant() {
     mine.talk(&[("SET small 1", "OK")]).await;
     let mut other = log_in_as_other(&rig).await;
     assert_eq!(other.ask(&["EVAL", &text, "0"]).await, "1");
-    // A large request counts until after its answer.
+    // A large request counts towards the limit until after its reply is sent.
     other.talk(&[("PING", "PONG")]).await;
     open[0].talk(&[("DISCARD", "OK")]).await;
     assert_eq!(mine.ask(&["EVALSHA", &digest, "0"]).await, "1");
